@@ -74,6 +74,7 @@ if TYPE_CHECKING:
     from kvstore.client.sync.session import Session as Session
     from kvstore.client.sync.space import Space as Space
     from kvstore.client.sync.transaction import Transaction as Transaction
+    from kvstore.core import edits as edits
     from kvstore.core import errors as errors
     from kvstore.core.ids import OperationId as OperationId
     from kvstore.core.merge_functions.functions import merge_function as merge_function
@@ -120,7 +121,7 @@ _DEFINED_IN = {
 }
 _EMBEDDED = {"open": "open_database", "open_async": "open_database_async"}
 """Names of `kvstore.local.embedded`. They are left out of `__all__`: `import *` would replace the built-in `open`."""
-_MODULES = {"codecs": "kvstore.client.codecs", "errors": "kvstore.core.errors"}
+_MODULES = {"codecs": "kvstore.client.codecs", "edits": "kvstore.core.edits", "errors": "kvstore.core.errors"}
 
 __all__ = ["__version__", *sorted([*_DEFINED_IN, *_MODULES])]
 

@@ -1,7 +1,7 @@
 """Codecs convert values to bytes and back: `raw`, `text`, `json`, `typed_json(Type)`, `msgpack(Type)`, or one of your
 own.
 
-CRDT values (counters, sets, maps …) are read as JSON with all of them but `stored`.
+CRDT values (counters, sets, maps …), hashes and sets are read as JSON with all of them but `stored`.
 
 Reading returns the value that was written; a value that a codec cannot represent raises CodecError when it is written.
 There is one exception: codecs without a type (`json` and `msgpack(Any)`) return the types that the format has.
@@ -70,8 +70,8 @@ class Raw:
 
 
 class AsStored(Raw):
-    """Like `raw`, but CRDT values are returned in their stored form, not as JSON. Putting these bytes restores the
-    value.
+    """Like `raw`, but CRDTs, hashes and sets are returned in their stored form, not as JSON. Putting these bytes
+    restores the value.
     """
 
     name = "stored"

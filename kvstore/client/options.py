@@ -206,6 +206,17 @@ def ttl_ms_of(ttl: Ttl | None) -> int:
     return ttl_ms
 
 
+def expires_ms_of(at: datetime | float | None) -> int:
+    """Convert a time of expiry to milliseconds since 1970; 0: there is none. Raises InvalidRequest."""
+    if at is None:
+        return 0
+    if isinstance(at, datetime) and at.utcoffset() is not None:
+        at = at.timestamp()
+    if isinstance(at, bool) or not isinstance(at, int | float) or not 0 <= at < _SECONDS_MAX:
+        raise InvalidRequest(f"a time of expiry is a datetime with a time zone, or seconds since 1970, got {at!r}")
+    return max(1, round(at * 1000))
+
+
 def snapshot_time_of(as_of: AsOf) -> SnapshotTime:
     """Convert a time in the past to a stamp. Raises InvalidRequest.
 

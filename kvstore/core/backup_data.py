@@ -24,6 +24,7 @@ class LoggedWrite(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """A `core.commands.Kind`."""
     value: bytes
     expires: int
+    """For an edit: the expiry by the default ttl of the keyspace."""
 
 
 class BackupAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -26,11 +26,24 @@ from typing import Final
 import msgspec
 
 from kvstore.core.crdt import updates
-from kvstore.core.errors import EmptyKey, InvalidRequest, KeyTooLarge, MalformedFrame, ValueTooLarge, VersionSkew
+from kvstore.core.errors import (
+    EmptyKey,
+    InvalidRequest,
+    KeyTooLarge,
+    MalformedFrame,
+    NotYetAvailable,
+    ValueTooLarge,
+    VersionSkew,
+    WrongMode,
+)
 from kvstore.core.ids import CLIENT_ID_MAX
 from kvstore.core.limits import KEY_BYTES_MAX, TTL_MS_MAX
 
 SEQUENCE_MAX: Final = (1 << 64) - 1
+EDITS_LEVEL: Final = 2
+"""The format level of the kinds from `Kind.EDIT` on. They exist only in leader mode."""
+EDIT_OVERHEAD_BYTES: Final = 64
+"""An encoded edit may exceed the size limit of values by this much."""
 
 
 class Kind(IntEnum):
@@ -39,6 +52,8 @@ class Kind(IntEnum):
     PUT = 0
     DELETE = 1
     UPDATE = 2  # update a CRDT; `value` is the encoded update (`core/crdt/updates.py`)
+    EDIT = 3  # `value` is the encoded edit (`core/edits.py`), `ttl_ms` the default ttl of the keyspace
+    PUT_UNTIL = 4  # a put whose `ttl_ms` is the time of its expiry; 0: never, whatever the default ttl is
 
 
 class Condition(IntEnum):
@@ -53,7 +68,7 @@ class Status(IntEnum):
     """The result of a command. It is stored, so that a retry gets the first response."""
 
     WRITTEN = 0
-    NOT_FOUND = 1  # a delete of an absent key; a success that changed nothing
+    NOT_FOUND = 1  # a delete of an absent key, or an edit that changed nothing
     FAILED_CONDITION = 2  # `stamp` is the current version's stamp, 0 if the key is absent
     NOT_EXECUTED = 3  # another command of its atomic batch failed
     TOO_MANY_SIBLINGS = 4  # leaderless: no further sibling is accepted; `stamp` is their number
@@ -66,11 +81,12 @@ class Status(IntEnum):
 
 
 _PUT, _DELETE, _UPDATE = int(Kind.PUT), int(Kind.DELETE), int(Kind.UPDATE)  # members of an enum are slow to look up
+_EDIT, _PUT_UNTIL = int(Kind.EDIT), int(Kind.PUT_UNTIL)
 _WRITTEN: Final = int(Status.WRITTEN)
 
 
 class Command(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One write: put, delete or update, perhaps conditional. `sequence` with the batch's client is its operation id."""
+    """One write of any `Kind`, perhaps conditional. `sequence` with the batch's client is its operation id."""
 
     sequence: int
     kind: int
@@ -84,6 +100,16 @@ class Command(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """
     ttl_ms: int = 0
     """For puts: how long after its stamp the value expires, in milliseconds; 0: never."""
+
+    @property
+    def is_put(self) -> bool:
+        return self.kind in (_PUT, _PUT_UNTIL)
+
+    def expiry(self, now: int) -> int:
+        """Return when the value of a put at this time expires; 0: never. It is always in the future."""
+        if self.kind == _PUT_UNTIL and self.ttl_ms:
+            return min(max(self.ttl_ms, now + 1), now + TTL_MS_MAX)
+        return self.ttl_ms and now + self.ttl_ms
 
 
 class CommandBatch(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=0):
@@ -218,7 +244,7 @@ class Result(msgspec.Struct, array_like=True, frozen=True, gc=False):
     stamp: int
     decided: int = 0  # the stamp of the command itself, where `stamp` is that of another write
     context: bytes = b""
-    """Leaderless: the version's context, with which the client can replace it."""
+    """Leaderless: the version's context, with which the client can replace it. For an edit: its encoded reply."""
 
 
 class StoredValue(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -294,6 +320,11 @@ def batch_of(client: int, answered_below: int, commands: Sequence[Command], *, a
     return PutBatch(client, answered_below, first, keys, values, contexts if any(contexts) else [])
 
 
+def command_for(key: bytes, value: bytes | None, expires: int) -> Command:
+    """Create the command that gives a key this value (None: deletes it) and this time of expiry."""
+    return Command(0, _DELETE, key) if value is None else Command(0, _PUT_UNTIL, key, value, ttl_ms=expires)
+
+
 def alternative_to_atomic(mode: str) -> str:
     """Return what to use instead of an atomic batch for keys of several partitions, in a keyspace of this mode."""
     if mode == "leader":
@@ -301,6 +332,19 @@ def alternative_to_atomic(mode: str) -> str:
     return (
         f"in {mode} mode no batch is atomic across partitions: use a batch that is not atomic, a keyspace with one "
         "partition, or transactions in a keyspace with a leader"
+    )
+
+
+def edits_unavailable(mode: str = "leader") -> InvalidRequest:
+    """Return the error for an edit in a keyspace of another mode, or else in a cluster below `EDITS_LEVEL`."""
+    if mode == "leader":
+        return NotYetAvailable(
+            f"edits of keys need format level {EDITS_LEVEL}; nothing was written: upgrade all nodes, and do not hold "
+            "the level back"
+        )
+    return WrongMode(
+        f"in {mode} mode replicas accept writes independently, so a key cannot be edited atomically; nothing was "
+        "written: use put and delete, a CRDT, or a keyspace in leader mode"
     )
 
 
@@ -352,13 +396,14 @@ def check_command(command: Command, value_bytes_max: int) -> None:
     if fits and is_put and 0 <= command.sequence <= SEQUENCE_MAX:
         return  # the usual case
     check_key(command.key)
-    if len(command.value) > value_bytes_max:
+    if len(command.value) > value_bytes_max + EDIT_OVERHEAD_BYTES * (command.kind == _EDIT):
         raise ValueTooLarge(key=command.key, size=len(command.value), limit=value_bytes_max)
-    if not 0 <= command.kind <= _UPDATE or command.condition not in (0, 1, 2):
+    if not 0 <= command.kind <= _PUT_UNTIL or command.condition not in ((0,) if command.kind == _EDIT else (0, 1, 2)):
         raise InvalidRequest(f"command kind {command.kind} with condition {command.condition} does not exist")
     if command.kind == _UPDATE:
         updates.decode(command.value)
-    if not 0 <= command.ttl_ms <= TTL_MS_MAX or (command.ttl_ms and command.kind != Kind.PUT):
+    is_too_long = command.ttl_ms > TTL_MS_MAX and command.kind != _PUT_UNTIL
+    if command.ttl_ms < 0 or is_too_long or (command.ttl_ms and command.kind in (_DELETE, _UPDATE)):
         raise InvalidRequest(f"a ttl of {command.ttl_ms} ms: only puts have one, of 1 to {TTL_MS_MAX} ms (ten years)")
     check_sequence(command.sequence)
 

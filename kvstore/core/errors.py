@@ -25,6 +25,7 @@ status of the command line.
     ├── InvalidRequest                  (also ValueError)
     │   ├── KeyTooLarge · EmptyKey · ValueTooLarge · RequestTooLarge · ConsistencyNotSupported
     │   ├── UnknownKeyspace · KeyspaceExists · WrongMode · NotYetAvailable · WrongType · UnknownMergeFunction
+    │   ├── NotANumber · NumberOutOfRange                      increments of decimal text
     │   ├── WrongCluster · WrongTimeline · OperationExpired · MalformedFrame
     │   └── ForgottenLeader · ClonedLeader · OutsidePrefix     offline leaders: `kvstore.open(…, join=…)`
     ├── CodecError                      (also ValueError)
@@ -277,6 +278,14 @@ class NotYetAvailable(InvalidRequest, definite=True, exit_code=2):
 
 class WrongType(InvalidRequest, definite=True, exit_code=2):
     """The key holds a value of another type than the request expects; nothing was written."""
+
+
+class NotANumber(InvalidRequest, definite=True, exit_code=2):
+    """The value or the amount of an increment is not a decimal number of its kind; nothing was written."""
+
+
+class NumberOutOfRange(InvalidRequest, definite=True, exit_code=2):
+    """The sum would leave 64 bits, or be infinite; nothing was written."""
 
 
 class UnknownMergeFunction(InvalidRequest, definite=True, exit_code=2):

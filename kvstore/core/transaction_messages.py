@@ -136,8 +136,8 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
         check_size(self.operations)
         for command in commands:
             check_command(command, value_bytes_max)
-            if command.condition:
-                raise InvalidRequest("a transaction's writes have no conditions: it checks what it has read")
+            if command.condition or command.kind == Kind.EDIT:
+                raise InvalidRequest("a transaction's writes have no conditions or edits: it checks what it has read")
         for check in checks:
             check_key(check.key)
         for each in self.ranges:

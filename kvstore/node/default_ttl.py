@@ -35,4 +35,5 @@ def share_with_ttl(share: PrepareRequest, ttl_ms: int) -> PrepareRequest:
 
 
 def _expiring(commands: list[Command], ttl_ms: int) -> list[Command]:
-    return [each if each.ttl_ms or each.kind != Kind.PUT else replace(each, ttl_ms=ttl_ms) for each in commands]
+    kinds = (Kind.PUT, Kind.EDIT)  # an edit applies it if it creates or replaces the value
+    return [each if each.ttl_ms or each.kind not in kinds else replace(each, ttl_ms=ttl_ms) for each in commands]

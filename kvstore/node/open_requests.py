@@ -12,7 +12,7 @@ a group continues if it has a majority without this replica.
 
 from collections.abc import Callable
 
-from kvstore.core.commands import Command, Condition, Kind, WriteBatch, check_client, check_key
+from kvstore.core.commands import Command, Condition, Kind, WriteBatch, check_client, check_key, edits_unavailable
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.state import decode
 from kvstore.core.errors import (
@@ -326,6 +326,8 @@ def _check_kinds(batch: WriteBatch, settings: Settings) -> None:
         return  # the usual case
     types = settings.types
     for command in batch.commands:
+        if command.kind >= Kind.EDIT:
+            raise edits_unavailable(settings.mode)
         if command.condition != Condition.NONE:
             raise WrongMode(
                 f"a {settings.mode} keyspace has no conditional puts: replicas accept writes independently. "

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from kvstore.core.commands import PutBatch
 from kvstore.core.errors import (
     ClockTooFarAhead,
     InvalidRequest,
@@ -35,6 +36,7 @@ from kvstore.node.cluster_requests import (
 from kvstore.node.default_ttl import share_with_ttl, with_default_ttl
 from kvstore.node.disaster_recovery import inventory_of, on_force_request
 from kvstore.node.feeds.feed_copy import on_feed_copy_page, on_feed_copy_request
+from kvstore.node.leader.edit_commands import check_edits
 from kvstore.node.leader.joint_commit import JointCommit
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.read_results import AnyRead
@@ -178,6 +180,8 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
     if place.keyspace.settings.ttl_ms:
         request = with_default_ttl(request, place.keyspace.settings.ttl_ms)
     batch = node.open_requests.check_write(request, place)
+    if type(batch) is not PutBatch:
+        check_edits(batch, node.groups.metadata.level)
     if isinstance(batch, CommitBatch):
         assert isinstance(host, LeaderPartition), "`check_write` refuses transactions in this mode"
         _commit_all(node, out, handle, request, host, batch)

@@ -15,6 +15,7 @@ are adjacent.
     x data client sequence       an open transaction (see `node/leader/transactions.py`)
     o data client sequence       outcomes of one client's writes (see `node/leader/client_table.py`)
     q data client sequence       the same for runs of successful writes, at format level 2
+    r data stamp                 the reply to an edit, at format level 2 (see `node/leader/edit_replies.py`)
     d data                       the data id is being deleted; with a value: it belongs to an incomplete snapshot
     c ledger stamp operation     a value that was dropped then (see `node/conflict_ledger.py`)
     i ledger operation           the stamp of that row
@@ -46,9 +47,9 @@ HARD_STATE, GROUP_METADATA, LOG, META, VALUE, HISTORY, OUTCOME, DELETING = (
 FLOOR, JOURNAL_POSITION, EXPIRY, TRANSACTION = b"f", b"j", b"e", b"x"
 POSITION, STARTS, PEER_DISKS = b"p", b"ps", b"pp"
 LEVEL_HOLD = b"u"
-PARTITION, ARCHIVE, OUTCOME_RUNS = b"s", b"w", b"q"
+PARTITION, ARCHIVE, OUTCOME_RUNS, EDIT_REPLY = b"s", b"w", b"q", b"r"
 CONFLICT, CONFLICT_INDEX, CONFLICT_TOTALS = CONFLICT_TABLES = (b"c", b"i", b"t")
-STATE_TABLES = (META, VALUE, HISTORY, OUTCOME, EXPIRY, TRANSACTION, OUTCOME_RUNS)
+STATE_TABLES = (META, VALUE, HISTORY, OUTCOME, EXPIRY, TRANSACTION, OUTCOME_RUNS, EDIT_REPLY)
 """The tables of a state, in the order in which a snapshot sends them."""
 
 _U32 = Struct(">cI")
@@ -119,6 +120,10 @@ def expiry_key(data: int, instant: int, key: bytes = b"") -> bytes:
 
 def outcome_key(data: int, client: int, sequence: int, table: bytes = OUTCOME) -> bytes:
     return _U32_U64_U64.pack(table, data, client, sequence)
+
+
+def edit_reply_key(data: int, stamp: int) -> bytes:
+    return _U32_U64.pack(EDIT_REPLY, data, stamp)
 
 
 def transaction_key(data: int, client: int, sequence: int) -> bytes:

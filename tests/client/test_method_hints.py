@@ -10,7 +10,7 @@ SPACES = [kvstore.Client, kvstore.AsyncClient, kvstore.Transaction, kvstore.Asyn
 
 def test_a_method_of_another_store_names_the_one_to_use() -> None:
     with kvstore.Client("kv://127.0.0.1:1") as db:
-        with pytest.raises(AttributeError, match=r"'Client' object has no attribute 'incr': use counter\(key\)"):
+        with pytest.raises(AttributeError, match=r"'Client' object has no attribute 'incr': use increment\(key\)"):
             db.incr("visits")
         with pytest.raises(AttributeError, match=r"use put\(key, value\) to write a value"):
             db.set("user:1", "Ada")

@@ -154,7 +154,7 @@ REFUSED: list[tuple[Command, type[KvError], str]] = [
     (Command(1, Kind.PUT, b""), EmptyKey, "at least one byte"),
     (Command(1, Kind.PUT, b"k" * (KEY_BYTES_MAX + 1)), KeyTooLarge, "481 bytes, at most 480"),
     (Command(1, Kind.PUT, b"k", b"v" * 11), ValueTooLarge, "11 bytes, this keyspace allows 10"),
-    (Command(1, 3, b"k"), InvalidRequest, "kind 3 with condition 0 does not exist"),
+    (Command(1, 99, b"k"), InvalidRequest, "kind 99 with condition 0 does not exist"),
     (Command(1, Kind.UPDATE, b"k", b"v"), InvalidRequest, "not a CRDT update"),
     (Command(1, -1, b"k"), InvalidRequest, "kind -1"),
     (Command(1, Kind.PUT, b"k", b"", 3), InvalidRequest, "condition 3"),

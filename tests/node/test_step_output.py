@@ -13,6 +13,7 @@ from kvstore.storage.journal import PendingRows
 from kvstore.storage.keys import (
     ARCHIVE,
     DELETING,
+    EDIT_REPLY,
     EXPIRY,
     FLOOR,
     GROUP_METADATA,
@@ -142,5 +143,5 @@ def test_a_node_never_misses_what_is_in_the_journal() -> None:
     assert not [tables for tables in ways["data file"] if tables <= {HARD_STATE, LOG, POSITION}]
     assert not [tables for tables in ways["rows"] if tables & {GROUP_METADATA, FLOOR, JOURNAL_POSITION}]
     everything = {table for kinds in ways.values() for tables in kinds for table in tables}
-    states = {META, VALUE, HISTORY, OUTCOME, OUTCOME_RUNS, DELETING, EXPIRY, TRANSACTION}
+    states = {META, VALUE, HISTORY, OUTCOME, OUTCOME_RUNS, DELETING, EXPIRY, TRANSACTION, EDIT_REPLY}
     assert everything == {HARD_STATE, GROUP_METADATA, LOG, FLOOR, POSITION, PARTITION, ARCHIVE, *states}

@@ -79,7 +79,7 @@ class AsyncBatch(KeyspaceView[V]):
         ttl: Ttl | None = None,
     ) -> None:
         """Add a put. Key, value and ttl are validated now; conditions, contexts and sizes when the batch is sent."""
-        write = BulkWrite(Kind.PUT, self._stored_key(key), self._codec.encode(value), ttl_ms=ttl_ms_of(ttl))
+        write = BulkWrite(Kind.PUT, self._stored_key(key), self._encode(value), ttl_ms=ttl_ms_of(ttl))
         self._buffer(_BufferedWrite(key, write, if_absent, if_version, context))
 
     def delete(self, key: Key, *, if_version: Token | None = None, context: Token | None = None) -> None:

@@ -27,7 +27,9 @@ from kvstore.client.aio.crdt_values import (
     AsyncSet,
     CrdtLocation,
 )
+from kvstore.client.aio.edits import AsyncEditableSpace
 from kvstore.client.aio.lock import AsyncLock
+from kvstore.client.aio.range_delete import delete_atomically, delete_in_steps
 from kvstore.client.aio.transaction import (
     RETRIES,
     AsyncTransaction,
@@ -35,7 +37,7 @@ from kvstore.client.aio.transaction import (
     retry_delay_s,
     strategy_after,
 )
-from kvstore.client.aio.view import KeyspaceView, check_size, combined_error, current_record_of, time_limit_of
+from kvstore.client.aio.view import check_size, combined_error, current_record_of, time_limit_of
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.codecs import Codec
 from kvstore.client.keys import (
@@ -99,7 +101,7 @@ _PUT, _DELETE = int(Kind.PUT), int(Kind.DELETE)
 
 
 @with_method_hints
-class AsyncSpace(KeyspaceView[V]):
+class AsyncSpace(AsyncEditableSpace[V]):
     """The keys of a keyspace, or those with a common prefix. A codec converts the values.
 
     Keys are str (stored as UTF-8) or bytes, 1 to 480 bytes long, and are returned as bytes. Every call ends within its
@@ -144,7 +146,7 @@ class AsyncSpace(KeyspaceView[V]):
         WrongMode, Unavailable and others. After DeadlineExceeded or QuorumNotMet the write may have taken effect: check
         with `outcome(error)`.
         """
-        data, encoded = self._stored_key(key), self._codec.encode(value)
+        data, encoded = self._stored_key(key), self._encode(value)
         deadline = self._deadline(timeout)
         batcher, options = self._default_write_batcher, self._options
         if acks is not None or write is not None or sloppy is not None:
@@ -598,7 +600,7 @@ class AsyncSpace(KeyspaceView[V]):
         try:
             async for some in in_slices(self._runtime, given, deadline):
                 keys = [self._stored_key(key) for key in some]
-                values = [self._codec.encode(wanted[key]) for key in some]
+                values = [self._encode(wanted[key]) for key in some]
                 if max(map(len, values)) > route.info.value_bytes_max:
                     for stored, value in zip(keys, values, strict=True):
                         check_size(route, stored, value)
@@ -614,6 +616,33 @@ class AsyncSpace(KeyspaceView[V]):
             failed = {key: end for key, end in zip(given, ended, strict=True) if isinstance(end, KvError)}
             raise combined_error(failed, versions)
         return versions
+
+    async def delete_range(
+        self,
+        prefix: str | bytes = "",
+        *,
+        start: str | bytes = "",
+        end: str | bytes = "",
+        everything: bool = False,
+        atomic: bool = False,
+        timeout: float | str | None = None,
+    ) -> int:
+        """Delete the keys with a prefix, from `start` to before `end`, or `everything`. Returns their number.
+
+            await db.delete_range("session:")
+
+        The keys are deleted in steps of 1,000, and `timeout` applies to each. Watches and histories show each deletion.
+        Readers may see a part of the range deleted, and a key that is created meanwhile may remain. After an error, a
+        part may be deleted (`.facts["deleted"]` keys at least): call it again.
+
+        With `atomic=True` one transaction deletes all keys or none, within the limits of a transaction. Raises
+        WrongMode in keyspaces without a leader.
+        """
+        if bool(prefix or start or end) == everything:
+            raise InvalidRequest("delete_range takes a prefix, start and end, or everything=True")
+        what = self._range_of(prefix, start, end, None, keys_only=True)
+        space = AsyncSpace(self._runtime, self._keyspace, b"", codecs.raw, self._options.changed(timeout=timeout))
+        return await (delete_atomically if atomic else delete_in_steps)(space, what)
 
     def batch(
         self,

@@ -8,6 +8,7 @@ from typing import Any, Final, Literal, Self, TypeVar, overload
 
 from kvstore.client import codecs
 from kvstore.client.aio.crdt_values import state_of
+from kvstore.client.aio.edits import AsyncEditableSpace
 from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.codecs import Codec
 from kvstore.client.deadlines import seconds_of
@@ -20,9 +21,10 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range
 from kvstore.client.transactions.attempt import DURATION_S_MAX, LEVELS, STRATEGIES, Attempt
 from kvstore.client.transactions.read_write_set import Remaining, TransactionScan
-from kvstore.core.commands import Command, Kind, StoredValue
+from kvstore.core.commands import Command, Kind, StoredValue, command_for
 from kvstore.core.crdt.maps import value_at
 from kvstore.core.crdt.updates import Type
+from kvstore.core.edits import Edit, EditResult, apply_edit
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import OperationId
 from kvstore.core.ranges import range_after
@@ -36,7 +38,7 @@ _PUT: Final = int(Kind.PUT)
 
 
 @with_method_hints
-class AsyncTransactionSpace(KeyspaceView[V]):
+class AsyncTransactionSpace(AsyncEditableSpace[V]):
     """The keys of a keyspace, or those with a common prefix, as seen by a transaction.
 
     Its reads include its own writes, which other clients do not see before the commit. Every call can raise
@@ -113,6 +115,28 @@ class AsyncTransactionSpace(KeyspaceView[V]):
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
         await self._attempt.write(route, Command(0, Kind.DELETE, stored), deadline)
+
+    async def _read_stored(self, key: bytes, deadline: float, for_update: bool) -> StoredValue | None:
+        route, attempt = self._known_route() or await self._route(deadline), self._attempt
+        row = await attempt.get(route, key, deadline, exclusive=for_update)
+        own = attempt.read_write_set.writes.get((route, key))
+        if own is None or row is None or not own.is_put:
+            return row
+        if own.kind == _PUT and (ttl_ms := own.ttl_ms or route.info.ttl_ms):
+            return StoredValue(0, row.value, await attempt.now_ms(route, key, deadline) + ttl_ms)
+        return StoredValue(0, row.value, own.ttl_ms)
+
+    async def _apply_edit(self, route: Route, key: bytes, edit: Edit, data: bytes, deadline: float) -> EditResult:
+        """Read the key for an update, and write the edited value at the commit. A ttl begins now."""
+        row, info = await self._read_stored(key, deadline, for_update=True), route.info
+        value, expires = (None, 0) if row is None else (row.value, row.expires)
+        now = await self._attempt.now_ms(route, key, deadline)
+        if row is not None and row.stamp and expires:
+            now = min(now, expires - 1)  # the log decides whether it has expired: then the commit fails
+        after = apply_edit(value, expires, now, edit, bytes_max=info.value_bytes_max, default_ttl_ms=info.ttl_ms)
+        if after.result.changed:
+            await self._attempt.write(route, command_for(key, after.value, after.expires), deadline)
+        return after.result
 
     def counter(self, key: Key) -> "AsyncTransactionCounter":
         """Return a counter. Adding to it does not read it, so transactions that only add do not conflict.

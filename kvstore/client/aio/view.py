@@ -29,7 +29,6 @@ from kvstore.client.rpc.write_requests import SingleWrites
 from kvstore.client.siblings import record_of, resolve_value
 from kvstore.core.causality import Versions
 from kvstore.core.commands import PutBatch, StampRun, StoredVersion, decode_response, encode
-from kvstore.core.crdt.state import MAGIC, to_plain_value
 from kvstore.core.errors import (
     DeadlineExceeded,
     InvalidRequest,
@@ -43,6 +42,7 @@ from kvstore.core.errors import (
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.ranges import range_after
+from kvstore.core.typed_values import MARK, escape_marked, to_plain_value
 from kvstore.core.versions import Version
 
 
@@ -233,7 +233,7 @@ class KeyspaceView(Generic[V]):
         node, batcher = self._runtime.direct_node, self._default_write_batcher
         if node is None or batcher is None or not batcher.is_plain or not batcher.version.is_current:
             return None
-        stored, encoded = self._stored_key(key), self._codec.encode(value)
+        stored, encoded = self._stored_key(key), self._encode(value)
         now, until = self._runtime.clock(), block_deadline.get()
         if len(encoded) > batcher.value_bytes_max or until <= now:
             return None
@@ -315,15 +315,20 @@ class KeyspaceView(Generic[V]):
             return data
         return stored_key(self._prefix, key)
 
+    def _encode(self, value: V) -> bytes:
+        """Return the stored form of a value. Raises InvalidRequest or CodecError."""
+        data = self._codec.encode(value)
+        return escape_marked(data) if data.startswith(MARK) and not isinstance(self._codec, codecs.AsStored) else data
+
     def _encode_checked(self, value: V, key: bytes, route: Route) -> bytes:
         """Encode a value. Raises InvalidRequest, CodecError, ValueTooLarge."""
-        data = self._codec.encode(value)
+        data = self._encode(value)
         check_size(route, key, data)
         return data
 
     def _decode(self, data: bytes) -> V:
-        """Decode a value. The codec gets a CRDT as JSON (`core.crdt.state.to_plain_value`), unless it is `stored`."""
-        if data.startswith(MAGIC) and not isinstance(self._codec, codecs.AsStored):
+        """Decode a value. The codec gets CRDTs, hashes and sets as JSON, unless it is `stored`."""
+        if data.startswith(b"\xc1") and not isinstance(self._codec, codecs.AsStored):
             data = to_plain_value(data)
         return self._codec.decode(data)
 

@@ -20,7 +20,7 @@ from kvstore.client.backup.catalog import Layer
 from kvstore.client.backup.manifest import KeyspaceCopy
 from kvstore.client.backup.pages import Page, Row, read_pages
 from kvstore.client.backup.targets import Target
-from kvstore.core import causality
+from kvstore.core import causality, edits
 from kvstore.core.backup_data import LoggedWrite
 from kvstore.core.causality import EMPTY_VERSIONS, Context, Dot, Sibling, Versions, covers, decode_context
 from kvstore.core.commands import Kind
@@ -74,13 +74,26 @@ class LeaderReplay(Replay):
     def _row_after(row: Row | None, write: LoggedWrite) -> Row | None:
         if write.kind == Kind.DELETE:
             return None
-        if write.kind == Kind.PUT:
+        if write.kind == Kind.EDIT:
+            return _edited_row(row, write)
+        if write.kind in (Kind.PUT, Kind.PUT_UNTIL):
             return (write.key, write.stamp, write.value, write.expires)
         exists = row is not None and not 0 < expiry_of(row) <= write.stamp >> COUNTER_BITS
         value = value_after(row[2] if row and exists else None, write.value, write.stamp, RECORD_BYTES_MAX)
         if isinstance(value, Refusal):  # a transaction removed an element that did not exist
             return row
         return None if value is None else (write.key, write.stamp, value)
+
+
+def _edited_row(row: Row | None, write: LoggedWrite) -> Row | None:
+    """Apply an edit that has changed its key."""
+    value, expires = (row[2], expiry_of(row)) if row else (None, 0)
+    now = write.stamp >> COUNTER_BITS
+    edit, default_ttl_ms = edits.decode(write.value), write.expires and write.expires - now
+    value, expires, _ = edits.apply_edit(
+        value, expires, now, edit, bytes_max=RECORD_BYTES_MAX, default_ttl_ms=default_ttl_ms
+    )
+    return None if value is None else (write.key, write.stamp, value, expires)
 
 
 def expiry_of(row: Row) -> int:

@@ -119,6 +119,12 @@ class WriteBatcher(Batcher, Generic[R]):
             batch.seal()
         return future
 
+    def seal_batch_of(self, key: bytes) -> None:
+        """Add no more writes to the batch that has just got this key."""
+        batch = self._open_batches.get(self._groups[self.route.partition_of(key)])
+        if batch is not None:
+            batch.seal()
+
 
 class ReadBatcher(Batcher, Generic[R]):
     """Batches single reads of one keyspace that use the same mode."""

@@ -21,6 +21,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.core.commands import (
     Command,
     CommandBatch,
+    Kind,
     PutBatch,
     Result,
     StampRun,
@@ -320,7 +321,7 @@ class WriteCall(KeysBatch):
 
 class SingleWrites(WriteCall):
     """Batch of single writes. Each future gets the Version, or None if there was nothing to delete; with `full` it
-    gets Written.
+    gets Written. That of an edit gets its encoded reply.
     """
 
     __slots__ = ()
@@ -344,7 +345,9 @@ class SingleWrites(WriteCall):
             future = self.futures[position]
             if future.done():
                 continue
-            if result.status == _WRITTEN:
+            if result.context and self.special_fields.get(position, (0,))[0] == Kind.EDIT:
+                future.set_result(result.context)
+            elif result.status == _WRITTEN:
                 future.set_result(self.version(position, result.stamp, result.context))
             else:
                 self._settle_refused(position, result)

@@ -33,6 +33,7 @@ from kvstore.client.rpc.scan import ScanCursor
 from kvstore.client.sync.batch import Batch
 from kvstore.client.sync.conflicts import Conflicts
 from kvstore.client.sync.crdt_values import Counter, Flag, Map, Maximum, Minimum, MultiRegister, Register, Set
+from kvstore.client.sync.edits import EditableSpace
 from kvstore.client.sync.lock import Lock
 from kvstore.client.sync.loop_thread import LoopThread
 from kvstore.client.sync.mapping import SpaceHandle
@@ -57,7 +58,7 @@ P = ParamSpec("P")
 
 
 @with_method_hints
-class Space(SpaceHandle[V]):
+class Space(EditableSpace[V], SpaceHandle[V]):
     """The keys of a keyspace, or those with a common prefix. A codec converts the values.
 
     Keys are str (stored as UTF-8) or bytes, 1 to 480 bytes long, and are returned as bytes. Every call ends within its
@@ -508,6 +509,33 @@ class Space(SpaceHandle[V]):
         """
         return self._thread.run(
             self._inner.put_many(dict(items), ttl=ttl, acks=acks, write=write, sloppy=sloppy, timeout=timeout)
+        )
+
+    def delete_range(
+        self,
+        prefix: str | bytes = "",
+        *,
+        start: str | bytes = "",
+        end: str | bytes = "",
+        everything: bool = False,
+        atomic: bool = False,
+        timeout: float | str | None = None,
+    ) -> int:
+        """Delete the keys with a prefix, from `start` to before `end`, or `everything`. Returns their number.
+
+            db.delete_range("session:")
+
+        The keys are deleted in steps of 1,000, and `timeout` applies to each. Watches and histories show each deletion.
+        Readers may see a part of the range deleted, and a key that is created meanwhile may remain. After an error, a
+        part may be deleted (`.facts["deleted"]` keys at least): call it again.
+
+        With `atomic=True` one transaction deletes all keys or none, within the limits of a transaction. Raises
+        WrongMode in keyspaces without a leader.
+        """
+        return self._thread.run(
+            self._inner.delete_range(
+                prefix, start=start, end=end, everything=everything, atomic=atomic, timeout=timeout
+            )
         )
 
     def batch(

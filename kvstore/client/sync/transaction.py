@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from types import TracebackType
-from typing import Any, Generic, Literal, Self, TypeVar, overload
+from typing import Any, Literal, Self, TypeVar, overload
 
 from kvstore.client.aio.transaction import (
     AsyncTransaction,
@@ -14,6 +14,7 @@ from kvstore.client.keys import Key
 from kvstore.client.method_hints import with_method_hints
 from kvstore.client.options import Ttl
 from kvstore.client.records import Record
+from kvstore.client.sync.edits import EditableSpace
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.client.transactions.read_write_set import Remaining
 from kvstore.core.ids import OperationId
@@ -24,7 +25,7 @@ D = TypeVar("D")
 
 
 @with_method_hints
-class TransactionSpace(Handle, Generic[V]):
+class TransactionSpace(EditableSpace[V]):
     """The keys of a keyspace, or those with a common prefix, as seen by a transaction.
 
     Its reads include its own writes, which other clients do not see before the commit. Every call can raise

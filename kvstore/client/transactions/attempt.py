@@ -34,6 +34,7 @@ from kvstore.core.errors import (
     WrongMode,
     WrongType,
 )
+from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import GroupId, OperationId
 from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest, PrepareRequest, Release, Shares
 from kvstore.v1 import kv_pb2 as pb
@@ -86,6 +87,8 @@ class Attempt:
         """
         self.as_of = 0
         """Timestamp of the snapshot for reads without a lock; 0: not chosen yet."""
+        self._clock_offset_ms: int | None = None
+        """The time of the node that answered first, less this client's monotonic clock."""
         self.read_write_set = ReadWriteSet()
         self.end_state = ""
         """How it ended, as part of a message; empty while it is open."""
@@ -196,7 +199,7 @@ class Attempt:
             self._waiting_reads.append(turn := runtime.loop.create_future())
             await turn
         if is_first:
-            self._waiting_reads = []
+            self._waiting_reads, sent_at = [], runtime.clock()
         known, weight = runtime.latest_stamp, len(key) + OPERATION_BYTES + route.value_bytes
         if self.expires_at < deadline:
             deadline = self.expires_at
@@ -216,6 +219,7 @@ class Attempt:
                     if not turn.done():
                         turn.set_result(None)
         if is_first:
+            self._clock_offset_ms = (stamp >> COUNTER_BITS) - int(sent_at * 1000)  # the response may wait for a lock
             self.started = self.started or stamp
             if not locks:
                 self.as_of = stamp
@@ -223,6 +227,13 @@ class Attempt:
                     self.as_of = known
                     return await self._read(route, key, deadline, False, False)
         return row  # type: ignore[no-any-return]  # a StoredValue, since there is a leader
+
+    async def now_ms(self, route: Route, key: bytes, deadline: float) -> int:
+        """Return the time of the cluster, in milliseconds since 1970. If no response had it yet, the key is read."""
+        if self._clock_offset_ms is None:
+            await self._read(route, key, deadline, False, False)
+        assert self._clock_offset_ms is not None, "the first snapshot has the time"
+        return self._clock_offset_ms + int(self.runtime.clock() * 1000)
 
     def _lock(
         self, route: Route, key: bytes, deadline: float, weight: int, exclusive: bool

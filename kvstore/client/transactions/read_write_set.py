@@ -89,7 +89,7 @@ class ReadWriteSet:
         if before is None or before.kind == Kind.UPDATE:
             self.write(route, Command(0, Kind.UPDATE, key, data))
         else:
-            current = StoredValue(0, before.value) if before.kind == Kind.PUT else None
+            current = StoredValue(0, before.value) if before.is_put else None
             self.write(route, Command(0, Kind.PUT, key, updated_value(key, current, data)))
 
     def _grow(self, operations: int, size: int) -> None:
@@ -163,7 +163,7 @@ def apply_own_write(key: bytes, row: StoredValue | None, own: Command | None) ->
         return row
     if own.kind == Kind.UPDATE:
         return StoredValue(0, updated_value(key, row, own.value))
-    return StoredValue(0, own.value) if own.kind == Kind.PUT else None
+    return StoredValue(0, own.value) if own.is_put else None
 
 
 def merge_own_writes(rows: Sequence[KeyRow], own: Sequence[Command]) -> list[KeyRow]:

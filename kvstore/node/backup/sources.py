@@ -15,7 +15,7 @@ from kvstore.core import causality
 from kvstore.core.backup_data import BackupAnswer, LoggedWrite
 from kvstore.core.causality import Context, Versions, descends, encode_context
 from kvstore.core.change_feed import ACTOR_KEY
-from kvstore.core.commands import Command, Status
+from kvstore.core.commands import Command, Kind, Status
 from kvstore.core.errors import FeedCompacted, NotReady
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import Index, NodeId
@@ -130,6 +130,11 @@ class RaftSource(Source):
         return BackupAnswer(position_after, self._stamp, encode(writes), len(writes), more=reached < last)
 
 
+def _expiry_of(command: Command, stamp: int, wall: int) -> int:
+    """Return `LoggedWrite.expires`. The time of an edit is that of its own stamp, not that of its share."""
+    return command.expiry(stamp >> COUNTER_BITS if command.kind == Kind.EDIT else wall)
+
+
 class ExecutedWrites(LogFeed):
     """Finds the commands of a log entry that were executed, and when they took effect."""
 
@@ -146,7 +151,7 @@ class ExecutedWrites(LogFeed):
             stamp, wall = share.first_stamp, share.first_stamp >> COUNTER_BITS
             for batch in map(decode_logged, share.batches):
                 writes += [
-                    LoggedWrite(each.key, position, own, at, each.kind, each.value, each.ttl_ms and wall + each.ttl_ms)
+                    LoggedWrite(each.key, position, own, at, each.kind, each.value, _expiry_of(each, own, wall))
                     for each, own, at in self._executed(batch, stamp)
                 ]
                 stamp += len(batch)

@@ -187,7 +187,8 @@ class LogFeed:
         newest = next((version[0] for version in self._state.versions_of(command.key)), 0)
         if newest == stamp or 0 < newest < stamp:
             return newest == stamp
-        if batch.atomic or command.condition != Condition.NONE or (not newest and command.kind != Kind.DELETE):
+        is_conditional = batch.atomic or command.condition != Condition.NONE or command.kind == Kind.EDIT
+        if is_conditional or (not newest and command.kind != Kind.DELETE):
             raise FeedCompacted(f"it is not known any more whether a write of {quoted(command.key)} happened")
         return True
 
@@ -209,16 +210,14 @@ class LogFeed:
         return stamp in stamps or not stamps or min(stamps) > stamp
 
     def _change(self, command: Command, stamp: int, wall: Millis, client: int, sequence: int) -> FeedChange:
-        if command.kind == Kind.PUT:
-            expires = wall + command.ttl_ms if command.ttl_ms else 0
-            return FeedChange(command.key, stamp, command.value, expires, client, sequence)
-        value = self._crdt_after(command.key, stamp) if command.kind == Kind.UPDATE else None
-        return FeedChange(command.key, stamp, value, 0, client, sequence)
-
-    def _crdt_after(self, key: bytes, stamp: int) -> bytes | None:
-        """Return the CRDT after an update; if that state is not kept any more, the one after a later update."""
-        since = [version for version in self._state.versions_of(key) if version[0] >= stamp]
-        return since[-1][1] if since else None
+        """Return the change of a command. The log does not have the value after an update or an edit: if that version
+        is not kept any more, the change has the value of the next one that is.
+        """
+        if command.is_put:
+            return FeedChange(command.key, stamp, command.value, command.expiry(wall), client, sequence)
+        version = None if command.kind == Kind.DELETE else self._state.version_from(command.key, stamp)
+        _, value, expires = version or (0, None, 0)
+        return FeedChange(command.key, stamp, value, expires, client, sequence)
 
 
 # ── cache of decoded entries ──────────────────────────────────────────────────────────────────────────────────────────

@@ -14,6 +14,7 @@ found without reading all others.
 """
 
 from array import array
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
@@ -108,6 +109,13 @@ class MemoryTable:
         """Return the newest write to a key; None if there is none in this table."""
         place = self.newest.get(key)
         return None if place is None else (self.stamps[place], self.values[place], self.expiries.get(place, 0))
+
+    def version_at(self, stamp: int) -> Version | None:
+        """Return the write with this stamp; None if it is not in this table."""
+        place = bisect_left(self.stamps, stamp)
+        if place == len(self.stamps) or self.stamps[place] != stamp:
+            return None
+        return stamp, self.values[place], self.expiries.get(place, 0)
 
     def versions(self, key: bytes) -> Iterator[Version]:
         """Yield all writes to a key, newest first."""

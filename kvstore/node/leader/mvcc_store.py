@@ -6,7 +6,7 @@ have been dropped, because it was too many versions or too long ago.
 """
 
 from collections.abc import Iterator
-from itertools import islice
+from itertools import islice, takewhile
 
 from kvstore.core.commands import Command, Kind, PutBatch
 from kvstore.core.errors import Corruption, HistoryGone
@@ -37,7 +37,7 @@ PageRow = tuple[bytes, int, bytes] | tuple[bytes, int, bytes, int]
 COLLECTED_ROWS_MIN = 256
 DAMAGED_ROW_STAMP = 1
 """Stands for the stamp of a damaged row. No write has so small a stamp."""
-_PUT = int(Kind.PUT)  # members of an enum are slow to look up
+_DELETE = int(Kind.DELETE)  # members of an enum are slow to look up
 
 
 class History:
@@ -113,12 +113,12 @@ class PartitionRows:
         """Write a put or a delete at a stamp. `committed` is when its whole batch or transaction took effect (0:
         `stamp`).
         """
-        if command.kind != _PUT:
+        if command.kind == _DELETE:
             self._dirty.put(command.key, stamp, None, 0, committed)
             return
         expires = 0
         if command.ttl_ms:
-            expires = self.log_time + command.ttl_ms
+            expires = command.expiry(self.log_time)
             self._expiries.add(expires)
             self.is_expiring = True
         self._dirty.put(command.key, stamp, command.value, expires, committed)
@@ -294,6 +294,14 @@ class PartitionRows:
     def versions_of(self, key: bytes) -> list[Version]:
         """Return the versions of a key that are kept, newest first, also expired ones. Raises Corruption."""
         return list(self.iter_versions(key))
+
+    def version_from(self, key: bytes, stamp: int) -> Version | None:
+        """Return the version of a key with this stamp; if that is not kept, the next one that is. Raises Corruption."""
+        for table in (self._dirty, self._flushing):
+            if (version := table.version_at(stamp)) is not None:
+                return version
+        later = list(takewhile(lambda version: version[0] >= stamp, self.iter_versions(key)))
+        return later[-1] if later else None
 
     def iter_versions(self, key: bytes, before: int = 0) -> Iterator[Version]:
         """Yield the same one by one. `before` is the stamp of one of them: only older ones then. Raises Corruption."""

@@ -54,6 +54,7 @@ from kvstore.node.leader.client_table import (
     Answers,
     ClientTable,
 )
+from kvstore.node.leader.edit_replies import EditReplies, KeptReply
 from kvstore.node.leader.flush import AlteredSettings, Flush, PartitionMeta
 from kvstore.node.leader.memtable import NO_WRITES, BufferedPuts, MemoryTable, columns_of
 from kvstore.node.leader.mvcc_store import COLLECTED_ROWS_MIN, History, PartitionRows
@@ -99,8 +100,11 @@ class PartitionState(PartitionRows):
         """Set while the partition is being handed over. It then serves no requests."""
         self.altered = self._meta.altered
         """The settings that the log has set; None while the partition has those of its creation."""
-        self._value_bytes_max = value_bytes_max if self.altered is None else self.altered.value_bytes_max
+        self.value_bytes_max = value_bytes_max if self.altered is None else self.altered.value_bytes_max
         self.client_table = ClientTable(engine, data, alone=alone, has_run_table=is_shared)
+        self.replies = EditReplies(engine, data)
+        self._edited = (0, 0)
+        """The position of the last entry with edits, and the size of the values that they have read."""
         self.open = OpenTransactions(engine, data)
         self.is_redoing = False
         """Whether the rows may already have what is being applied."""
@@ -117,6 +121,10 @@ class PartitionState(PartitionRows):
         """Up to where history was examined since a slice was last on disk."""
         self.deferred_free = DeferredFree()
         """Memory tables that are on disk, and can be freed."""
+
+    @property
+    def is_single_replica(self) -> bool:
+        return self._is_single_replica
 
     def set_alone(self, alone: bool) -> None:
         """Handle that the group has lost its other replicas, or got some."""
@@ -252,7 +260,7 @@ class PartitionState(PartitionRows):
         self.altered = AlteredSettings(
             change.revision, change.history_versions, change.history_seconds, change.value_bytes_max, history_from
         )
-        self._history, self._value_bytes_max = self._history.after(self.altered), change.value_bytes_max
+        self._history, self.value_bytes_max = self._history.after(self.altered), change.value_bytes_max
         return True
 
     # ── hand-overs ────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -292,10 +300,21 @@ class PartitionState(PartitionRows):
             if not self._is_single_replica:
                 raise
             return Refusal(Status.WRONG_TYPE, 0)
-        value = value_after(current[1] if current is not None else None, update, stamp, self._value_bytes_max)
+        value = value_after(current[1] if current is not None else None, update, stamp, self.value_bytes_max)
         if isinstance(value, Refusal) and value.status == Status.FAILED_CONDITION and current is not None:
             return Refusal(value.status, current[0])
         return value
+
+    def edited_bytes(self, more: int) -> int:
+        """Count `more` bytes for the edits of the entry that is being applied. Return their total."""
+        position, size = self._edited
+        self._edited = (self.last_change, more + size * (position == self.last_change))
+        return self._edited[1]
+
+    def keep_reply(self, client: int, sequence: int, stamp: int, kept: KeptReply) -> None:
+        """Keep the reply to an edit. Its size counts towards the next flush, even if the edit wrote nothing."""
+        self.replies.add(client, sequence, stamp, kept)
+        self._dirty.size_bytes += len(kept.key) + len(kept.reply)
 
     def outcome(self, client: int, sequence: int) -> Answer | None:
         """Return the answer to an operation; None if it is unknown or forgotten. Raises Corruption."""
@@ -369,6 +388,7 @@ class PartitionState(PartitionRows):
         self._flushing = self._dirty
         self._dirty, self._sorted_keys = MemoryTable(), SortedRuns()
         self.client_table.freeze()
+        self.replies.freeze()
         self.open.freeze()
 
     @property
@@ -391,12 +411,14 @@ class PartitionState(PartitionRows):
         self._collect_from = self.collect(batch, COLLECTED_ROWS_MIN + 2 * rows_max, start=self._collect_from)
         self.remove_expired(batch, rows_max)
         self.client_table.sweep(batch, self._replay_stamp, self.client_table.rows_to_sweep(rows_max))
+        self.replies.sweep(batch, self._replay_stamp, rows_max)
+        rows = self.replies.flush_slice(batch, rows_max)
+        if self.replies.has_slices:
+            return rows
         if self.client_table.has_slices:
-            rows = self.client_table.flush_slice(batch, rows_max * PARTS_PER_ROW) // PARTS_PER_ROW
+            rows += self.client_table.flush_slice(batch, rows_max * PARTS_PER_ROW) // PARTS_PER_ROW
             if self.client_table.has_slices:
                 return max(1, rows)
-        else:
-            rows = 0
         free_bytes = self._engine.free_bytes() if free_bytes is None else free_bytes
         rows += self._flush.next_slice(batch, max(1, rows_max - rows), free_bytes) + 1
         if self._flush.after.past_from > self._meta.past_from:
@@ -421,6 +443,7 @@ class PartitionState(PartitionRows):
             self.deferred_free.add(flush.keys)
             flush.table.free_memory(self.deferred_free)
         self.client_table.end_flush(self.deferred_free)
+        self.replies.end_flush()
         self._expiries.end_flush()
         return True
 

@@ -1,4 +1,4 @@
-"""Applies batches of puts, deletes and updates to the state of a partition, as `transactions.py` does transactions.
+"""Applies batches of puts, deletes, updates and edits to a partition's state, as `transactions.py` does transactions.
 
 Each command is executed at most once: a retry gets the recorded answer (`client_table.py`).
 
@@ -14,12 +14,13 @@ from kvstore.core.crdt.state import EMPTY_STATE, Refusal, apply_and_encode, deco
 from kvstore.core.errors import Corruption
 from kvstore.core.transaction_messages import Decision, DecisionForgotten, DecisionQuery, LogBatch, PrepareRequest
 from kvstore.node.leader.client_table import Answer, Answers, Window
+from kvstore.node.leader.edit_commands import apply_edit, redo_edit, with_reply
 
 if TYPE_CHECKING:
     from kvstore.node.leader.state_machine import PartitionState
 
 _PUT, _DELETE, _UPDATE = int(Kind.PUT), int(Kind.DELETE), int(Kind.UPDATE)  # members of an enum are slow to look up
-_ABSENT = int(Condition.ABSENT)
+_EDIT, _ABSENT = int(Kind.EDIT), int(Condition.ABSENT)
 
 
 def apply_batch(state: "PartitionState", batch: WriteBatch, stamp: int) -> Answers | None:
@@ -33,17 +34,21 @@ def apply_batch(state: "PartitionState", batch: WriteBatch, stamp: int) -> Answe
         return StampRun(stamp, len(batch))
     if batch.atomic:
         return _apply_atomic(state, batch, window, stamp)
+    state.replies.drop_answered(batch.client, batch.answered_below)
     answers: list[Answer] = []
     for command in batch.commands:
+        is_edit = command.kind == _EDIT
         is_new = command.sequence > window.sequence_max
         answer = None if is_new else state.client_table.find_or_ignore(batch.client, command.sequence, stamp)
         if answer is None:
-            answer = _apply_command(state, command, stamp)
+            answer = (
+                apply_edit(state, batch.client, command, stamp) if is_edit else _apply_command(state, command, stamp)
+            )
             if is_new and not answer[0]:
                 window.written(command.sequence, 1, stamp)
             else:
                 window.record_answer(command.sequence, answer)
-        answers.append(answer)
+        answers.append(with_reply(state, command, answer) if is_edit else answer)
         stamp += 1
     return answers
 
@@ -77,6 +82,8 @@ def redo_batch(state: "PartitionState", batch: WriteBatch, stamp: int) -> list[A
         if answer[0] == Status.WRITTEN and answer[1] == own and state.row_stamp(command.key) < own:
             if command.kind == Kind.UPDATE:
                 _update(state, command, own)
+            elif command.kind == Kind.EDIT:
+                redo_edit(state, command, own)
             else:
                 state.put(command, own, stamp if batch.atomic else 0)
         answers.append(answer)
@@ -155,7 +162,7 @@ def check_rows(state: "PartitionState", batch: LogBatch) -> None:
     for command in batch.commands:
         if command.sequence <= known:
             state.client_table.find(batch.client, command.sequence, state.stamp)
-        if command.condition or command.kind == Kind.UPDATE:
+        if command.condition or command.kind in (_UPDATE, _EDIT):
             state.read(command.key)
 
 

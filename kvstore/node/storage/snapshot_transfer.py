@@ -54,6 +54,7 @@ from kvstore.storage.group_metadata import (
 )
 from kvstore.storage.keys import (
     DELETING,
+    EDIT_REPLY,
     EXPIRY,
     HISTORY,
     META,
@@ -83,6 +84,7 @@ _ROW_NAMES = {
     VALUE: "value",
     OUTCOME: "outcomes",
     OUTCOME_RUNS: "outcomes",
+    EDIT_REPLY: "reply to an edit",
     TRANSACTION: "open transaction",
 }
 

@@ -20,6 +20,7 @@ from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, OperationId
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, CommitRequest, PrepareRequest
+from kvstore.core.typed_values import escape_marked
 from kvstore.core.versions import Version
 from kvstore.node.requests import Answer, Failure, PageFound, PageRequest, ReadLevel, WriteRequest, Written
 from kvstore.server.grpc_api.errors import write_error
@@ -96,7 +97,7 @@ class TransactCall:
             )
 
         for put in request.puts:
-            command = Command(0, _PUT, put.key, put.value, ttl_ms=put.ttl_ms)
+            command = Command(0, _PUT, put.key, escape_marked(put.value), ttl_ms=put.ttl_ms)
             share_of(put.keyspace, put.key).commands.append(command)
         for delete in request.deletes:
             share_of(delete.keyspace, delete.key).commands.append(Command(0, _DELETE, delete.key))

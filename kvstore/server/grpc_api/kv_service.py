@@ -22,6 +22,7 @@ from kvstore.core.crdt.updates import Verb
 from kvstore.core.errors import InvalidRequest, KvError, NotReady, RequestTooLarge
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, OperationId
+from kvstore.core.typed_values import escape_marked
 from kvstore.core.versions import Version
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE
 from kvstore.node.replicas import reaches_majority
@@ -178,7 +179,7 @@ class KvService(kv_pb2_grpc.KvServicer):
             condition = self._encoder(request.keyspace).write_condition(
                 request.key, request.if_absent, _if_version(request), request.context
             )
-            command = Command(0, _PUT, request.key, request.value, *condition, ttl_ms=request.ttl_ms)
+            command = Command(0, _PUT, request.key, escape_marked(request.value), *condition, ttl_ms=request.ttl_ms)
             return await self._write(context, request, command)
 
     async def Delete(self, request: pb.DeleteRequest, context: Context) -> pb.WriteReply:
@@ -375,7 +376,9 @@ class KvService(kv_pb2_grpc.KvServicer):
             commands = []
             for position in positions:
                 pair, number = request.pairs[position], self._operation(pb.OperationId())[1]
-                command = Command(number, _PUT, pair.key, pair.value, *conditions[position], ttl_ms=pair.ttl_ms)
+                command = Command(
+                    number, _PUT, pair.key, escape_marked(pair.value), *conditions[position], ttl_ms=pair.ttl_ms
+                )
                 commands.append(command)
             data = encode(batch_of(self._client, 0, commands, atomic=request.atomic))
             write = WriteRequest(group, data, request.acks, request.write_quorum, request.sloppy)

@@ -20,12 +20,13 @@ from kvstore.core.causality import (
 )
 from kvstore.core.change_feed import FeedChange
 from kvstore.core.commands import Condition, Result, Status, StoredRow, StoredValue, StoredVersion
-from kvstore.core.crdt.state import Refusal, error_of, merge_siblings, to_plain_value
+from kvstore.core.crdt.state import Refusal, error_of, merge_siblings
 from kvstore.core.crdt.updates import Scalar, Update, check
 from kvstore.core.errors import InvalidRequest, KvError, PreconditionFailed, SiblingsExceeded, WrongMode
 from kvstore.core.hybrid_clock import Stamp, last_stamp_at, wall_of
 from kvstore.core.ids import GroupId, Millis, TimelineId
 from kvstore.core.text_format import quoted
+from kvstore.core.typed_values import to_plain_value
 from kvstore.core.versions import NOTHING_SEEN, CausalVersion, Version
 from kvstore.placement.hashing import key_hash
 from kvstore.placement.keyspaces import Keyspace
@@ -134,7 +135,9 @@ class RecordEncoder:
                 continue
             record.exists, record.value, record.written_ms = True, to_plain_value(one.value), wall_of(Stamp(one.stamp))
             version = self._causal_version(key, one.stamp, context_for_writer(known, one.dot))
-            record.siblings.add(value=one.value, version=version, written_ms=record.written_ms, expires_ms=one.expires)
+            record.siblings.add(
+                value=record.value, version=version, written_ms=record.written_ms, expires_ms=one.expires
+            )
         if len(record.siblings) > 1:
             record.ClearField("value")
         else:

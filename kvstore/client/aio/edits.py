@@ -1,0 +1,238 @@
+"""Atomic edits of one key, hashes and sets, for asyncio. Spaces and transactions have the same methods.
+
+`core/edits.py` has the rules. A space sends an edit to the log of the key's partition; a transaction applies it to the
+value that it has read.
+"""
+
+from asyncio import sleep
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, Literal, TypeVar, overload
+
+from kvstore.client.aio.view import KeyspaceView, check_size
+from kvstore.client.keys import Key, encode_key_part
+from kvstore.client.options import Ttl, expires_ms_of, ttl_ms_of
+from kvstore.client.rpc.bulk import acquire_capacity
+from kvstore.client.rpc.request_batch import OPERATION_BYTES
+from kvstore.client.rpc.routing import Route
+from kvstore.core import edits, typed_values
+from kvstore.core.commands import EDIT_OVERHEAD_BYTES, EDITS_LEVEL, Kind, StoredValue, edits_unavailable
+from kvstore.core.edits import Edit, EditResult
+from kvstore.core.errors import InvalidRequest, Overloaded
+
+V = TypeVar("V")
+D = TypeVar("D")
+Data = str | bytes
+"""A name, a member or the value of a field. Text is encoded as UTF-8; all are returned as bytes."""
+Timeout = float | str | None
+ExpiryCondition = Literal["persistent", "expiring", "later", "earlier"]
+_CONDITIONS = ("persistent", "expiring", "later", "earlier")
+_EDIT = int(Kind.EDIT)
+BUSY_DELAY_S = 0.01
+
+
+class AsyncEditableSpace(KeyspaceView[V]):
+    """The edits of a space or a transaction. Each is atomic, and a retry returns the result of the first attempt.
+
+    They need a keyspace with a leader, and raise WrongMode in others. All raise WrongType if the key holds a value of
+    another type, and the errors of `put`.
+    """
+
+    async def edit(self, key: Key, edit: Edit, *, timeout: Timeout = None) -> EditResult:
+        """Apply any edit of `kvstore.edits`, and return its result. The codec is not used.
+
+        result = await db.edit("token", edits.Assign(b"new", if_present=True, keeps_expiry=True, returns_value=True))
+        result.changed, result.value
+        """
+        stored, deadline, data = self._stored_key(key), self._deadline(timeout), edits.encode(edit)
+        route = await self._route(deadline)
+        if route.is_causal or self._runtime.cluster_map.level < EDITS_LEVEL:
+            raise edits_unavailable(route.info.mode)
+        if len(data) > route.info.value_bytes_max + EDIT_OVERHEAD_BYTES:
+            check_size(route, stored, data)
+        return await self._apply_edit(route, stored, edit, data, deadline)
+
+    async def _apply_edit(self, route: Route, key: bytes, edit: Edit, data: bytes, deadline: float) -> EditResult:
+        runtime = self._runtime
+        while True:
+            batcher = runtime.batchers.writes(route, self._options.write_mode(route.info))
+            await acquire_capacity(runtime, route, 1, len(key) + len(data) + OPERATION_BYTES, deadline)
+            answer = batcher.add(_EDIT, key, data, 0, 0, deadline)
+            if edits.returns_string(edit):
+                batcher.seal_batch_of(key)
+            reply = await answer
+            try:
+                return edits.decode_reply(reply, key)
+            except Overloaded:  # the log has recorded this refusal, so the next attempt needs a new operation id
+                if runtime.clock() + BUSY_DELAY_S >= deadline:
+                    raise
+            await sleep(BUSY_DELAY_S * runtime.rng.random())
+
+    async def read_stored(self, key: Key, *, for_update: bool = False, timeout: Timeout = None) -> StoredValue | None:
+        """Return a value as it is stored, with its stamp and its expiry in milliseconds since 1970 (0: never).
+
+        `kvstore.core.typed_values` decodes it. `for_update` applies to transactions, as in `get_for_update`.
+        """
+        return await self._read_stored(self._stored_key(key), self._deadline(timeout), for_update)
+
+    async def _read_stored(self, key: bytes, deadline: float, for_update: bool) -> StoredValue | None:
+        batcher = await self._read_batcher(deadline, self._options)
+        if batcher.route.is_causal:
+            raise edits_unavailable(batcher.route.info.mode)
+        weight = len(key) + OPERATION_BYTES + batcher.route.value_bytes
+        await acquire_capacity(self._runtime, batcher.route, 1, weight, deadline)
+        row: StoredValue | None = await batcher.add(key, deadline, weight)
+        return row
+
+    @overload
+    async def increment(self, key: Key, amount: int = 1, *, timeout: Timeout = None) -> int: ...
+
+    @overload
+    async def increment(self, key: Key, amount: float, *, timeout: Timeout = None) -> float: ...
+
+    async def increment(self, key: Key, amount: float = 1, *, timeout: Timeout = None) -> float:
+        """Add to a number that is stored as decimal text, and return the sum. The key keeps its expiry.
+
+            await db.put("visits", b"41", ttl="1h")
+            await db.increment("visits")  # 42
+
+        A key that does not exist counts as 0. If `amount` is an int, the value must be an integer of 64 bits. Raises
+        NotANumber or NumberOutOfRange.
+        """
+        return sum_of(await self.edit(key, increment_of(amount, None), timeout=timeout))
+
+    async def append(self, key: Key, value: Data, *, timeout: Timeout = None) -> int:
+        """Append to a value, or create it. Returns the new length in bytes. The key keeps its expiry."""
+        return (await self.edit(key, edits.Append(bytes_of(value)), timeout=timeout)).number
+
+    async def swap(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: Timeout = None) -> V | None:
+        """Write a value like `put`, and return the previous one; None if the key did not exist."""
+        edit = edits.Assign(self._codec.encode(value), ttl_ms=ttl_ms_of(ttl), returns_value=True)
+        previous = (await self.edit(key, edit, timeout=timeout)).value
+        return None if previous is None else self._codec.decode(previous)
+
+    async def pop(self, key: Key, default: D | None = None, *, timeout: Timeout = None) -> V | D | None:
+        """Delete a key and return its value, or `default`. Of several concurrent calls only one gets the value."""
+        previous = (await self.edit(key, edits.Take(), timeout=timeout)).value
+        return default if previous is None else self._codec.decode(previous)
+
+    async def expire(
+        self,
+        key: Key,
+        ttl: Ttl | None = None,
+        *,
+        at: datetime | float | None = None,
+        only: ExpiryCondition | None = None,
+        timeout: Timeout = None,
+    ) -> bool:
+        """Let a value expire after `ttl`, or `at` a time. Returns False if the key does not exist or `only` is not met.
+
+            await db.expire("session:1", "30m")
+            await db.expire("offer", at=midnight, only="earlier")
+
+        `at` is a datetime with a time zone, or seconds since 1970; a time in the past deletes the key. `only` is
+        `persistent` (the value has no expiry), `expiring` (it has one), `later` or `earlier` (than its expiry).
+        """
+        if (ttl is None) == (at is None):
+            raise InvalidRequest("expire takes either a ttl or `at`; `persist` removes an expiry")
+        if only is not None and only not in _CONDITIONS:
+            raise InvalidRequest(f"only={only!r} does not exist; choose one of: {', '.join(_CONDITIONS)}")
+        edit = edits.Expire(ttl_ms_of(ttl), expires_ms_of(at), *(only == each for each in _CONDITIONS))
+        return (await self.edit(key, edit, timeout=timeout)).changed
+
+    async def persist(self, key: Key, *, timeout: Timeout = None) -> bool:
+        """Remove the expiry of a value. Returns whether it had one."""
+        return (await self.edit(key, edits.Expire(), timeout=timeout)).changed
+
+    def hash(self, key: Key) -> "AsyncHash":
+        """Return a handle of a hash, as Redis clients use it: `await db.hash("user:1").update({"name": "Ada"})`."""
+        return AsyncHash(self, key)
+
+    def members(self, key: Key) -> "AsyncMembers":
+        """Return a handle of a set, as Redis clients use it: `await db.members("online").add("ada")`."""
+        return AsyncMembers(self, key)
+
+
+class AsyncContainer:
+    """A hash or a set: one value with one expiry, up to the size limit of the keyspace. The empty one is deleted."""
+
+    def __init__(self, space: AsyncEditableSpace[Any], key: Key) -> None:
+        self._space, self._key = space, key
+
+    async def _read(self, timeout: Timeout) -> bytes | None:
+        row = await self._space.read_stored(self._key, timeout=timeout)
+        return None if row is None else row.value
+
+    async def _count(self, edit: Edit, timeout: Timeout) -> int:
+        return (await self._space.edit(self._key, edit, timeout=timeout)).number
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._key!r}>"
+
+
+class AsyncHash(AsyncContainer):
+    """Fields with names and values."""
+
+    async def value(self, *, timeout: Timeout = None) -> dict[bytes, bytes]:
+        """Return all fields; none if the key does not exist."""
+        return typed_values.fields_of(await self._read(timeout))
+
+    async def get(self, name: Data, *, timeout: Timeout = None) -> bytes | None:
+        """Return the value of one field; None if it does not exist."""
+        return typed_values.fields_of(await self._read(timeout), [bytes_of(name)]).get(bytes_of(name))
+
+    async def update(self, fields: Mapping[Any, Data], *, if_absent: bool = False, timeout: Timeout = None) -> int:
+        """Write fields; with `if_absent` only those that do not exist. Returns the number of new ones."""
+        encoded = {bytes_of(name): bytes_of(value) for name, value in fields.items()}
+        return await self._count(edits.SetFields(encoded, if_absent), timeout)
+
+    async def remove(self, *names: Data, timeout: Timeout = None) -> int:
+        """Delete fields. Returns the number of those that existed."""
+        return await self._count(edits.DeleteFields(list(map(bytes_of, names))), timeout)
+
+    @overload
+    async def increment(self, name: Data, amount: int = 1, *, timeout: Timeout = None) -> int: ...
+
+    @overload
+    async def increment(self, name: Data, amount: float, *, timeout: Timeout = None) -> float: ...
+
+    async def increment(self, name: Data, amount: float = 1, *, timeout: Timeout = None) -> float:
+        """Add to a field as `increment` of a space adds to a key, and return the sum."""
+        return sum_of(await self._space.edit(self._key, increment_of(amount, bytes_of(name)), timeout=timeout))
+
+
+class AsyncMembers(AsyncContainer):
+    """A set of members. Unlike the CRDT of `set`, it needs a leader, can expire, and counts what each call changes."""
+
+    async def value(self, *, timeout: Timeout = None) -> set[bytes]:
+        """Return all members; none if the key does not exist."""
+        return set(typed_values.members_of(await self._read(timeout)))
+
+    async def contains(self, member: Data, *, timeout: Timeout = None) -> bool:
+        """Return whether the set has a member."""
+        return bool(typed_values.members_of(await self._read(timeout), [bytes_of(member)]))
+
+    async def add(self, *members: Data, timeout: Timeout = None) -> int:
+        """Add members. Returns the number of new ones."""
+        return await self._count(edits.AddMembers(list(map(bytes_of, members))), timeout)
+
+    async def remove(self, *members: Data, timeout: Timeout = None) -> int:
+        """Remove members. Returns the number of those that existed."""
+        return await self._count(edits.RemoveMembers(list(map(bytes_of, members))), timeout)
+
+
+def bytes_of(data: Data) -> bytes:
+    """Raises InvalidRequest."""
+    if not isinstance(data, str | bytes | bytearray | memoryview):
+        raise InvalidRequest(f"expected str or bytes, got {type(data).__name__}")
+    return encode_key_part(data)
+
+
+def increment_of(amount: float, field: bytes | None) -> Edit:
+    if isinstance(amount, float):
+        return edits.IncrementFloat(str(amount).encode(), field)
+    return edits.Increment(amount, field)
+
+
+def sum_of(result: EditResult) -> float:
+    return result.number if result.value is None else float(result.value)

@@ -1,0 +1,168 @@
+"""Generated from kvstore/client/aio/edits.py by tests/conventions/regenerate.py: do not edit."""
+
+from collections.abc import Mapping
+from datetime import datetime
+from typing import Any, Generic, TypeVar, overload
+
+from kvstore.client.aio.edits import (
+    AsyncContainer,
+    AsyncEditableSpace,
+    AsyncHash,
+    AsyncMembers,
+    Data,
+    ExpiryCondition,
+    Timeout,
+)
+from kvstore.client.keys import Key
+from kvstore.client.options import Ttl
+from kvstore.client.sync.loop_thread import Handle
+from kvstore.core.commands import StoredValue
+from kvstore.core.edits import Edit, EditResult
+
+V = TypeVar("V")
+D = TypeVar("D")
+
+
+class EditableSpace(Handle, Generic[V]):
+    """The edits of a space or a transaction. Each is atomic, and a retry returns the result of the first attempt.
+
+    They need a keyspace with a leader, and raise WrongMode in others. All raise WrongType if the key holds a value of
+    another type, and the errors of `put`.
+    """
+
+    _inner: AsyncEditableSpace[V]
+
+    def edit(self, key: Key, edit: Edit, *, timeout: Timeout = None) -> EditResult:
+        """Apply any edit of `kvstore.edits`, and return its result. The codec is not used.
+
+        result = db.edit("token", edits.Assign(b"new", if_present=True, keeps_expiry=True, returns_value=True))
+        result.changed, result.value
+        """
+        return self._thread.run(self._inner.edit(key, edit, timeout=timeout))
+
+    def read_stored(self, key: Key, *, for_update: bool = False, timeout: Timeout = None) -> StoredValue | None:
+        """Return a value as it is stored, with its stamp and its expiry in milliseconds since 1970 (0: never).
+
+        `kvstore.core.typed_values` decodes it. `for_update` applies to transactions, as in `get_for_update`.
+        """
+        return self._thread.run(self._inner.read_stored(key, for_update=for_update, timeout=timeout))
+
+    @overload
+    def increment(self, key: Key, amount: int = 1, *, timeout: Timeout = None) -> int: ...
+
+    @overload
+    def increment(self, key: Key, amount: float, *, timeout: Timeout = None) -> float: ...
+
+    def increment(self, key: Key, amount: float = 1, *, timeout: Timeout = None) -> float:
+        """Add to a number that is stored as decimal text, and return the sum. The key keeps its expiry.
+
+            db.put("visits", b"41", ttl="1h")
+            db.increment("visits")  # 42
+
+        A key that does not exist counts as 0. If `amount` is an int, the value must be an integer of 64 bits. Raises
+        NotANumber or NumberOutOfRange.
+        """
+        return self._thread.run(self._inner.increment(key, amount, timeout=timeout))
+
+    def append(self, key: Key, value: Data, *, timeout: Timeout = None) -> int:
+        """Append to a value, or create it. Returns the new length in bytes. The key keeps its expiry."""
+        return self._thread.run(self._inner.append(key, value, timeout=timeout))
+
+    def swap(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: Timeout = None) -> V | None:
+        """Write a value like `put`, and return the previous one; None if the key did not exist."""
+        return self._thread.run(self._inner.swap(key, value, ttl=ttl, timeout=timeout))
+
+    def pop(self, key: Key, default: D | None = None, *, timeout: Timeout = None) -> V | D | None:
+        """Delete a key and return its value, or `default`. Of several concurrent calls only one gets the value."""
+        return self._thread.run(self._inner.pop(key, default, timeout=timeout))
+
+    def expire(
+        self,
+        key: Key,
+        ttl: Ttl | None = None,
+        *,
+        at: datetime | float | None = None,
+        only: ExpiryCondition | None = None,
+        timeout: Timeout = None,
+    ) -> bool:
+        """Let a value expire after `ttl`, or `at` a time. Returns False if the key does not exist or `only` is not met.
+
+            db.expire("session:1", "30m")
+            db.expire("offer", at=midnight, only="earlier")
+
+        `at` is a datetime with a time zone, or seconds since 1970; a time in the past deletes the key. `only` is
+        `persistent` (the value has no expiry), `expiring` (it has one), `later` or `earlier` (than its expiry).
+        """
+        return self._thread.run(self._inner.expire(key, ttl, at=at, only=only, timeout=timeout))
+
+    def persist(self, key: Key, *, timeout: Timeout = None) -> bool:
+        """Remove the expiry of a value. Returns whether it had one."""
+        return self._thread.run(self._inner.persist(key, timeout=timeout))
+
+    def hash(self, key: Key) -> "Hash":
+        """Return a handle of a hash, as Redis clients use it: `db.hash("user:1").update({"name": "Ada"})`."""
+        return Hash(self._inner.hash(key), self._thread)
+
+    def members(self, key: Key) -> "Members":
+        """Return a handle of a set, as Redis clients use it: `db.members("online").add("ada")`."""
+        return Members(self._inner.members(key), self._thread)
+
+
+class Container(Handle):
+    """A hash or a set: one value with one expiry, up to the size limit of the keyspace. The empty one is deleted."""
+
+    _inner: AsyncContainer
+
+
+class Hash(Container):
+    """Fields with names and values."""
+
+    _inner: AsyncHash
+
+    def value(self, *, timeout: Timeout = None) -> dict[bytes, bytes]:
+        """Return all fields; none if the key does not exist."""
+        return self._thread.run(self._inner.value(timeout=timeout))
+
+    def get(self, name: Data, *, timeout: Timeout = None) -> bytes | None:
+        """Return the value of one field; None if it does not exist."""
+        return self._thread.run(self._inner.get(name, timeout=timeout))
+
+    def update(self, fields: Mapping[Any, Data], *, if_absent: bool = False, timeout: Timeout = None) -> int:
+        """Write fields; with `if_absent` only those that do not exist. Returns the number of new ones."""
+        return self._thread.run(self._inner.update(dict(fields), if_absent=if_absent, timeout=timeout))
+
+    def remove(self, *names: Data, timeout: Timeout = None) -> int:
+        """Delete fields. Returns the number of those that existed."""
+        return self._thread.run(self._inner.remove(*names, timeout=timeout))
+
+    @overload
+    def increment(self, name: Data, amount: int = 1, *, timeout: Timeout = None) -> int: ...
+
+    @overload
+    def increment(self, name: Data, amount: float, *, timeout: Timeout = None) -> float: ...
+
+    def increment(self, name: Data, amount: float = 1, *, timeout: Timeout = None) -> float:
+        """Add to a field as `increment` of a space adds to a key, and return the sum."""
+        return self._thread.run(self._inner.increment(name, amount, timeout=timeout))
+
+
+class Members(Container):
+    """A set of members. Unlike the CRDT of `set`, it needs a leader, can expire, and counts what each call changes."""
+
+    _inner: AsyncMembers
+
+    def value(self, *, timeout: Timeout = None) -> set[bytes]:
+        """Return all members; none if the key does not exist."""
+        return self._thread.run(self._inner.value(timeout=timeout))
+
+    def contains(self, member: Data, *, timeout: Timeout = None) -> bool:
+        """Return whether the set has a member."""
+        return self._thread.run(self._inner.contains(member, timeout=timeout))
+
+    def add(self, *members: Data, timeout: Timeout = None) -> int:
+        """Add members. Returns the number of new ones."""
+        return self._thread.run(self._inner.add(*members, timeout=timeout))
+
+    def remove(self, *members: Data, timeout: Timeout = None) -> int:
+        """Remove members. Returns the number of those that existed."""
+        return self._thread.run(self._inner.remove(*members, timeout=timeout))
