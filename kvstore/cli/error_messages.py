@@ -34,6 +34,7 @@ REMEDIES = {
     "NotReady": "try again in a moment, or connect to another node",
     "MergeFunctionMissing": "kvstore status shows which nodes lack the function or rejected it, and why",
     "NotConnected": "start a cluster with: kvstore local up; or give its address with -c kv://HOST:PORT or KVSTORE_URL",
+    "TlsError": "with TLS the address is kvs://HOST:PORT?ca=FILE, and &cert=FILE&key=FILE for a client certificate",
     "DeadlineExceeded": "try again, or allow more time with --timeout 10s",
     "OutcomeUnknown": "try again; with --if-version or --if-absent the write cannot be applied twice",
     "Overloaded": "try again with fewer concurrent requests",

@@ -1,6 +1,7 @@
 """Connection settings: from a URL, KVSTORE_* variables, a profile, a local cluster, or the default port.
 
-A URL is `kv://host1:7401,host2:7401/carts?consistency=leader&timeout=2s`. The variables are:
+A URL is `kv://host1:7401,host2:7401/carts?consistency=leader&timeout=2s`. With `kvs://` the connections use
+TLS, and the parameters `ca`, `cert` and `key` name PEM files. The variables are:
 
     KVSTORE_URL            kv://… or the name of a cluster running on this machine
     KVSTORE_URL_CLUSTER    "NAME TIMELINE URL", from `kvstore local env`: the client refuses any other cluster at the
@@ -9,6 +10,7 @@ A URL is `kv://host1:7401,host2:7401/carts?consistency=leader&timeout=2s`. The v
     KVSTORE_KEYSPACE, KVSTORE_TIMEOUT; leader mode: KVSTORE_CONSISTENCY, KVSTORE_ACKS, KVSTORE_MAX_STALENESS;
     leaderless: KVSTORE_READ, KVSTORE_WRITE, KVSTORE_SLOPPY
     KVSTORE_ZONE           the zone of this client, whose replicas are preferred
+    KVSTORE_TLS_CA, KVSTORE_TLS_CERT, KVSTORE_TLS_KEY     the files that a kvs:// URL does not name
 
 The file is $XDG_CONFIG_HOME/kvstore/config.toml, or ~/.config/kvstore/config.toml:
 
@@ -33,12 +35,14 @@ import msgspec
 
 from kvstore.client.discovery import RunningCluster, is_alive, registered
 from kvstore.client.options import Options, flag_of
-from kvstore.core.errors import ConfigError, InvalidRequest, NotYetAvailable
+from kvstore.core.errors import ConfigError, InvalidRequest
+from kvstore.tls.certificates import FilePath, TlsFiles
 
 PORT_DEFAULT = 7401
 URL_DEFAULT = f"kv://127.0.0.1:{PORT_DEFAULT}"
 KEYSPACE_DEFAULT = "default"
 _SETTINGS = ("consistency", "acks", "timeout", "max_staleness", "read", "write", "sloppy", "zone")
+_TLS_SETTINGS = ("ca", "cert", "key")
 _EXPECTED_FORM = f"expected kv://HOST:PORT[,HOST:PORT…]/[KEYSPACE][?{'=…&'.join(_SETTINGS)}=…]"
 OPTIONS_DEFAULT = Options()
 _ENDPOINT = re.compile(r"""(?P<host>\[(?P<ipv6>[^\]]+)\]|[^\s:;|\\"'<>\[\]]+)(?::(?P<port>[^:]*))?""")
@@ -55,10 +59,30 @@ class Target:
     """The zone of the client: replicas in this zone are preferred."""
     local: RunningCluster | None = None
     """The registration that the endpoints come from; the client then refuses any other cluster."""
+    tls: TlsFiles | None = None
+    """None: the connections are plain."""
+
+    @property
+    def scheme(self) -> str:
+        return "kv" if self.tls is None else "kvs"
+
+    def tls_files(
+        self, ca: FilePath | None = None, cert: FilePath | None = None, key: FilePath | None = None
+    ) -> TlsFiles | None:
+        """Return the files for TLS: the given ones, else those of the URL, else those of the environment.
+
+        Raises InvalidRequest if files are given for a plain URL.
+        """
+        if self.tls is None:
+            if ca or cert or key:
+                raise InvalidRequest(f"{self} does not use TLS: write kvs:// to use the certificates")
+            return None
+        files = TlsFiles().overridden(*(os.environ.get(f"KVSTORE_TLS_{name.upper()}") for name in _TLS_SETTINGS))
+        return files.overridden(self.tls.ca, self.tls.cert, self.tls.key).overridden(ca, cert, key)
 
     def __str__(self) -> str:
         path = "/" if self.keyspace == KEYSPACE_DEFAULT else f"/{self.keyspace}"
-        return f"kv://{','.join(self.endpoints)}{path}"
+        return f"{self.scheme}://{','.join(self.endpoints)}{path}"
 
 
 def parse_url(url: str, options: Options = OPTIONS_DEFAULT) -> Target:
@@ -77,16 +101,20 @@ def parse_url(url: str, options: Options = OPTIONS_DEFAULT) -> Target:
     hosts, _, path = place.partition("/")
     if "@" in hosts:
         raise InvalidRequest("a kv:// URL carries no user name or password; leave out everything up to the @")
-    if scheme.lower() == "kvs":
-        raise NotYetAvailable("TLS (kvs://) is not yet available; use kv:// on a network you trust")
-    if scheme.lower() != "kv" or (not mark and place.lower().startswith(("kv:/", "kv//"))):
+    if scheme.lower() not in ("kv", "kvs") or (
+        not mark and place.lower().startswith(("kv:/", "kv//", "kvs:/", "kvs//"))
+    ):
         raise InvalidRequest(f"{url!r}: the scheme is {scheme if mark else place[:4]!r}; {_EXPECTED_FORM}")
     endpoints = tuple(dict.fromkeys(endpoint_of(part) for part in hosts.split(",") if part.strip()))
     if not endpoints:
         raise InvalidRequest(f"{url!r} names no host; {_EXPECTED_FORM}")
     keyspace = unquote(path.strip("/")) or KEYSPACE_DEFAULT
     settings = _settings(url, query)
-    return Target(endpoints, keyspace, _options(settings, options), settings.get("zone", ""))
+    files = TlsFiles(*(settings.get(name, "") for name in _TLS_SETTINGS))
+    if scheme.lower() == "kv" and files != TlsFiles():
+        raise InvalidRequest("a kv:// URL does not use TLS: write kvs:// to use the certificates")
+    tls = files if scheme.lower() == "kvs" else None
+    return Target(endpoints, keyspace, _options(settings, options), settings.get("zone", ""), tls=tls)
 
 
 def endpoint_of(text: str) -> str:
@@ -117,8 +145,10 @@ def _is_ipv6(text: str) -> bool:
 def _settings(url: str, query: str) -> dict[str, str]:
     settings = dict(parse_qsl(query, keep_blank_values=True))
     for name in settings:
-        if name not in _SETTINGS:
-            raise InvalidRequest(f"{url!r}: there is no setting {name!r}; known: {', '.join(_SETTINGS)}")
+        if name not in _SETTINGS + _TLS_SETTINGS:
+            raise InvalidRequest(
+                f"{url!r}: there is no setting {name!r}; known: {', '.join(_SETTINGS + _TLS_SETTINGS)}"
+            )
     return settings
 
 
@@ -240,7 +270,7 @@ def _cluster_of_url(environment: Mapping[str, str]) -> RunningCluster | None:
             # KVSTORE_URL, so that it can be given to connect to whatever cluster is there.
             known = next((cluster for cluster in registered() if cluster.name == name), None)
             known = known or RunningCluster(name, url, pid=0, dir="", created=0.0, timeline=int(timeline))
-            return msgspec.structs.replace(known, url=f"{url}/")
+            return msgspec.structs.replace(known, url=url.replace("/?", "//?") if "/?" in url else f"{url}/")
     return None
 
 

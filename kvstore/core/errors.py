@@ -16,7 +16,7 @@ status of the command line.
     ├── HistoryGone                     the requested history is not kept any more
     │   └── FeedCompacted               … the changes after the cursor of a watch
     ├── Unavailable                     (also ConnectionError)
-    │   ├── QuorumUnreachable · QuorumNotMet · NoLeader · NotConnected · NotReady · MergeFunctionMissing
+    │   ├── QuorumUnreachable · QuorumNotMet · NoLeader · NotConnected · NotReady · MergeFunctionMissing · TlsError
     ├── DeadlineExceeded                (also TimeoutError)
     ├── OutcomeUnknown                  the write was in progress when leadership changed
     ├── ChangeIncomplete                a change of a keyspace or of the members has not reached its end
@@ -195,6 +195,10 @@ class MergeFunctionMissing(Unavailable, definite=True, retryable=True, exit_code
 
 class NotConnected(Unavailable, definite=True, retryable=True, exit_code=8):
     """No node of the cluster could be reached; nothing was sent."""
+
+
+class TlsError(Unavailable, definite=True, exit_code=8):
+    """A certificate was refused, or only one side uses TLS; nothing was sent."""
 
 
 class DeadlineExceeded(KvError, TimeoutError, definite=False, retryable=True, exit_code=6):

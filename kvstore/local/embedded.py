@@ -20,7 +20,7 @@ from typing import TypeVar
 import grpc
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.client.config import KEYSPACE_DEFAULT, parse_url
+from kvstore.client.config import KEYSPACE_DEFAULT, Target, parse_url
 from kvstore.client.keys import encode_key_part
 from kvstore.client.rpc.grpc_transport import OPTIONS, call_error
 from kvstore.client.rpc.runtime import register_fork_aware
@@ -48,6 +48,7 @@ from kvstore.server.grpc_api.retry import commit_change
 from kvstore.server.home_cluster import HomeClusterClient
 from kvstore.server.main import open_runtime
 from kvstore.server.runtime import NodeRuntime
+from kvstore.tls.channels import find_tls_error, open_channel
 from kvstore.v1 import admin_pb2, admin_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_request, encode_reply
@@ -67,6 +68,11 @@ class JoinOptions:
     name: str = ""
     rejoin: bool = False
 
+    @property
+    def tls_paths(self) -> tuple[str, str, str] | None:
+        files = parse_url(self.url).tls_files()
+        return None if files is None else (files.ca, files.cert, files.key)
+
 
 async def join(runtime: NodeRuntime, links: HomeClusterClient, options: JoinOptions) -> None:
     """Create the keyspace in the embedded database, unless it exists. Raises KvError."""
@@ -85,12 +91,14 @@ async def join(runtime: NodeRuntime, links: HomeClusterClient, options: JoinOpti
             f"{existing.name!r} was joined with prefix {existing.home.prefix!r}, which is fixed: join "
             "from another folder"
         )
-    elif options.rejoin:
-        await links.rejoin(existing.name, name_of(options))
+    else:
+        await links.use_tls(existing.name, options.tls_paths)
+        if options.rejoin:
+            await links.rejoin(existing.name, name_of(options))
 
 
 async def _create_keyspace(runtime: NodeRuntime, options: JoinOptions) -> None:
-    ring = await fetch_ring(parse_url(options.url).endpoints)
+    ring = await fetch_ring(parse_url(options.url))
     original = ring.keyspace(options.keyspace)
     if original.settings.mode != "multileader":
         raise WrongMode(
@@ -113,6 +121,7 @@ def describe_home(ring: Ring, keyspace: Keyspace, options: JoinOptions, place: s
         session=secrets.randbits(63) | 1,
         place=place,
         epoch=ring.epoch,
+        tls=options.tls_paths,
     )
 
 
@@ -122,16 +131,18 @@ def name_of(options: JoinOptions) -> NodeId:
     return NodeId(options.name or f"{host}-{secrets.token_hex(3)}")
 
 
-async def fetch_ring(endpoints: tuple[str, ...]) -> Ring:
+async def fetch_ring(target: Target) -> Ring:
     """Return the ring, from the first node that answers. Raises NotConnected, or the error of the last node."""
     error: KvError = NotConnected("no node of the cluster was named")
-    for address in endpoints:
-        async with grpc.aio.insecure_channel(address, options=OPTIONS) as channel:
+    files = target.tls_files()
+    certificates = None if files is None else files.load()
+    for address in target.endpoints:
+        async with open_channel(address, certificates, OPTIONS) as channel:
             try:
                 stub = admin_pb2_grpc.AdminStub(channel)
                 return decode_ring(await stub.GetRing(admin_pb2.GetRingRequest(), timeout=REQUEST_S_MAX))
             except grpc.aio.AioRpcError as broken:
-                error = call_error(broken, address)
+                error = await find_tls_error(broken, address, certificates) or call_error(broken, address)
     if isinstance(error, NotConnected):
         raise NotConnected(f"{error}; a database that joins must reach the cluster once") from error
     raise error

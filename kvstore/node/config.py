@@ -26,6 +26,7 @@ from kvstore.node.config_schema import (
     Name,
     OptionalName,
     Origins,
+    PemFile,
     References,
     Section,
     as_table,
@@ -93,6 +94,33 @@ class HttpConfig(Section):
     def check_section(self) -> None:
         object.__setattr__(self, "cors_origins", tuple(self.cors_origins))  # TOML has lists
         object.__setattr__(self, "hosts", tuple(self.hosts))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TlsConfig(Section):
+    """`[tls]`: PEM files, relative to the folder of the configuration. With them every listener uses TLS."""
+
+    TABLE: ClassVar[str] = "tls"
+    ca: PemFile = ""
+    """The authorities that sign the certificates of nodes and clients."""
+    cert: PemFile = ""
+    key: PemFile = ""
+    """Empty: it is in the file of the certificate."""
+    transitional: bool = False
+    """Also accept plain connections, and dial peers without TLS in plain, while a cluster changes to TLS."""
+    expiry_warning_days: Annotated[int, Meta(ge=0, le=3_650)] = 30
+
+    @property
+    def is_enabled(self) -> bool:
+        return bool(self.cert)
+
+    def check_section(self) -> None:
+        for name in ("ca", "cert"):
+            if (self.ca or self.cert or self.key or self.transitional) and not getattr(self, name):
+                raise ConfigError(f"tls.{name}: expected a PEM file, but it is missing; `kvstore cert` makes them")
+        for name in ("ca", "cert", "key"):
+            if "-----" in getattr(self, name):
+                raise ConfigError(f"tls.{name}: expected the name of a PEM file, got its content")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -369,6 +397,7 @@ class NodeConfig:
     listen: ListenConfig | None = None
     framed: FramedConfig = field(default_factory=FramedConfig)
     http: HttpConfig = field(default_factory=HttpConfig)
+    tls: TlsConfig = field(default_factory=TlsConfig)
     raft: RaftConfig = field(default_factory=RaftConfig)
     storage: StorageConfig = field(default_factory=StorageConfig)
     limits: LimitsConfig = field(default_factory=LimitsConfig)

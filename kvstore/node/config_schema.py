@@ -29,6 +29,7 @@ OptionalName = Annotated[
     ),
 ]
 Folder = Annotated[str, Meta(min_length=1, description='a folder such as "./n1"')]
+PemFile = Annotated[str, Meta(description='a file such as "certs/n1.pem"')]
 Address = Annotated[
     str,
     Meta(

@@ -119,6 +119,8 @@ class Node:
         self.ledger_hand_over = LedgerHandOver(self)
         self.clock_rejections = ClockRefusals()
         self.damage: list[str] = []
+        self.warnings: list[str] = []
+        """What an operator should change, though the node is healthy. The server sets them."""
         self.refused_peers: dict[NodeId, str] = {}
         """Peers whose connections were refused, and the reasons."""
         self.operations = {"write": 0, "read": 0, "page": 0, "outcome": 0}

@@ -213,6 +213,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     unlisted: dict[int, int] = {}
     """Partitions that `groups` leaves out, by their Raft group. They have the state of its listed ones."""
     keyspaces: int = 0
+    warnings: list[str] = []
+    """What an operator should change, though the node is healthy: certificates, and missing protection."""
     members: dict[str, MemberStatus] = {}
     moves: list[MoveStatus] = []
     partitions_lacking_replicas: int = 0
@@ -283,6 +285,7 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
         outside=offline_leaders_status(node),
         format_level=node.level_raise.status,
         unlisted=unlisted,
+        warnings=node.warnings,
         keyspaces=len(node.groups.metadata.keyspaces),
         members=members_status(node),
         moves=moves_status(node),

@@ -148,6 +148,8 @@ class HomeCluster(msgspec.Struct, frozen=True, array_like=True):
     """Path of the folder when it was last opened. Under another path it is a copy, which writes under a new name."""
     epoch: int = 0
     """The cluster's epoch at which `nodes` and `replicas` were read."""
+    tls: tuple[str, str, str] | None = None
+    """Paths of the CA, the certificate and the key, if the connections use TLS."""
 
     def with_table(self, table: HomeTable) -> "HomeCluster":
         """Return the record with the nodes and replicas of a table, if that is newer."""

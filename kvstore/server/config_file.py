@@ -8,15 +8,17 @@ from kvstore.node.config import AuthConfig, NodeConfig, parse_config
 
 
 def read_config(path: str | Path) -> NodeConfig:
-    """Read a node's configuration. A relative `node.data` is resolved from the folder of the file. Raises
-    ConfigError.
-    """
+    """Read a node's configuration. Relative paths are resolved from the folder of the file. Raises ConfigError."""
     file = Path(path)
     config = parse_config(read_text(file), str(file))
     if password_file := config.auth.root_password_file:
         config = replace(config, auth=AuthConfig(root_password_file=str(file.absolute().parent / password_file)))
     data = (file.absolute().parent / config.node.data).resolve()
-    return replace(config, node=replace(config.node, data=str(data)))
+    # not resolved: a renewal may change where a symbolic link leads
+    tls = config.tls
+    ca, cert, key = (path and str(file.absolute().parent / path) for path in (tls.ca, tls.cert, tls.key))
+    tls = replace(tls, ca=ca, cert=cert, key=key)
+    return replace(config, node=replace(config.node, data=str(data)), tls=tls)
 
 
 def read_text(path: str | Path) -> str:

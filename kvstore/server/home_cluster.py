@@ -22,10 +22,12 @@ import msgspec
 from kvstore.core.causality import Context, descends
 from kvstore.core.errors import (
     ClonedLeader,
+    ConfigError,
     InvalidRequest,
     KvError,
     NotConnected,
     NotReady,
+    TlsError,
     WrongCluster,
 )
 from kvstore.core.ids import NodeId
@@ -38,7 +40,10 @@ from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.server.grpc_api.retry import commit_change
+from kvstore.server.joining import error_of
 from kvstore.server.offline_sync import OPTIONS, SyncStream
+from kvstore.tls.certificates import Certificates, TlsFiles
+from kvstore.tls.channels import find_tls_error, open_channel
 from kvstore.v1 import sync_pb2 as pb
 from kvstore.v1 import sync_pb2_grpc
 from kvstore.wire.client_messages import decode_failure
@@ -67,6 +72,8 @@ class HomeClusterClient:
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self.refused: dict[str, KvError] = {}
         """By keyspace, the error with which its cluster refused this leader."""
+        self._tls_errors: dict[tuple[str, str], KvError] = {}
+        """By keyspace and address, why TLS kept the last connection from opening."""
         self._is_offline = False
         """Whether the application has switched synchronization off."""
         self.addresses: dict[str, tuple[str, ...]] = {}
@@ -211,15 +218,42 @@ class HomeClusterClient:
     @contextlib.asynccontextmanager
     async def _connect(self, name: str, address: str) -> AsyncIterator[Any]:
         """Open a stream, and store what the welcome contains."""
-        async with grpc.aio.insecure_channel(address, options=OPTIONS) as channel:
+        certificates = self._certificates_of(name, address)
+        async with open_channel(address, certificates, OPTIONS) as channel:
             stream = sync_pb2_grpc.SyncStub(channel).Lead()
-            await stream.write(pb.SyncMessage(hello=self._hello(self._keyspace(name)[1])))
-            async with asyncio.timeout(WELCOME_S_MAX):
-                first = await self._read(name, stream)
+            try:
+                with contextlib.suppress(*STREAM_ERRORS):  # reading reports the reason
+                    await stream.write(pb.SyncMessage(hello=self._hello(self._keyspace(name)[1])))
+                async with asyncio.timeout(WELCOME_S_MAX):
+                    first = await self._read(name, stream)
+            except grpc.aio.AioRpcError as error:
+                cause = await find_tls_error(error, address, certificates) or error_of(error)
+                if isinstance(cause, TlsError):
+                    self._on_tls_error(name, address, cause)
+                raise
+            self._tls_errors.pop((name, address), None)
             if first is grpc.aio.EOF:
                 raise NotConnected(f"{address} closed the stream")
             await self._change_home(name, _as_accepted)
             yield stream
+
+    def _certificates_of(self, name: str, address: str) -> Certificates | None:
+        """Read the files for a connection, if it uses TLS. Raises ConfigError."""
+        paths = self._keyspace(name)[1].tls
+        try:
+            return None if paths is None else TlsFiles(*paths).load()
+        except ConfigError as error:
+            self._on_tls_error(name, address, error)
+            raise
+
+    def _on_tls_error(self, name: str, address: str, error: KvError) -> None:
+        if (name, address) not in self._tls_errors:
+            log.warning("%s is not synchronized with %s: %s", name, address, error)
+        self._tls_errors[name, address] = error
+
+    async def use_tls(self, name: str, paths: tuple[str, str, str] | None) -> None:
+        """Store the files for the next connections; None makes them plain."""
+        await self._change_home(name, lambda home: msgspec.structs.replace(home, tls=paths))
 
     async def _read(self, name: str, stream: Any) -> Any:
         """Return the next message, after storing its table. Raises the error that ends the stream, if it has one."""
@@ -264,7 +298,7 @@ class HomeClusterClient:
         call.
 
         For each partition, at least one of its nodes must be connected, and all connected ones must be in sync. Raises
-        KvError if the cluster refuses this leader. Waits forever if the cluster cannot be reached.
+        KvError if the cluster refuses this leader, or TLS fails at all nodes. Waits forever if it cannot be reached.
         """
         if self._is_offline:
             raise NotConnected("the database is set offline; local writes are kept and sent later")
@@ -281,7 +315,16 @@ class HomeClusterClient:
 
     async def _wait_in_sync(self, name: str, barriers: "list[SyncBarrier]") -> None:
         queried: set[NodeId] = set()
+        former = list(self._tls_errors.values())
         while True:
+            _, home = self._keyspace(name)
+            errors = [
+                self._tls_errors.get((name, node.client_address))
+                for node in home.nodes
+                if node.id in home.replica_nodes
+            ]
+            if errors and errors[0] and all(error and error not in former for error in errors):
+                raise errors[0]
             if name in self.refused:
                 raise self.refused[name]
             up = {peer for barrier in barriers for peer in barrier.replica.sources}

@@ -16,6 +16,7 @@ import h11
 
 from kvstore.core.errors import Overloaded, RequestTooLarge
 from kvstore.server.http_messages import HttpError, Request, Response, error_response
+from kvstore.server.tls.origin import origin_of
 
 HEAD_BYTES_MAX: Final = 48 << 10
 """Leaves room for the cursor of a watch, which grows with the number of partitions."""
@@ -57,6 +58,7 @@ class HttpConnection:
         self._parser = h11.Connection(h11.SERVER)
         """A new one for each request."""
         self._reserved_bytes = 0
+        self._origin = origin_of(writer.transport)
         self.is_busy = False
         """Whether a response is due that is not a stream."""
         writer.transport.set_write_buffer_limits(1)  # so that `drain` waits for the last bytes
@@ -118,8 +120,8 @@ class HttpConnection:
             path=path,
             query=query,
             headers={name: ", ".join(values) for name, values in headers.items()},
-            address="{}:{}".format(*self._writer.get_extra_info("peername") or ("unknown", 0)),
-            certificate_name="",
+            address=self._origin.address,
+            certificate_name=self._origin.certificate_name,
             read_body=lambda: self._read_body(length),
             reserve=self._reserve,
         )

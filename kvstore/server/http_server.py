@@ -28,6 +28,7 @@ from kvstore.server.http_messages import (
     problem_response,
 )
 from kvstore.server.runtime import NodeRuntime
+from kvstore.server.tls.listener import TlsListener
 
 log = logging.getLogger("kvstore.server.http")
 
@@ -35,6 +36,10 @@ CLOSE_GRACE_S: Final = 1.0
 """Seconds for running requests to be answered when the node stops."""
 GATEWAY_PATHS: Final = ("/v1/", "/page/")
 _METHODS: Final = ("GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS")
+_NEEDS_TLS: Final = (
+    b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
+    b"this port accepts only TLS: use https://\n"
+)
 Handler = Callable[[Request], Awaitable[Response]]
 
 
@@ -44,7 +49,7 @@ class HttpServer:
     def __init__(self, runtime: NodeRuntime, address: str) -> None:
         config, self._runtime = runtime.config, runtime
         self._host, self._port = split_address(address)
-        self._server: asyncio.Server | None = None
+        self._server: asyncio.Server | TlsListener | None = None
         self._connections: dict[HttpConnection, asyncio.Task[None]] = {}
         self._limits = BodyLimits(
             request_bytes_max=config.limits.request_bytes_max, free_bytes=config.limits.queue_bytes_max
@@ -64,7 +69,12 @@ class HttpServer:
     async def open(self) -> None:
         """Open the port. Raises OSError if it is taken."""
         self._runtime.metrics.http_connections.set_function(lambda: len(self._connections))
-        self._server = await asyncio.start_server(self._accept, self._host, self._port)
+        self._server = await self._runtime.tls.listen(
+            lambda: asyncio.StreamReaderProtocol(asyncio.StreamReader(), self._accept),
+            self._host,
+            self._port,
+            refusal=_NEEDS_TLS,
+        )
 
     async def close(self) -> None:
         if self._server is not None:

@@ -15,6 +15,7 @@ from kvstore.node.effects import MemberListArrived
 from kvstore.placement.member_list import MemberList
 from kvstore.server.grpc_api.errors import METADATA_KEY
 from kvstore.server.offline_sync import OPTIONS
+from kvstore.tls.channels import find_tls_error, open_channel
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2
 from kvstore.wire.client_messages import decode_failure
 
@@ -64,18 +65,20 @@ async def join_cluster(runtime: "NodeRuntime") -> None:
 
 async def _join_at(runtime: "NodeRuntime", address: str, request: JoinRequest) -> bool:
     """Send the request once. Return whether the node is a member; if not, it was just recorded. Raises KvError."""
-    async with grpc.aio.insecure_channel(address, options=OPTIONS) as channel:
+    certificates = runtime.tls.certificates
+    async with open_channel(address, certificates, OPTIONS) as channel:
         call = admin_pb2.JoinRequest(request=msgspec.msgpack.encode(request))
         try:
             reply = await admin_pb2_grpc.AdminStub(channel).Join(call, timeout=CALL_S_MAX)
         except grpc.aio.AioRpcError as error:
-            raise _error_of(error) from None
+            raise await find_tls_error(error, address, certificates) or error_of(error) from None
     if reply.member_list:
         runtime.submit(MemberListArrived(None, msgspec.json.decode(reply.member_list, type=MemberList)))
     return bool(reply.member_list or request.timeline)
 
 
-def _error_of(error: grpc.aio.AioRpcError) -> KvError:
+def error_of(error: grpc.aio.AioRpcError) -> KvError:
+    """Return the error with which a node ended a call."""
     for key, value in error.trailing_metadata() or ():
         if key == METADATA_KEY and isinstance(value, bytes):
             return decode_failure(kv_pb2.Failure.FromString(value)).error()

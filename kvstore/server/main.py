@@ -36,6 +36,7 @@ from kvstore.server.sessions.framed_endpoint import FramedEndpoint
 from kvstore.server.sessions.session import ServerSession, SessionStream
 from kvstore.server.shared_machine import REMOVED
 from kvstore.server.storage.data_directory import DataDirectory, is_unused, make_unused
+from kvstore.server.tls.grpc_relay import GrpcRelay
 from kvstore.storage.lmdb_engine import DISK_RESERVE_BYTES
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, kv_pb2_grpc, sync_pb2, sync_pb2_grpc
 from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
@@ -216,9 +217,11 @@ class Listeners:
         self._calls = RunningCalls()
         self._setting_root: asyncio.Task[None] | None = None
         self.framed = FramedEndpoint()
+        self._relay = GrpcRelay(runtime.tls) if runtime.tls.is_enabled else None
         self.fault_injector = _create_fault_injector(runtime)
         self._grpc = grpc.aio.server(
             interceptors=[
+                *([self._relay] if self._relay is not None else []),
                 self._calls,
                 MalformedRequestInterceptor(),
                 *([self.fault_injector.client_interceptor] if self.fault_injector is not None else []),
@@ -254,8 +257,11 @@ class Listeners:
         except OSError as error:
             raise _port_error("listen.peer", listen.peer, error) from error
         try:
-            self._grpc.add_insecure_port(listen.client)
-        except RuntimeError as error:
+            if self._relay is not None:
+                await self._relay.open(self._grpc, *split_address(listen.client))
+            else:
+                self._grpc.add_insecure_port(listen.client)
+        except (RuntimeError, OSError) as error:
             raise _port_error("listen.client", listen.client, error) from error
         await self._open_framed()
         await self._grpc.start()
@@ -271,7 +277,7 @@ class Listeners:
         if not framed.enabled:
             return
         try:
-            await self.framed.open(host, framed.port, grpc_port)
+            await self.framed.open(host, framed.port, grpc_port, self._runtime.tls if self._relay else None)
         except OSError as error:
             raise _port_error("framed.port", f"port {framed.port} of {host}", error) from error
 
@@ -293,6 +299,8 @@ class Listeners:
         if self.frontend is not None:
             await self.frontend.close()
         self.framed.close()
+        if self._relay is not None:
+            self._relay.close()
         close_connections(split_address(self._listen.client)[1])
         await self._grpc.stop(RESPONSE_GRACE_S)
         await self._http.close()

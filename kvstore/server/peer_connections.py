@@ -6,11 +6,14 @@ frame that fails its checksum ends its connection.
 
 A peer is dialled at the address in the member list, in `cluster.nodes` and in its own last greeting, in turn, so it is
 found after a move. A node that is no peer is not dialled: it gets the member list on its own connection.
+
+With TLS both sides must have the certificate of a node.
 """
 
 import asyncio
 import logging
 import socket
+import ssl
 import time
 from collections.abc import Callable, Iterable
 from typing import Protocol, cast
@@ -26,6 +29,9 @@ from kvstore.node.effects import Addressed, FrameArrived, LinkLost, MemberListAr
 from kvstore.node.liveness import Liveness
 from kvstore.placement.nodes import is_address
 from kvstore.server.metrics import Metrics
+from kvstore.server.tls.listener import TlsListener
+from kvstore.server.tls.node_tls import NodeTls
+from kvstore.tls.failures import explain
 from kvstore.v1 import peer_pb2 as pb
 from kvstore.wire.frames import (
     GREETING_BYTES_MAX,
@@ -71,9 +77,17 @@ class PeerTransport(Protocol):
 class OutgoingPeerConnection(asyncio.Protocol):
     """The connection on which this node sends to one peer. It is dialled again whenever it is lost."""
 
-    def __init__(self, peer: NodeId, address: str, greeting: bytes, queue_bytes_max: int, metrics: Metrics) -> None:
+    def __init__(
+        self,
+        peer: NodeId,
+        address: str,
+        greeting: bytes,
+        queue_bytes_max: int,
+        metrics: Metrics,
+        tls: NodeTls | None = None,
+    ) -> None:
         """Without an address, the peer is not dialled until `set_addresses`."""
-        self.peer, self.greeting = peer, greeting
+        self.peer, self.greeting, self._tls = peer, greeting, tls
         self.on_events: EventHandler = lambda *events: None
         self._known: list[str] = []
         self._addresses: list[str] = []
@@ -132,9 +146,9 @@ class OutgoingPeerConnection(asyncio.Protocol):
             self._disconnected.clear()
             try:
                 async with asyncio.timeout(DIAL_S_MAX):
-                    connection = await _connect(*split_address(address))
-                    await asyncio.get_running_loop().create_connection(lambda: self, sock=connection)
-            except OSError:  # includes TimeoutError
+                    await self._dial(*split_address(address))
+            except OSError as error:  # includes TimeoutError
+                self._report(error)
                 self.abort()  # the connection may have opened at the last moment
                 self._try_next_after(address)
                 await asyncio.sleep(wait_s)
@@ -150,7 +164,27 @@ class OutgoingPeerConnection(asyncio.Protocol):
             wait_s = min(2 * wait_s, REDIAL_S_MAX) if refused else REDIAL_S_MIN
             await asyncio.sleep(wait_s)
 
+    async def _dial(self, host: str, port: int) -> None:
+        """Open the connection. Raises OSError."""
+        loop, tls = asyncio.get_running_loop(), self._tls
+        if tls is not None and tls.certificates is not None:
+            connection, context = await _connect(host, port), tls.certificates.client_context()
+            try:
+                await loop.create_connection(lambda: self, sock=connection, ssl=context, server_hostname=host)
+                return
+            except (ConnectionResetError, BrokenPipeError):  # a node without TLS closes the connection
+                if not tls.config.transitional:
+                    tls.on_refused(self.peer, "it closed the connection in the handshake; does it have [tls]?")
+                    raise
+        await loop.create_connection(lambda: self, sock=await _connect(host, port))
+
+    def _report(self, error: Exception | None) -> None:
+        if self._tls is not None and isinstance(error, ssl.SSLError):
+            self._tls.on_refused(self.peer, explain(error, "its certificate", "the certificate of this node"))
+
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        if self._tls is not None and not self._tls.admits_peer(transport):
+            return
         self._transport = cast(asyncio.WriteTransport, transport)  # uvloop's transports are not subclasses
         transport.get_extra_info("socket").setsockopt(
             socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS_MAX
@@ -160,6 +194,8 @@ class OutgoingPeerConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Read the member list with which the peer answers a node that is no member."""
+        if self._transport is None:
+            return
         try:
             messages = [message for frame in self._reader.feed(data) for _, message in decode_messages(frame)]
         except MalformedFrame:
@@ -170,6 +206,7 @@ class OutgoingPeerConnection(asyncio.Protocol):
                 self.on_events(MemberListArrived(self.peer, message.member_list))
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self._report(exc)
         self._transport = None
         self._disconnected.set()
 
@@ -206,6 +243,8 @@ class IncomingPeerConnection(asyncio.Protocol):
         self._boot = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        if not self._links.tls.admits_peer(transport):
+            return
         self._transport = cast(asyncio.Transport, transport)
         self._links.incoming.add(self)
         _enable_keepalive(transport)
@@ -225,6 +264,8 @@ class IncomingPeerConnection(asyncio.Protocol):
             transport.writelines(frames)
 
     def data_received(self, data: bytes) -> None:
+        if self._transport is None:
+            return
         try:
             frames = self._reader.feed(data)
             if self._sender is None and frames:
@@ -252,11 +293,13 @@ def _enable_keepalive(transport: asyncio.BaseTransport) -> None:
 class PeerConnections:
     """All peer connections of one node."""
 
-    def __init__(self, config: NodeConfig, liveness: Liveness, on_events: EventHandler, metrics: Metrics) -> None:
-        self._config, self.on_events, self._metrics = config, on_events, metrics
+    def __init__(
+        self, config: NodeConfig, liveness: Liveness, on_events: EventHandler, metrics: Metrics, tls: NodeTls
+    ) -> None:
+        self._config, self.on_events, self._metrics, self.tls = config, on_events, metrics, tls
         self._identity, self._peers = liveness.identity, liveness.peers
         self._members = sorted({self._identity.me, *(NodeId(member.id) for member in config.peers)})
-        self._server: asyncio.Server | None = None
+        self._server: asyncio.Server | TlsListener | None = None
         self.incoming: set[IncomingPeerConnection] = set()
         self._last_messages: list[Addressed] = []
         """The messages that were sent last; `_last_frames` has their encoding."""
@@ -272,8 +315,8 @@ class PeerConnections:
         """Open the peer port. Raises OSError."""
         if self._config.listen is not None:
             host, port = split_address(self._config.listen.peer)
-            self._server = await asyncio.get_running_loop().create_server(
-                lambda: IncomingPeerConnection(self), host, port
+            self._server = await self.tls.listen(
+                lambda: IncomingPeerConnection(self), host, port, needs_certificate=True
             )
 
     @property
@@ -302,7 +345,9 @@ class PeerConnections:
     def connection_to(self, peer: NodeId) -> OutgoingPeerConnection:
         """Return the connection on which this node sends to another. It is idle while that is no peer."""
         if peer not in self._links:
-            link = OutgoingPeerConnection(peer, "", b"", self._config.limits.peer_queue_bytes_max, self._metrics)
+            link = OutgoingPeerConnection(
+                peer, "", b"", self._config.limits.peer_queue_bytes_max, self._metrics, self.tls
+            )
             link.on_events = lambda *events: self.on_events(*events)
             self._links[peer] = self.transports[peer] = link
         return self._links[peer]

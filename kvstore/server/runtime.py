@@ -48,6 +48,7 @@ from kvstore.server.storage.data_directory import DataDirectory
 from kvstore.server.storage.disk_writer import DiskWriter
 from kvstore.server.storage.journal import Journal
 from kvstore.server.storage.write_jobs import Completion
+from kvstore.server.tls.node_tls import NodeTls
 from kvstore.storage.lmdb_engine import LmdbEngine
 
 log = logging.getLogger("kvstore.server")
@@ -78,6 +79,7 @@ class NodeRuntime:
         self.clock = Clock()
         self.loop = asyncio.get_running_loop()
         self.metrics = Metrics()
+        self.tls = NodeTls(config, self.metrics)
         self.ended = self.loop.create_future()
         """Done when the node has ended. The result is the reason."""
         self.must_restart = False
@@ -100,7 +102,7 @@ class NodeRuntime:
         self.node.call_durations = {
             kind: self.metrics.request_seconds.labels(kind).counts for kind in ("read", "write")
         }
-        self.peer_connections = PeerConnections(config, self.node.liveness, self.submit, self.metrics)
+        self.peer_connections = PeerConnections(config, self.node.liveness, self.submit, self.metrics, self.tls)
         self.peer_connections.level = manifest.format
         self.sync_streams = SyncStreams(self)
         """Streams with offline leaders; in an embedded node, with the clusters whose keyspaces it leads."""
@@ -132,6 +134,7 @@ class NodeRuntime:
         self.gate = Gate(self)
         self.submit(TimePassed())
         self._run_periodic_work()
+        self.tls.start(self._update_warnings)
 
     # ── event loop ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -345,6 +348,7 @@ class NodeRuntime:
         for timer in (self._timer, self._periodic_timer):
             if timer is not None:
                 timer.cancel()
+        await self.tls.close()
         await self.peer_connections.close()
         try:
             await self.loop.run_in_executor(None, self._writer.close)
@@ -353,6 +357,13 @@ class NodeRuntime:
         with self._node_lock:
             self.engine.close()
         self.directory.close()
+
+    def _update_warnings(self) -> None:
+        """Put the present warnings into the status, and log the new ones."""
+        known, self.node.warnings = self.node.warnings, list(self.tls.warnings())
+        for warning in self.node.warnings:
+            if warning not in known:
+                log.warning("%s", warning)
 
     def _run_periodic_work(self) -> None:
         """Close old snapshots, as they pin old pages of the data file, log changes of the cluster, and measure CPU."""
@@ -363,5 +374,6 @@ class NodeRuntime:
         self.event_log.log_siblings(self.node)
         self.event_log.log_disk(self.node)
         self.event_log.log_metadata(self.node)
+        self._update_warnings()
         self.engine.close_old_snapshots()
         self._periodic_timer = self.loop.call_later(PERIODIC_WORK_S, self._run_periodic_work)

@@ -4,7 +4,8 @@ import pytest
 
 from kvstore.client.config import parse_url
 from kvstore.client.options import Acks, Consistency, Options, Quorum
-from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest, NotYetAvailable
+from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest
+from kvstore.tls.certificates import TlsFiles
 
 
 def test_endpoints_ports_keyspace_and_options() -> None:
@@ -95,6 +96,10 @@ def test_levels_of_other_stores_are_refused() -> None:
         parse_url("kv://a/?consistency=quorum")
 
 
-def test_tls_is_refused() -> None:
-    with pytest.raises(NotYetAvailable):
-        parse_url("kvs://a")
+def test_tls() -> None:
+    target = parse_url("kvs://a/carts?ca=/my%20ca.pem&cert=/c.pem&key=/k.pem")
+    assert (str(target), target.tls) == ("kvs://a:7401/carts", TlsFiles("/my ca.pem", "/c.pem", "/k.pem"))
+    assert target.tls_files(cert="/both.pem") == TlsFiles("/my ca.pem", "/both.pem")
+    assert parse_url("kv://a").tls is None
+    with pytest.raises(InvalidRequest, match="write kvs://"):
+        parse_url("kv://a?ca=ca.pem")

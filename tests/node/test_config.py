@@ -71,6 +71,8 @@ def test_a_whole_file() -> None:
 
 SECTIONS = [
     ("framed", "enabled", False),
+    ("tls", "expiry_warning_days", 7),
+    ("http", "hosts", ("db.example",)),
     ("raft", "inflight_appends_max", 7),
     ("storage", "flush_interval_ms", 77),
     ("limits", "queue_requests_max", 777),

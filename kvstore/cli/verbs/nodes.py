@@ -42,7 +42,7 @@ def run(context: Context, parsed: Parsed) -> CliResult:
         raise CommandRefused("node run needs --config FILE", "kvstore node show-config prints an example")
     config, join, count = read_config(file), parsed.text("join"), parsed.number("nodes")
     if join is not None:
-        config = replace(config, cluster=replace(config.cluster, join=tuple(join.removeprefix("kv://").split(","))))
+        config = replace(config, cluster=replace(config.cluster, join=tuple(join.rpartition("://")[2].split(","))))
     if count is not None:
         from kvstore.server.shared_machine import configs_on_machine, run_all
 

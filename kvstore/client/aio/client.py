@@ -1,6 +1,8 @@
 """AsyncClient: the asyncio client of a cluster. `Client` runs it on a thread."""
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
@@ -36,16 +38,17 @@ from kvstore.core.errors import InvalidRequest, NotYetAvailable, UnknownKeyspace
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.placement.keyspaces import LIMITS_NEED_LEVEL
 from kvstore.placement.nodes import NodeInfo
+from kvstore.tls.certificates import ClientCertificates, FilePath
 from kvstore.v1 import admin_pb2
 
 T = TypeVar("T")
 
 
-def create_transport(address: str) -> Transport:
+def create_transport(address: str, tls: ClientCertificates | None = None) -> Transport:
     """Return the default transport. gRPC is imported with the first connection, not before."""
     from kvstore.client.rpc.framed_transport import FramedTransport
 
-    return FramedTransport(address)
+    return FramedTransport(address, tls.reload() if tls else None)
 
 
 class AsyncClient(AsyncSpace[bytes]):
@@ -63,6 +66,9 @@ class AsyncClient(AsyncSpace[bytes]):
     (`?consistency=leader&timeout=2s`) or as arguments; see `with_options`. `?zone=Z` is the zone of this client: where
     any replica can serve a request, replicas in this zone are preferred. `link` replaces gRPC by another transport (see
     `kvstore.client.rpc.transport`), for example that of an embedded node.
+
+    A `kvs://` URL uses TLS. `tls_ca` is the PEM file of the cluster's CA; `tls_cert` and `tls_key` are those of this
+    client, if it has a certificate.
     """
 
     def __init__(
@@ -78,6 +84,9 @@ class AsyncClient(AsyncSpace[bytes]):
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
         resolver: ConflictResolution | None = None,
+        tls_ca: FilePath | None = None,
+        tls_cert: FilePath | None = None,
+        tls_key: FilePath | None = None,
         link: Callable[[str], Transport] = create_transport,
     ) -> None:
         target = configured_target() if url is None else url if isinstance(url, Target) else parse_url(url)
@@ -91,7 +100,10 @@ class AsyncClient(AsyncSpace[bytes]):
             sloppy=sloppy,
             resolver=resolver,
         )
-        self._target = Target(target.endpoints, keyspace or target.keyspace, options, target.zone, target.local)
+        tls = target.tls_files(tls_ca, tls_cert, tls_key)
+        if tls is not None and link is create_transport:
+            link = partial(create_transport, tls=ClientCertificates(tls))
+        self._target = replace(target, keyspace=keyspace or target.keyspace, options=options, tls=tls)
         super().__init__(self._create_runtime(target.endpoints, link), self._target.keyspace, b"", codecs.raw, options)
         self._runtime.cluster_map.zone, self._runtime.cluster_map.local = target.zone, target.local
 

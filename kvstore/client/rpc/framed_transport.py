@@ -13,6 +13,7 @@ from typing import Final, cast
 from kvstore.client.rpc.grpc_transport import GrpcTransport
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import KvError, NotConnected
+from kvstore.tls.certificates import Certificates
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
 
@@ -35,8 +36,8 @@ log = logging.getLogger("kvstore.client")
 class FramedTransport(GrpcTransport):
     """Connection to the node at `host:port`. See `kvstore.client.rpc.transport.Transport`."""
 
-    def __init__(self, address: str) -> None:
-        super().__init__(address)
+    def __init__(self, address: str, certificates: Certificates | None = None) -> None:
+        super().__init__(address, certificates)
         self._client: Listener | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._connection: _FramedConnection | None = None
@@ -88,10 +89,14 @@ class FramedTransport(GrpcTransport):
         if offer.grpc_port not in (0, int(port)):
             log.debug("%s is a proxy or a mapped port: the session stays with gRPC", self.address)
             return
+        tls = self._certificates.client_context() if self._certificates else None
+        if offer.tls != (tls is not None):
+            log.debug("only one of %s and this client uses TLS: the session stays with gRPC", self.address)
+            return
         loop, connection = asyncio.get_running_loop(), _FramedConnection(self)
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
-                await loop.create_connection(lambda: connection, host.strip("[]"), offer.port)
+                await loop.create_connection(lambda: connection, host.strip("[]"), offer.port, ssl=tls)
                 try:
                     if await connection.greeting != offer.greeting:
                         raise ConnectionError("it belongs to another process")
@@ -163,7 +168,7 @@ class _FramedConnection(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
-        self.transport.set_write_buffer_limits(0)  # batches wait in the connection, where they can be withdrawn
+        self.transport.set_write_buffer_limits(1)  # batches wait where they can be withdrawn; TLS would stall at 0
         connection = transport.get_extra_info("socket")
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for name, value in TCP_OPTIONS.items():

@@ -19,6 +19,8 @@ from kvstore.core.errors import (
     OutcomeUnknown,
     RequestTooLarge,
 )
+from kvstore.tls.certificates import HTTP2, Certificates
+from kvstore.tls.channels import find_tls_error, open_channel
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2_grpc, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
@@ -67,8 +69,9 @@ log = logging.getLogger("kvstore.client")
 class GrpcTransport:
     """Connection to the node at `host:port`. See `kvstore.client.rpc.transport.Transport`."""
 
-    def __init__(self, address: str) -> None:
-        self.address = address
+    def __init__(self, address: str, certificates: Certificates | None = None) -> None:
+        """Without `certificates` the connection is plain."""
+        self.address, self._certificates = address, certificates
         self._channel: Any = None
         self._listener: Listener | None = None
         self._stream: Any = None
@@ -84,7 +87,7 @@ class GrpcTransport:
     def open(self, hello: pb.SessionHello, listener: Listener) -> None:
         assert self._channel is None, "a transport is opened once"
         self._listener = listener
-        self._channel = _channel_to(self.address)
+        self._channel = _channel_to(self.address, self._certificates)
         self._stream = stream = kv_pb2_grpc.KvStub(self._channel).Session()
         loop = get_running_loop()
         self._writer, self._reader = loop.create_task(self._write(stream, hello)), loop.create_task(self._read(stream))
@@ -108,6 +111,7 @@ class GrpcTransport:
             self._next_request = None
 
     async def _read(self, stream: Any) -> None:
+        reply: Any = None
         try:
             async with timeout(WELCOME_TIMEOUT_S):
                 reply = await stream.read()
@@ -119,7 +123,8 @@ class GrpcTransport:
         except TimeoutError:
             error = NotConnected(f"{self.address} did not respond within {WELCOME_TIMEOUT_S:g} s")
         except grpc.aio.AioRpcError as broken:
-            error = session_error(broken, self.address)
+            cause = await find_tls_error(broken, self.address, self._certificates) if reply is None else None
+            error = cause or session_error(broken, self.address)
         await self._on_end(error)
 
     async def _on_end(self, error: KvError) -> None:
@@ -176,14 +181,14 @@ class GrpcTransport:
         return f"<GrpcTransport {self.address}{'' if self._channel else ' (closed)'}>"
 
 
-def _channel_to(address: str) -> Any:
+def _channel_to(address: str, certificates: Certificates | None) -> Any:
     """Return a grpc.aio.Channel, or the replacement for processes in which gRPC's core cannot be used."""
     if core_is_unusable():
         from kvstore.client.rpc.pure_python_channel import PlainChannel
 
-        return PlainChannel(address, dict(OPTIONS))
+        return PlainChannel(address, dict(OPTIONS), certificates.client_context(HTTP2) if certificates else None)
     with without_fork_handlers():
-        return grpc.aio.insecure_channel(address, options=OPTIONS)
+        return open_channel(address, certificates, OPTIONS)
 
 
 def error_in_trailers(error: grpc.aio.AioRpcError) -> KvError | None:

@@ -6,6 +6,7 @@ It implements the part of `grpc.aio.Channel` that `GrpcTransport` uses, with the
 from asyncio import Future, get_running_loop
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from ssl import SSLContext
 from typing import Any, Final
 
 import grpc
@@ -37,7 +38,7 @@ class _Encoded:
 class PlainChannel:
     """One connection to `host:port`, opened by the first call."""
 
-    def __init__(self, address: str, options: Mapping[str, Any]) -> None:
+    def __init__(self, address: str, options: Mapping[str, Any], tls: SSLContext | None = None) -> None:
         """`options` are those of a grpc.aio.Channel. Only the ping settings and the message size are used."""
         host, _, port = address.rpartition(":")
         ping_s = options["grpc.keepalive_time_ms"] / 1_000
@@ -50,7 +51,7 @@ class PlainChannel:
             http2_connection_window_size=options["grpc.max_send_message_length"],
             http2_stream_window_size=options["grpc.max_send_message_length"],
         )
-        self._channel = Channel(host.strip("[]"), int(port), codec=_Encoded(), config=config)
+        self._channel = Channel(host.strip("[]"), int(port), codec=_Encoded(), config=config, ssl=tls)
 
     def unary_unary(
         self, path: str, request_serializer: Encode, response_deserializer: Decode, **_: Any

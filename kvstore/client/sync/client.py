@@ -11,6 +11,7 @@ from kvstore.client.rpc.transport import Transport
 from kvstore.client.sync.base_client import BaseClient
 from kvstore.client.sync.loop_thread import LoopThread, Runner, without_internals
 from kvstore.core.errors import KvError
+from kvstore.tls.certificates import FilePath
 
 
 class Client(BaseClient):
@@ -43,6 +44,9 @@ class Client(BaseClient):
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
         resolver: ConflictResolution | None = None,
+        tls_ca: FilePath | None = None,
+        tls_cert: FilePath | None = None,
+        tls_key: FilePath | None = None,
         link: Callable[[str], Transport] = create_transport,
     ) -> None:
         try:
@@ -57,6 +61,9 @@ class Client(BaseClient):
                 write=write,
                 sloppy=sloppy,
                 resolver=resolver,
+                tls_ca=tls_ca,
+                tls_cert=tls_cert,
+                tls_key=tls_key,
                 link=link,
             )
         except KvError as error:
@@ -96,14 +103,18 @@ def connect(
     write: ReplicaCount | None = None,
     sloppy: bool | None = None,
     resolver: ConflictResolution | None = None,
+    tls_ca: FilePath | None = None,
+    tls_cert: FilePath | None = None,
+    tls_key: FilePath | None = None,
 ) -> Client:
     """Connect now, to the cluster that is named or found, and fail fast if there is none.
 
         with kvstore.connect() as db:
             print(db.get("user:1"))
 
-    `cluster` is a kv:// URL or the name of a cluster running on this machine. Without it: KVSTORE_URL, then the profile
-    in ~/.config/kvstore/config.toml, then the newest cluster running on this machine, then kv://127.0.0.1:7401.
+    `cluster` is a kv:// or kvs:// URL, or the name of a cluster running on this machine. Without it: KVSTORE_URL, then
+    the profile in ~/.config/kvstore/config.toml, then the newest cluster running on this machine, then
+    kv://127.0.0.1:7401. The `tls_` arguments are PEM files for a kvs:// URL, as in `AsyncClient`.
     Raises NotConnected if no node can be reached, WrongCluster if another cluster has the addresses of the local one,
     ConfigError if the configuration makes no sense.
     """
@@ -118,6 +129,9 @@ def connect(
         write=write,
         sloppy=sloppy,
         resolver=resolver,
+        tls_ca=tls_ca,
+        tls_cert=tls_cert,
+        tls_key=tls_key,
     )
     try:
         return client.connect()

@@ -60,6 +60,7 @@ _STATUS: tuple[tuple[type[errors.KvError], grpc.StatusCode], ...] = (  # the fir
     (errors.Overloaded, grpc.StatusCode.RESOURCE_EXHAUSTED),
     (errors.StorageFull, grpc.StatusCode.RESOURCE_EXHAUSTED),
     (errors.Corruption, grpc.StatusCode.DATA_LOSS),
+    (errors.TlsError, grpc.StatusCode.FAILED_PRECONDITION),
     (errors.Unavailable, UNAVAILABLE),
     (errors.NotLeader, UNAVAILABLE),
     (errors.WrongPartition, UNAVAILABLE),

@@ -7,10 +7,13 @@ port, and a session cannot continue at another node or after a restart.
 import asyncio
 import secrets
 import socket
+from functools import partial
 from typing import Final, cast
 
 from kvstore.core.errors import KvError
 from kvstore.server.sessions.session import ServerSession
+from kvstore.server.tls.listener import TlsListener, bind_all
+from kvstore.server.tls.node_tls import NodeTls
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, TOKEN_BYTES, SessionFrameReader, encode_session_frame
 
@@ -31,29 +34,24 @@ class FramedEndpoint:
         self.greeting = secrets.token_bytes(TOKEN_BYTES)
         self.connections: set[FramedConnection] = set()
         self._grpc_port = 0
-        self._servers: list[asyncio.Server] = []
+        self._servers: list[asyncio.Server | TlsListener] = []
+        self._is_encrypted = False
         self._sessions: dict[bytes, ServerSession] = {}
 
-    async def open(self, host: str, port: int, grpc_port: int) -> None:
+    async def open(self, host: str, port: int, grpc_port: int, tls: NodeTls | None = None) -> None:
         """Listen on the addresses of the host; with port 0, on a port of the kernel's choice. Raises OSError if no
         address can be used.
+
+        The node sends first, so the port cannot serve both TLS and plain clients: with TLS, plain ones stay with gRPC.
         """
-        loop = asyncio.get_running_loop()
+        loop, factory = asyncio.get_running_loop(), partial(FramedConnection, self)
         self._grpc_port = 0 if port else grpc_port  # only a fixed port can have a mapping
-        errors: list[OSError] = []
-        for family, _, _, _, address in dict.fromkeys(await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)):
-            is_wildcard = address[0] == "::" and socket.has_dualstack_ipv6()  # includes IPv4, as in gRPC
-            try:
-                listener = socket.create_server(
-                    (address[0], self.port or port, *address[2:]), family=family, dualstack_ipv6=is_wildcard
-                )
-            except OSError as error:
-                errors.append(error)
-                continue
-            self.port = listener.getsockname()[1]
-            self._servers.append(await loop.create_server(lambda: FramedConnection(self), sock=listener))
-        if not self._servers:
-            raise errors[0]
+        sockets = await bind_all(host, port)
+        self.port, self._is_encrypted = sockets[0].getsockname()[1], tls is not None
+        if tls is not None:
+            self._servers = [tls.accept(sockets, factory, refusal=b"")]
+        else:
+            self._servers = [await loop.create_server(factory, sock=listener) for listener in sockets]
 
     def offer(self, session: ServerSession) -> pb.FramedOffer | None:
         """See `kvstore.server.sessions.session.FramedOffers`."""
@@ -61,7 +59,9 @@ class FramedEndpoint:
             return None
         ticket = secrets.token_bytes(TOKEN_BYTES)
         self._sessions[ticket] = session
-        return pb.FramedOffer(port=self.port, greeting=self.greeting, ticket=ticket, grpc_port=self._grpc_port)
+        return pb.FramedOffer(
+            port=self.port, greeting=self.greeting, ticket=ticket, grpc_port=self._grpc_port, tls=self._is_encrypted
+        )
 
     def withdraw(self, ticket: bytes) -> ServerSession | None:
         """Make a ticket invalid. Return its session, if it was valid."""
@@ -94,7 +94,7 @@ class FramedConnection(asyncio.Protocol):
         self._abort_timer = asyncio.get_running_loop().call_later(TICKET_S_MAX, self.abort)
         self._endpoint.connections.add(self)
         transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._transport.set_write_buffer_limits(0)  # replies wait in the session, which limits them
+        self._transport.set_write_buffer_limits(1)  # replies wait in the session; with 0, TLS would always pause
         self._transport.write(self._endpoint.greeting)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -174,7 +174,10 @@ class FramedConnection(asyncio.Protocol):
         self._abort_timer = asyncio.get_running_loop().call_later(LINGER_S, self.abort)
         self._transport.resume_reading()
         try:
-            self._transport.write_eof()
+            if self._transport.can_write_eof():
+                self._transport.write_eof()
+            elif not self._transport.is_closing():
+                self._transport.close()  # TLS sends its own end, and waits for that of the client
         except OSError:  # the client has reset the connection
             self.abort()
 

@@ -1,0 +1,120 @@
+"""Makes a certificate authority, and the certificates of nodes and clients. Keys are ECDSA P-256."""
+
+import secrets
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from ipaddress import ip_address
+from typing import Final, Self
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from kvstore.core.errors import ConfigError
+from kvstore.tls.certificates import NODE_UNIT, TlsFiles
+
+AUTHORITY_DAYS: Final = 3_650
+CLOCK_SKEW: Final = timedelta(hours=1)
+"""A certificate is valid since this time before it was made, for machines whose clocks are behind."""
+
+Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
+
+
+@dataclass(frozen=True, slots=True)
+class KeyPair:
+    """A certificate and its private key."""
+
+    certificate: x509.Certificate
+    key: Key
+
+    @classmethod
+    def read(cls, cert: str, key: str) -> Self:
+        """Read the files of an authority. Of a bundle, the certificate of the key is used. Raises ConfigError."""
+        found = TlsFiles(cert, cert, key).load()
+        private = serialization.load_pem_private_key(found.key.encode(), None)
+        if not isinstance(private, Key):
+            raise ConfigError(f"{key}: expected an ECDSA or RSA key")
+        return cls(x509.load_pem_x509_certificate(found.chain.encode()), private)
+
+    @property
+    def certificate_pem(self) -> bytes:
+        return self.certificate.public_bytes(serialization.Encoding.PEM)
+
+    @property
+    def key_pem(self) -> bytes:
+        return self.key.private_bytes(
+            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+        )
+
+
+def make_authority(days: float = AUTHORITY_DAYS) -> KeyPair:
+    """Make a CA. Its name is unique, so that two of them can be in one bundle."""
+    subject = [x509.NameAttribute(NameOID.COMMON_NAME, f"kvstore CA {secrets.token_hex(4)}")]
+    return _make(subject, days, None, [])
+
+
+def make_node_certificate(authority: KeyPair, name: str, hosts: Sequence[str], days: float) -> KeyPair:
+    """Make a certificate with which a node serves at these hosts and connects to its peers. Raises ConfigError."""
+    subject = [x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, NODE_UNIT), _common_name(name)]
+    usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
+    names = x509.SubjectAlternativeName(dict.fromkeys(map(_host_name, hosts)))
+    return _make(subject, days, authority, [usage, names])
+
+
+def make_client_certificate(authority: KeyPair, user: str, days: float) -> KeyPair:
+    """Make a certificate with which a client logs in as this user. Raises ConfigError."""
+    return _make([_common_name(user)], days, authority, [x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH])])
+
+
+def _common_name(name: str) -> "x509.NameAttribute[str]":
+    if not 1 <= len(name.encode()) <= 64:
+        raise ConfigError(f"{name!r}: the name in a certificate has 1 to 64 bytes")
+    return x509.NameAttribute(NameOID.COMMON_NAME, name)
+
+
+def _host_name(host: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ip_address(host.strip("[]").partition("%")[0]))
+    except ValueError:
+        labels = host.removeprefix("*.").removesuffix(".").split(".")
+    if not all(0 < len(label) < 64 and label.replace("-", "a").replace("_", "a").isalnum() for label in labels):
+        raise ConfigError(f"{host!r}: expected a host name or an IP address, without a port")
+    return x509.DNSName(host.removesuffix(".").encode("idna").decode().lower())
+
+
+def _make(
+    subject: "list[x509.NameAttribute[str]]", days: float, issuer: KeyPair | None, extensions: list[x509.ExtensionType]
+) -> KeyPair:
+    key, is_authority = ec.generate_private_key(ec.SECP256R1()), issuer is None
+    now = datetime.now(UTC)
+    end = now + timedelta(days=days)
+    signer = key if issuer is None else issuer.key
+    usage = x509.KeyUsage(
+        digital_signature=True,
+        key_cert_sign=is_authority,
+        crl_sign=is_authority,
+        content_commitment=False,
+        key_encipherment=False,
+        data_encipherment=False,
+        key_agreement=False,
+        encipher_only=False,
+        decipher_only=False,
+    )
+    builder = (
+        x509.CertificateBuilder()
+        .subject_name(x509.Name(subject))
+        .issuer_name(x509.Name(subject) if issuer is None else issuer.certificate.subject)
+        .public_key(key.public_key())
+        .serial_number(x509.random_serial_number())
+        .not_valid_before(min(now, end) - CLOCK_SKEW)
+        .not_valid_after(end)
+        .add_extension(x509.BasicConstraints(is_authority, 0 if is_authority else None), critical=True)
+        .add_extension(usage, critical=True)
+        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
+    )
+    for extension in extensions:
+        builder = builder.add_extension(extension, critical=False)
+    return KeyPair(builder.sign(signer, hashes.SHA256()), key)

@@ -1,0 +1,72 @@
+"""gRPC channels to nodes, with or without TLS, and the cause if TLS kept one from connecting."""
+
+import asyncio
+import ssl
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+import grpc
+
+from kvstore.core.errors import TlsError
+from kvstore.tls.certificates import HTTP2, Certificates
+from kvstore.tls.failures import explain, is_plain_port
+
+PROBE_S_MAX: Final = 2.0
+_NOT_ABOUT_TLS: Final = ("Connection refused", "[Errno 111]", "DNS resolution failed", "timed out", "No route to host")
+_HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
+
+
+def open_channel(
+    address: str, certificates: Certificates | None, options: Sequence[tuple[str, Any]]
+) -> grpc.aio.Channel:
+    """Return a channel. It has TLS unless `certificates` is None."""
+    if certificates is None:
+        return grpc.aio.insecure_channel(address, options=options)
+    return grpc.aio.secure_channel(address, credentials_of(certificates), options=options)
+
+
+def credentials_of(certificates: Certificates) -> grpc.ChannelCredentials:
+    roots = certificates.authorities.encode()
+    if not roots and (system := ssl.get_default_verify_paths().cafile):  # gRPC would use a list of its own
+        roots = Path(system).read_bytes()
+    return grpc.ssl_channel_credentials(
+        roots or None, certificates.key.encode() or None, certificates.chain.encode() or None
+    )
+
+
+async def find_tls_error(
+    failure: grpc.aio.AioRpcError, address: str, certificates: Certificates | None
+) -> TlsError | None:
+    """Return the error of TLS that explains why a channel did not connect, if there is one.
+
+    gRPC reports many of them only as a closed connection, so this makes a handshake of its own.
+    """
+    if certificates is None or failure.code() is not grpc.StatusCode.UNAVAILABLE:
+        return None
+    if any(part in (failure.details() or "") for part in _NOT_ABOUT_TLS):
+        return None
+    with suppress(OSError):  # includes TimeoutError
+        try:
+            async with asyncio.timeout(PROBE_S_MAX):
+                await _probe(address, certificates)
+        except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
+            return None
+        except ssl.SSLError as error:
+            if is_plain_port(error):
+                return TlsError(f"{address} does not use TLS: connect with kv://, or give the node [tls]")
+            ours = f"the certificate {certificates.files.cert}"
+            return TlsError(f"{address}: {explain(error, 'the certificate of the node', ours)}")
+    return None
+
+
+async def _probe(address: str, certificates: Certificates) -> None:
+    """Connect, and read a byte: in TLS 1.3 the refusal of a client's certificate follows the handshake."""
+    host, _, port = address.rpartition(":")
+    reader, writer = await asyncio.open_connection(host.strip("[]"), int(port), ssl=certificates.client_context(HTTP2))
+    try:
+        writer.write(_HTTP2_PREFACE)
+        await reader.read(1)
+    finally:
+        writer.transport.abort()

@@ -1,0 +1,54 @@
+"""Explains failed TLS handshakes: the cause, and what to do."""
+
+import ssl
+from typing import Final
+
+_NOT_YET_VALID, _EXPIRED, _WRONG_PURPOSE = 9, 10, 26
+_UNKNOWN_AUTHORITY: Final = (2, 7, 18, 19, 20, 21)
+_WRONG_NAME: Final = (62, 64)
+"""Results of OpenSSL's verification (X509_V_ERR_…)."""
+
+_NOT_TLS: Final = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
+_ALERTS: Final = {
+    "UNKNOWN_CA": "it was not signed by a CA that the other side trusts",
+    "DECRYPT_ERROR": "it was not signed by a CA that the other side trusts",
+    "CERTIFICATE_EXPIRED": "it has expired",
+    "CERTIFICATE_REQUIRED": "there is none",
+    "UNSUPPORTED_CERTIFICATE": "its extended key usage does not allow this use",
+    "BAD_CERTIFICATE": "it is not valid yet, or not for this host name",
+}
+"""Why the other side refused the certificate of this side, by the end of the alert's name."""
+
+
+def is_plain_port(error: BaseException) -> bool:
+    """Return whether the other side answered the handshake with something that is not TLS."""
+    return getattr(error, "reason", None) in _NOT_TLS
+
+
+def explain(error: ssl.SSLError, theirs: str, ours: str) -> str:
+    """Return the cause of a failed handshake. `theirs` and `ours` name the certificates of the two sides."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"{theirs} {_verification_problem(error)}"
+    reason = getattr(error, "reason", None) or "unknown cause"
+    for alert, why in _ALERTS.items():
+        if reason.endswith(f"ALERT_{alert}"):
+            return f"{ours} was refused: {why}"
+    if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
+        return f"{theirs} is missing"
+    return f"the TLS handshake failed: {reason.lower().replace('_', ' ')}"
+
+
+def _verification_problem(error: ssl.SSLCertVerificationError) -> str:
+    code = error.verify_code
+    if code in _UNKNOWN_AUTHORITY:
+        return "was signed by an unknown CA: the CA file must contain that of the cluster"
+    if code in _WRONG_NAME:
+        name = error.verify_message.rpartition(" for ")[2].rstrip(".")
+        return f"is not valid for {name}: use a host name that it contains, or make one that has this name"
+    if code == _EXPIRED:
+        return "has expired, or its CA has: renew it"
+    if code == _NOT_YET_VALID:
+        return "is not valid yet: check the clocks"
+    if code == _WRONG_PURPOSE:
+        return "has the wrong extended key usage: a node needs serverAuth and clientAuth, a client clientAuth"
+    return f"is not valid: {error.verify_message}"
