@@ -5,6 +5,7 @@ requests over its peer connections. So a gateway needs no credentials for other 
 silent leader as it does over the network.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
@@ -12,6 +13,7 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import NotConnected
 from kvstore.server.access.caller import Caller
+from kvstore.server.access.fairness import Share
 from kvstore.server.grpc_api.admin import AdminApi, InProcessAdmin
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.session import ServerSession
@@ -19,6 +21,8 @@ from kvstore.v1 import kv_pb2 as pb
 
 T = TypeVar("T")
 URL = "kv://this-node:1/"
+CLOSE_AFTER_S = 1.0
+"""Seconds for which the client of an ended login stays open, so that its running calls fail with the reason."""
 
 
 class LocalClients:
@@ -27,9 +31,16 @@ class LocalClients:
     def __init__(self, runtime: NodeRuntime) -> None:
         self._runtime = runtime
         self._clients: dict[Caller, AsyncClient] = {}
+        self._closing: set[asyncio.Task[None]] = set()
+        runtime.gate.watch(self._drop_refused)
 
     async def of(self, caller: Caller) -> AsyncClient:
-        """Return the client with the rights of this caller. It connects at its first call; do not close it."""
+        """Return the client with the rights of this caller. It connects at its first call; do not close it.
+
+        Raises Unauthenticated if the caller's login has ended.
+        """
+        if caller.is_refused:
+            raise caller.refusal()
         client = self._clients.get(caller)
         if client is None:
             runtime = self._runtime
@@ -37,9 +48,26 @@ class LocalClients:
             self._clients[caller] = client
         return client
 
+    def _drop_refused(self) -> None:
+        for caller in [caller for caller in self._clients if caller.is_refused]:
+            closing = self._runtime.loop.create_task(_close_later(self._clients.pop(caller)))
+            self._closing.add(closing)
+            closing.add_done_callback(self._closing.discard)
+
     async def close(self) -> None:
+        self._runtime.gate.unwatch(self._drop_refused)
+        for closing in self._closing:
+            closing.cancel()
+        await asyncio.gather(*self._closing, return_exceptions=True)
         while self._clients:
             await self._clients.popitem()[1].close()
+
+
+async def _close_later(client: AsyncClient) -> None:
+    try:
+        await asyncio.sleep(CLOSE_AFTER_S)
+    finally:
+        await client.close()
 
 
 class LocalTransport(InProcessAdmin):
@@ -56,7 +84,8 @@ class LocalTransport(InProcessAdmin):
 
     def open(self, hello: pb.SessionHello, listener: Listener) -> None:
         self._listener = listener
-        self._session = ServerSession(self._runtime, _LocalStream(self), None, self._caller)
+        share = Share(self._runtime.gate.scheduler, self._caller.name)
+        self._session = ServerSession(self._runtime, _LocalStream(self), None, self._caller, share)
         self._runtime.loop.call_soon(self._session.receive, pb.SessionRequest(hello=hello))
 
     def send(self, request: pb.SessionRequest) -> None:

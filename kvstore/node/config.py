@@ -280,6 +280,8 @@ class LimitsConfig(Section):
     queue_requests_max: Annotated[int, Meta(ge=1, le=10_000_000)] = 50_000
     """Client operations that wait or are in progress."""
     queue_bytes_max: Annotated[int, Meta(ge=MIB, le=64 * GIB)] = 256 * MIB
+    connections_max: Annotated[int, Meta(ge=1, le=1_000_000)] = 10_000
+    """Connections of clients, in all protocols together."""
     peer_queue_bytes_max: Annotated[int, Meta(ge=MIB, le=GIB)] = 32 * MIB
     """Messages that wait for one peer. Beyond it messages are dropped, and Raft sends them again."""
     request_bytes_max: Annotated[int, Meta(ge=64 * KIB, le=REQUEST_BYTES_MAX)] = REQUEST_BYTES_MAX

@@ -16,6 +16,7 @@ from kvstore.core.errors import KvError, UnknownError, UnknownKeyspace
 from kvstore.node.config_schema import split_address
 from kvstore.node.status import node_status, problems_of, recovers_from_older_disk
 from kvstore.server.access.caller import Caller
+from kvstore.server.access.views import metrics_for, problems_for, status_for, unknown_keyspace_for
 from kvstore.server.http_access import BrowserRules, challenge_of, credentials_of
 from kvstore.server.http_connection import BodyLimits, HttpConnection
 from kvstore.server.http_messages import (
@@ -153,23 +154,24 @@ class HttpServer:
 
     async def _readyz(self, request: Request) -> Response:
         """Answer 503 until the node can serve, and while it stops. With `?keyspace=NAME`, check that keyspace only."""
+        anyone = self._runtime.gate.anonymous
         try:
             if self._runtime.is_ready(parse_qs(request.query).get("keyspace", [""])[0]):
                 older = recovers_from_older_disk(self._runtime.node)
                 return Response(b"ready\n" + b"this node recovers from an older copy of its disk\n" * older)
         except UnknownKeyspace as error:
-            return Response(f"{error}\n".encode(), HTTPStatus.NOT_FOUND)
-        problems = "; ".join(problems_of(self._runtime.node)) or "starting"
+            return Response(f"{unknown_keyspace_for(anyone, error)}\n".encode(), HTTPStatus.NOT_FOUND)
+        problems = "; ".join(problems_for(anyone, problems_of(self._runtime.node))) or "starting"
         return Response(f"not ready: {problems}\n".encode(), HTTPStatus.SERVICE_UNAVAILABLE)
 
     async def _metrics(self, request: Request) -> Response:
-        await self._admit_monitor(request)
-        return Response(self._runtime.metrics.text(), content_type="text/plain; version=0.0.4")
+        text = metrics_for(await self._admit_monitor(request), self._runtime.metrics)
+        return Response(text, content_type="text/plain; version=0.0.4")
 
     async def _status(self, request: Request) -> Response:
-        await self._admit_monitor(request)
+        caller = await self._admit_monitor(request)
         body = msgspec.json.encode(node_status(self._runtime.node, self._runtime.now()))
-        return Response(body, content_type=JSON)
+        return Response(status_for(caller, body), content_type=JSON)
 
 
 def _error(status: HTTPStatus) -> Response:

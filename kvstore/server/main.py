@@ -22,6 +22,7 @@ from kvstore.node.config import ListenConfig, NodeConfig
 from kvstore.node.config_schema import split_address
 from kvstore.server.access.root_password import start_setting_root
 from kvstore.server.grpc_api.admin import AdminApi, AdminService
+from kvstore.server.grpc_api.admission import AdmissionInterceptor, current_call
 from kvstore.server.grpc_api.draining import RunningCalls, close_connections
 from kvstore.server.grpc_api.errors import MalformedRequestInterceptor
 from kvstore.server.grpc_api.health import HealthService
@@ -224,6 +225,7 @@ class Listeners:
                 *([self._relay] if self._relay is not None else []),
                 self._calls,
                 MalformedRequestInterceptor(),
+                AdmissionInterceptor(runtime.gate),
                 *([self.fault_injector.client_interceptor] if self.fault_injector is not None else []),
             ],
             options=[
@@ -247,8 +249,10 @@ class Listeners:
         self._setting_root = start_setting_root(runtime)
         runtime.metrics.export_node(runtime.node, runtime.now)
         kv_pb2_grpc.add_KvServicer_to_server(KvService(runtime, self._open_session), self._grpc)
-        admin_pb2_grpc.add_AdminServicer_to_server(AdminService(AdminApi(runtime)), self._grpc)
-        sync_pb2_grpc.add_SyncServicer_to_server(SyncService(runtime), self._grpc)
+        admin_pb2_grpc.add_AdminServicer_to_server(
+            AdminService(lambda: AdminApi(runtime, current_call().caller)), self._grpc
+        )
+        sync_pb2_grpc.add_SyncServicer_to_server(SyncService(runtime, lambda: current_call().caller), self._grpc)
         services = (*_SERVICES, *(self.frontend.add_services(self._grpc) if self.frontend is not None else ()))
         health_pb2_grpc.add_HealthServicer_to_server(HealthService(runtime, services), self._grpc)
         reflection.enable_server_reflection(services, self._grpc)
@@ -282,9 +286,9 @@ class Listeners:
             raise _port_error("framed.port", f"port {framed.port} of {host}", error) from error
 
     def _open_session(self, stream: SessionStream) -> ServerSession:
-        if self.fault_injector is not None:
-            return self.fault_injector.client_interceptor.open_session(self._runtime, stream, self.framed)
-        return ServerSession(self._runtime, stream, self.framed)
+        faults, call = self.fault_injector, current_call()
+        create = ServerSession if faults is None else faults.client_interceptor.open_session
+        return create(self._runtime, stream, self.framed, call.caller, call.share)
 
     async def drain(self, seconds: float = DRAIN_S_MAX) -> None:
         """Refuse new calls and wait for running ones, at most `seconds`. Session streams stay open until `close`."""

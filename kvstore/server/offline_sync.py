@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import grpc
@@ -19,12 +20,14 @@ from kvstore.core.errors import (
     KvError,
     MalformedFrame,
     NotReady,
+    UnknownKeyspace,
     WrongCluster,
     WrongTimeline,
 )
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import NodeId
+from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
+from kvstore.core.rights import Right
 from kvstore.node.effects import (
     Addressed,
     OfflineLeaderConnected,
@@ -34,6 +37,10 @@ from kvstore.node.effects import (
 from kvstore.node.requests import AdmitRequest, Failure
 from kvstore.placement.nodes import HomeTable, OfflineLeader
 from kvstore.placement.ring import Ring
+from kvstore.replication.multileader.messages import Message
+from kvstore.server.access.caller import Caller
+from kvstore.server.access.sync_rules import check_offline_leader, check_sync_messages
+from kvstore.server.access.views import unknown_keyspace_for
 from kvstore.server.grpc_api.admin import AdminApi
 from kvstore.server.grpc_api.retry import commit_change
 from kvstore.v1 import sync_pb2 as pb
@@ -63,8 +70,8 @@ OPTIONS: Final[list[tuple[str, Any]]] = [
 class SyncService(sync_pb2_grpc.SyncServicer):
     """Implements proto/kvstore/v1/sync.proto."""
 
-    def __init__(self, runtime: "NodeRuntime") -> None:
-        self._runtime = runtime
+    def __init__(self, runtime: "NodeRuntime", caller_of_call: Callable[[], Caller]) -> None:
+        self._runtime, self._caller_of_call = runtime, caller_of_call
 
     async def Lead(self, request_iterator: Any, context: grpc.aio.ServicerContext[Any, Any]) -> None:
         try:
@@ -82,6 +89,7 @@ class SyncService(sync_pb2_grpc.SyncServicer):
     async def _admit(self, hello: pb.SyncHello) -> None:
         """Commit the session to the cluster metadata and wait until this node has applied it. Raises KvError."""
         runtime, ring = self._runtime, self._ring()
+        check_offline_leader(self._caller_of_call(), hello.keyspace, hello.prefix)
         if hello.cluster != ring.cluster:
             raise WrongCluster(f"this is cluster {ring.cluster!r}; {hello.name} leads a keyspace of {hello.cluster!r}")
         if hello.timeline != ring.timeline:
@@ -94,29 +102,37 @@ class SyncService(sync_pb2_grpc.SyncServicer):
         if self._is_current(ring, hello):
             return
         leader = OfflineLeader(NodeId(hello.name), hello.session, hello.prefix, joined_ms=now, seen_ms=now)
-        await commit_change(runtime, AdmitRequest(hello.keyspace, leader, tuple(hello.before)), _ADMIT_MS_MAX)
+        try:
+            await commit_change(runtime, AdmitRequest(hello.keyspace, leader, tuple(hello.before)), _ADMIT_MS_MAX)
+        except UnknownKeyspace as error:
+            raise unknown_keyspace_for(self._caller_of_call(), error) from None
         await AdminApi(runtime).wait_for_ring(lambda ring: self._is_current(ring, hello), _ADMIT_MS_MAX)
 
     async def _exchange(
         self, hello: pb.SyncHello, sent: HomeTable, context: grpc.aio.ServicerContext[Any, Any]
     ) -> None:
         """Exchange messages until the leader disconnects or its session is no longer the current one."""
-        stream = SyncStream(self._runtime, NodeId(hello.name), hello.keyspace)
+        caller, groups = self._caller_of_call(), self._runtime.node.groups
+        check = partial(check_sync_messages, caller, hello.keyspace, groups)
+        stream = SyncStream(self._runtime, NodeId(hello.name), hello.keyspace, check)
 
         def check_session() -> None:
             nonlocal sent
-            if not self._is_current(self._ring(), hello):
+            is_allowed = all(caller.allows(right, hello.keyspace, hello.prefix) for right in (Right.READ, Right.WRITE))
+            if not (is_allowed and self._is_current(self._ring(), hello)):
                 stream.end()  # it reconnects, and is then refused with a reason
             elif not (table := self._table(hello)).has_same_content(sent):
                 sent = table
                 stream.send_table(table)
 
         self._runtime.watch_ring(check_session)
+        self._runtime.gate.watch(check_session)
         check_session()  # the ring may have changed since `_admit`
         try:
             await stream.run(context.read, context.write)
         finally:
             self._runtime.unwatch_ring(check_session)
+            self._runtime.gate.unwatch(check_session)
 
     def _table(self, hello: pb.SyncHello) -> HomeTable:
         ring = self._ring()
@@ -130,14 +146,15 @@ class SyncService(sync_pb2_grpc.SyncServicer):
 
     @staticmethod
     def _is_current(ring: Ring, hello: pb.SyncHello) -> bool:
-        """Return whether the session is the last one that the cluster accepted for this leader."""
+        """Return whether the session is the last one that the cluster accepted for this leader, with this prefix."""
         leaders = [
             leader
             for keyspace in ring.keyspaces
             if keyspace.name == hello.keyspace
             for leader in keyspace.offline_leaders
         ]
-        return any((leader.name, leader.session) == (hello.name, hello.session) for leader in leaders)
+        named = (hello.name, hello.session, hello.prefix)
+        return any((leader.name, leader.session, leader.prefix) == named for leader in leaders)
 
 
 # ── message streams ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -149,8 +166,15 @@ _LAST_WRITE_S_MAX = 1.0
 class SyncStream:
     """A stream with one leader."""
 
-    def __init__(self, runtime: "NodeRuntime", peer: NodeId, keyspace: str) -> None:
-        self.peer, self._keyspace, self._runtime = peer, keyspace, runtime
+    def __init__(
+        self,
+        runtime: "NodeRuntime",
+        peer: NodeId,
+        keyspace: str,
+        check: Callable[[list[tuple[GroupId, Message]]], None] | None = None,
+    ) -> None:
+        """`check` raises KvError for received messages that are not allowed."""
+        self.peer, self._keyspace, self._runtime, self._check = peer, keyspace, runtime, check
         self._waiting: deque[pb.SyncMessage] = deque()
         self._waiting_bytes = 0
         self._has_output = asyncio.Event()
@@ -204,7 +228,10 @@ class SyncStream:
         while (message := await read()) is not grpc.aio.EOF:
             ring = self._runtime.node.ring
             assert ring is not None, "the handshake requires a ring"
-            self._runtime.submit(OfflineLeaderMessages(self.peer, decode_sync(ring.keyspace(self._keyspace), message)))
+            messages = decode_sync(ring.keyspace(self._keyspace), message)
+            if self._check is not None:
+                self._check(messages)
+            self._runtime.submit(OfflineLeaderMessages(self.peer, messages))
 
     async def _write(self, write: Callable[[pb.SyncMessage], Awaitable[Any]]) -> None:
         while not self._has_ended.is_set():

@@ -7,7 +7,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Ring(_message.Message):
-    __slots__ = ("epoch", "cluster", "timeline", "nodes", "keyspaces", "level", "raft_groups", "next_keyspace", "base_epoch", "dropped")
+    __slots__ = ("epoch", "cluster", "timeline", "nodes", "keyspaces", "level", "raft_groups", "next_keyspace", "base_epoch", "dropped", "restricted_to")
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
@@ -18,6 +18,7 @@ class Ring(_message.Message):
     NEXT_KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     BASE_EPOCH_FIELD_NUMBER: _ClassVar[int]
     DROPPED_FIELD_NUMBER: _ClassVar[int]
+    RESTRICTED_TO_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     cluster: str
     timeline: int
@@ -28,7 +29,16 @@ class Ring(_message.Message):
     next_keyspace: int
     base_epoch: int
     dropped: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, epoch: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[RingNode, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[RingKeyspace, _Mapping]]] = ..., level: _Optional[int] = ..., raft_groups: _Optional[_Iterable[_Union[RingPartition, _Mapping]]] = ..., next_keyspace: _Optional[int] = ..., base_epoch: _Optional[int] = ..., dropped: _Optional[_Iterable[int]] = ...) -> None: ...
+    restricted_to: RingRestriction
+    def __init__(self, epoch: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[RingNode, _Mapping]]] = ..., keyspaces: _Optional[_Iterable[_Union[RingKeyspace, _Mapping]]] = ..., level: _Optional[int] = ..., raft_groups: _Optional[_Iterable[_Union[RingPartition, _Mapping]]] = ..., next_keyspace: _Optional[int] = ..., base_epoch: _Optional[int] = ..., dropped: _Optional[_Iterable[int]] = ..., restricted_to: _Optional[_Union[RingRestriction, _Mapping]] = ...) -> None: ...
+
+class RingRestriction(_message.Message):
+    __slots__ = ("user", "keyspaces")
+    USER_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACES_FIELD_NUMBER: _ClassVar[int]
+    user: str
+    keyspaces: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, user: _Optional[str] = ..., keyspaces: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RingNode(_message.Message):
     __slots__ = ("id", "zone", "client_address", "http_address", "peer_address")

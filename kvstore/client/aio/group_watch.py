@@ -35,6 +35,7 @@ from kvstore.core.change_feed import Cursor, Source
 from kvstore.core.errors import ClientClosed, FeedCompacted, InvalidRequest, KvError, PreconditionFailed
 from kvstore.core.ids import GroupId
 from kvstore.core.versions import Version
+from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.v1 import admin_pb2
 
 if TYPE_CHECKING:
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
 
 # ── partition assignment ─────────────────────────────────────────────────────────────────────────────────────────────
 
-KEYSPACE: Final = "watch-groups"
 Positions = dict[Source, bytes]
 
 
@@ -233,12 +233,12 @@ class AsyncGroupWatch(AsyncWatch[V]):
         """Return the space of the group's state."""
         from kvstore.client.aio.space import AsyncSpace
 
-        request = admin_pb2.CreateKeyspaceRequest(name=KEYSPACE, mode="leader", partitions=1, if_absent=True)
-        if KEYSPACE not in self._runtime.cluster_map.names:
+        request = admin_pb2.CreateKeyspaceRequest(name=WATCH_GROUPS, mode="leader", partitions=1, if_absent=True)
+        if WATCH_GROUPS not in self._runtime.cluster_map.names:
             self._runtime.cluster_map.add_keyspace(
                 await call_admin(self._runtime, request, self._deadline(None), repeatable=True)
             )
-        return AsyncSpace(self._runtime, KEYSPACE, prefix.encode(), codecs.raw, Options())
+        return AsyncSpace(self._runtime, WATCH_GROUPS, prefix.encode(), codecs.raw, Options())
 
     async def _start_position(self, polls: LongPolls, group: GroupId) -> Positions:
         """Return the start position of a partition that the group has never consumed."""

@@ -6,7 +6,6 @@ from contextlib import contextmanager
 from itertools import islice
 from typing import Final, Literal, NamedTuple
 
-from kvstore.client.aio.group_watch import KEYSPACE as WATCH_GROUPS
 from kvstore.client.backup.blocks import BlockWriter
 from kvstore.client.backup.calls import Calls, Throttle, cancel, run_all, until_first_error
 from kvstore.client.backup.catalog import Catalog, info_of, name_of
@@ -18,8 +17,9 @@ from kvstore.client.backup.targets import open_target
 from kvstore.client.records import KeyspaceInfo
 from kvstore.client.rpc.connection_pool import fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.core.errors import BackupError, FeedCompacted, InvalidRequest, Unavailable
+from kvstore.core.errors import BackupError, FeedCompacted, InvalidRequest, PermissionDenied, Unavailable
 from kvstore.core.hybrid_clock import Stamp, last_stamp_at, wall_of
+from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.v1 import admin_pb2 as pb
 
 SCANS_AT_ONCE: Final = 3
@@ -207,6 +207,8 @@ class BackupRun:
         """Add the keyspaces that were created, and leave out those that were dropped. Raises UnknownKeyspace."""
         cluster_map = self._runtime.cluster_map
         await fetch_ring(self._runtime, self._runtime.clock() + self._options.patience_s, latest=True)
+        if cluster_map.restriction is not None and not self._options.keyspaces:
+            raise PermissionDenied("a backup of all keyspaces needs admin on the cluster: name the keyspaces")
         names = self._options.keyspaces or [name for name in cluster_map.names if name != WATCH_GROUPS]
         routes = {route.info.id: route for route in map(cluster_map.route, names)}
         for dropped in self._keyspaces.keys() - routes.keys():

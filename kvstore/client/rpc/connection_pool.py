@@ -387,4 +387,5 @@ async def find_route(runtime: "ClientRuntime", keyspace: str, deadline: float) -
         return runtime.cluster_map.route(keyspace)
     except UnknownKeyspace:
         await fetch_ring(runtime, deadline, latest=True)
+    runtime.cluster_map.check_visible(keyspace)
     return runtime.cluster_map.route(keyspace)

@@ -38,6 +38,7 @@ from kvstore.core.errors import (
     OperationExpired,
     OutcomeUnknown,
     Overloaded,
+    PermissionDenied,
     QuorumNotMet,
     QuorumUnreachable,
     RequestTooLarge,
@@ -186,7 +187,7 @@ class RequestDispatcher:
         if batch.is_unretriable and batch.maybe_applied:
             self._fail(batch, as_unknown_outcome(error, True))
             return
-        if not batch.prune() or (isinstance(error, RequestTooLarge | HistoryGone) and self._split(batch)):
+        if not batch.prune() or (_concerns_a_part(error) and self._split(batch)):
             self.finish(batch)
             return
         left_s = max(batch.deadlines) - self._clock()
@@ -327,6 +328,11 @@ class RequestDispatcher:
         for batch in list(self.pending):
             self._fail(batch, _closed_error(batch.is_write and (batch.state is SENT or batch.maybe_applied)))
         self.deadline_timer.stop()
+
+
+def _concerns_a_part(error: KvError) -> bool:
+    """Return whether a part of the batch may succeed without the rest."""
+    return isinstance(error, RequestTooLarge | HistoryGone) or (isinstance(error, PermissionDenied) and bool(error.key))
 
 
 def _closed_error(maybe_applied: bool) -> KvError:

@@ -15,10 +15,10 @@ from typing import Final
 
 from kvstore.client.discovery import RunningCluster
 from kvstore.client.records import KeyspaceInfo, Partition
-from kvstore.core.errors import NotConnected, UnknownKeyspace, WrongCluster, WrongTimeline
+from kvstore.core.errors import NotConnected, PermissionDenied, UnknownKeyspace, WrongCluster, WrongTimeline
 from kvstore.core.ids import GroupId, NodeId, PartitionId, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.core.text_format import format_names
+from kvstore.core.text_format import format_names, quoted
 from kvstore.placement.hashing import HASH_BITS, key_hash, partition_of_hash, partitions_of
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import KeyLocation
@@ -174,6 +174,8 @@ class ClusterMap:
         self.local: RunningCluster | None = None
         """The local cluster, if the client found the endpoints in its registration."""
         self._next_keyspace = 0
+        self.restriction: ring_pb2.RingRestriction | None = None
+        """Set if the ring has only the keyspaces in which the user has rights."""
         self._ids: dict[str, int] = {}
         self._names: dict[int, str] = {}
         """The ids of all keyspaces by their names, and the reverse."""
@@ -247,6 +249,7 @@ class ClusterMap:
         self.epoch, self.cluster, self.timeline = ring.epoch, ring.cluster, TimelineId(ring.timeline)
         self.level = ring.level
         self._next_keyspace = ring.next_keyspace
+        self.restriction = ring.restricted_to if ring.HasField("restricted_to") else None
         self.nodes = {
             node.id: NodeInfo(NodeId(node.id), node.zone, node.client_address, node.http_address, node.peer_address)
             for node in ring.nodes
@@ -325,6 +328,14 @@ class ClusterMap:
         if found is None and name not in self._unused:
             raise UnknownKeyspace(f"there is no keyspace {name!r}; known: {format_names(self._ids)}", name=name)
         return found or self._use(ring_pb2.RingKeyspace.FromString(self._unused[name]))
+
+    def check_visible(self, name: str) -> None:
+        """Raise PermissionDenied if the ring lacks a keyspace because the user has no right in it."""
+        only = self.restriction
+        if only is not None and name not in only.keyspaces and name not in self._ids:
+            raise PermissionDenied(
+                f"user {quoted(only.user)} needs a right in keyspace {quoted(name)}; nothing was done"
+            )
 
     @property
     def names(self) -> list[str]:

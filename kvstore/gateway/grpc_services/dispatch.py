@@ -11,6 +11,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE
 from kvstore.server.access.caller import Caller
+from kvstore.server.grpc_api.admission import current_call
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
 from kvstore.server.runtime import NodeRuntime
 from kvstore.v1.coordination_pb2 import DESCRIPTOR
@@ -63,7 +64,7 @@ class GrpcServices:
         from kvstore.client.deadlines import timeout
 
         async with handle_errors(context):
-            caller = self._runtime.gate.anonymous
+            caller = current_call().caller
             call = Call(caller, await self._clients().of(caller), max(1, remaining_ms(context)) / 1_000)
             with timeout(call.timeout_s):
                 return await getattr(self._services[service], method)(call, request)

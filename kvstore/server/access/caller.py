@@ -1,23 +1,121 @@
 """Caller: the user behind a connection or a call."""
 
-from dataclasses import dataclass
+from collections.abc import Callable
+from typing import Final
 
-from kvstore.core.errors import PermissionDenied
-from kvstore.core.rights import Right
+from kvstore.core.access.state import Access, Login, UserLimits
+from kvstore.core.errors import NotReady, PermissionDenied, Unauthenticated
+from kvstore.core.ranges import range_after
+from kvstore.core.rights import ALL_RIGHTS, CLUSTER, NO_RIGHTS, Grant, Right, Rights
+from kvstore.core.text_format import quoted
+from kvstore.server.access.authentication import Authenticator
+
+NO_LIMITS: Final = UserLimits()
 
 
-@dataclass(frozen=True, slots=True)
 class Caller:
-    """A handle of a user. Equal callers have the same rights, and become invalid together."""
+    """A handle of a login. Its rights are those in the present metadata. A gate has one handle for each login."""
 
-    name: str = ""
-    """Empty for a client without credentials."""
+    def __init__(self, login: Login | None, authenticator: Authenticator, wall_ms: Callable[[], int]) -> None:
+        self.login, self._authenticator, self._wall_ms = login, authenticator, wall_ms
+        self.name = login.user if login is not None else ""
+        """Empty for a client without credentials."""
+        self._access: Access | None = None
+        self._grants: list[Grant] | None = None
+        self._rights = NO_RIGHTS
+        self._expires_ms = 0
+        self._whole: set[str] = set()
+        """Keyspaces for which `has_all_keys` was true with these rights."""
 
-    def allows(self, right: Right, keyspace: str = "", prefix: bytes = b"") -> bool:
+    @property
+    def rights(self) -> Rights:
+        """The present rights: the same object until they change. NO_RIGHTS only if `check` would raise an error."""
+        access = self._authenticator.access
+        if access is not self._access or (self._expires_ms and self._expires_ms <= self._wall_ms()):
+            self._follow(access)
+        return self._rights
+
+    def _follow(self, access: Access | None) -> None:
+        login, before = self.login, (self._grants, self._rights)
+        self._access, self._rights, self._grants, self._expires_ms, self._whole = access, NO_RIGHTS, None, 0, set()
+        if access is not None and not access.enabled:
+            self._rights = ALL_RIGHTS
+        elif access is not None and login is not None and access.is_valid(login, self._wall_ms()):
+            self._grants = access.grants_of(login.user)
+            self._rights = before[1] if before[0] == self._grants else Rights(self._grants)
+            self._expires_ms = access.tokens[login.token].expires_ms if login.token else 0
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the client has to log in again."""
+        return self.rights is NO_RIGHTS and self._access is not None
+
+    @property
+    def limits(self) -> UserLimits:
+        """The limits of the user. They apply only while authentication is enabled."""
+        access = self._authenticator.access
+        user = access.users.get(self.name) if access is not None and access.enabled else None
+        return NO_LIMITS if user is None else user.limits
+
+    def check(self) -> None:
+        """Raise Unauthenticated if the login is no longer valid, NotReady if the node does not know the users."""
+        if self.is_refused:
+            raise self.refusal()
+        if self._access is None:
+            raise NotReady("the node does not know the ring and the users yet")
+
+    def refusal(self) -> Unauthenticated:
+        """Return the error for a caller that `is_refused`."""
+        if self.login is None:
+            return Unauthenticated()
+        return Unauthenticated(
+            f"the login of user {quoted(self.name)} has ended: the user was deleted, the password was changed, or the "
+            "token was deleted or has expired; nothing was done"
+        )
+
+    def allows(self, right: Right, keyspace: str = CLUSTER, prefix: bytes = b"") -> bool:
         """Return whether the user has the right for all keys with this prefix; without a keyspace, for the cluster."""
-        return True
+        return self.rights.allows(right, keyspace, prefix)
 
-    def require(self, right: Right, keyspace: str = "", prefix: bytes = b"") -> None:
-        """Raise PermissionDenied unless the user has the right."""
+    def sees(self, keyspace: str) -> bool:
+        """Return whether the user has any right in the keyspace."""
+        rights = self.rights
+        return bool(rights.ranges(Right.READ, keyspace) or rights.ranges(Right.WRITE, keyspace))
+
+    @property
+    def sees_all(self) -> bool:
+        """Whether the user has a right in every keyspace."""
+        return self.sees(CLUSTER)
+
+    @property
+    def keyspaces(self) -> list[str]:
+        """The keyspaces that the grants of the user name. They need not exist."""
+        return [] if self.rights is NO_RIGHTS else sorted({grant.keyspace for grant in self._grants or ()})
+
+    def has_all_keys(self, keyspace: str) -> bool:
+        """Return whether the user may read and write the whole keyspace."""
+        rights = self.rights
+        if keyspace not in self._whole and rights.allows(Right.READ, keyspace) and rights.allows(Right.WRITE, keyspace):
+            self._whole.add(keyspace)
+        return keyspace in self._whole
+
+    def require(self, right: Right, keyspace: str = CLUSTER, prefix: bytes = b"") -> None:
+        """Raise PermissionDenied unless the user has the right, or the errors of `check`."""
         if not self.allows(right, keyspace, prefix):
-            raise PermissionDenied
+            raise self.denied(str(Grant(right, keyspace, prefix)))
+
+    def require_range(self, right: Right, keyspace: str, start: bytes, end: bytes) -> None:
+        """Like `require`, for the keys from `start` to before `end`; empty: no end."""
+        if end == range_after(start):
+            self.require(right, keyspace, start)
+        elif not self.rights.allows_range(right, keyspace, start, end):
+            keys = f"all keys from {quoted(start)} to {quoted(end) if end else 'the end'}"
+            raise self.denied(f"{right} on {keys} of keyspace {quoted(keyspace)}")
+
+    def denied(self, needed: str, **facts: bytes) -> PermissionDenied:
+        """Return the error for a missing right. Raises the errors of `check`, which are the better explanation."""
+        self.check()
+        return PermissionDenied(f"user {quoted(self.name)} needs {needed}; nothing was done", **facts)
+
+    def __repr__(self) -> str:
+        return f"<Caller {self.name or 'anonymous'}>"

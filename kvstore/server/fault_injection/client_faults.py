@@ -16,6 +16,8 @@ from weakref import WeakSet
 import grpc
 
 from kvstore.core.errors import KvError
+from kvstore.server.access.caller import Caller
+from kvstore.server.access.fairness import Share
 from kvstore.server.fault_injection.message_faults import DelayQueue, MessageFaultModel
 from kvstore.server.grpc_api.errors import Context, Handler
 from kvstore.server.runtime import NodeRuntime
@@ -36,10 +38,12 @@ class FaultySession(ServerSession):
         runtime: NodeRuntime,
         stream: SessionStream,
         offers: FramedOffers,
+        caller: Caller,
+        share: Share,
         models: tuple[MessageFaultModel, MessageFaultModel],
         counts: Counter[str],
     ) -> None:
-        super().__init__(runtime, stream, offers)
+        super().__init__(runtime, stream, offers, caller, share)
         self._receive_faults, self._send_faults = models
         self._counts, self._loop = counts, runtime.loop
         self._delayed_in: DelayQueue[Callable[[], None]] = DelayQueue(self._loop, lambda arrive: arrive())
@@ -144,11 +148,13 @@ class ClientFaultInterceptor(grpc.aio.ServerInterceptor):
         model.conditions = self._conditions
         return model
 
-    def open_session(self, runtime: NodeRuntime, stream: SessionStream, offers: FramedOffers) -> ServerSession:
+    def open_session(
+        self, runtime: NodeRuntime, stream: SessionStream, offers: FramedOffers, caller: Caller, share: Share
+    ) -> ServerSession:
         """Return a session whose messages have these faults, on every transport."""
         models = self._new_fault_model(), self._new_fault_model()
         self._fault_models.update(models)
-        return FaultySession(runtime, stream, offers, models, self._counts)
+        return FaultySession(runtime, stream, offers, caller, share, models, self._counts)
 
     # ── single calls ──
 

@@ -24,6 +24,7 @@ from kvstore.core.errors import (
     NotYetAvailable,
     OutcomeUnknown,
     Unavailable,
+    UnknownKeyspace,
 )
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
@@ -48,7 +49,9 @@ from kvstore.placement.cluster_plan import ShowPlan
 from kvstore.placement.keyspaces import ALL_TO_ALL, STRATEGIES, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
+from kvstore.server.access.admin_rules import check_admin_call
 from kvstore.server.access.caller import Caller
+from kvstore.server.access.views import restrict_reply, unknown_keyspace_for
 from kvstore.server.grpc_api.alter_keyspace import KeyspaceAlteration
 from kvstore.server.grpc_api.backup import BackupApi
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
@@ -91,8 +94,16 @@ class AdminApi(BackupApi):
     async def call(self, request: Message, deadline_ms: int) -> Any:
         """Execute the call that takes this request. A method that returns None has an empty reply."""
         name, reply_type = CALLS[request.DESCRIPTOR.name]
-        reply = await getattr(self, name)(request, deadline_ms)
-        return reply_type() if reply is None else reply
+        caller = self._caller
+        if caller is None:  # the application of an embedded or simulated node
+            return await getattr(self, name)(request, deadline_ms) or reply_type()
+        check_admin_call(caller, self._host.node, request)
+        try:
+            reply = await getattr(self, name)(request, deadline_ms) or reply_type()
+        except UnknownKeyspace as error:
+            raise unknown_keyspace_for(caller, error) from None
+        restrict_reply(caller, request, reply)
+        return reply
 
     async def get_ring(self, request: pb.GetRingRequest, deadline_ms: int) -> ring_pb2.Ring:
         if request.latest:
@@ -330,11 +341,11 @@ class InProcessAdmin(ABC):
 class AdminService(admin_pb2_grpc.AdminServicer):
     """Serves every call of proto/kvstore/v1/admin.proto."""
 
-    def __init__(self, administration: AdminApi) -> None:
-        self._admin = administration
+    def __init__(self, api_of_call: Callable[[], AdminApi]) -> None:
+        self._api_of_call = api_of_call
         for call in SERVICE.methods:
             setattr(self, call.name, self._serve)
 
     async def _serve(self, request: Message, context: Context) -> Any:
         async with handle_errors(context):
-            return await self._admin.call(request, remaining_ms(context))
+            return await self._api_of_call().call(request, remaining_ms(context))

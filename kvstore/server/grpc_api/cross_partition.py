@@ -74,7 +74,7 @@ class TransactCall:
         result, receipt = decode_results(answer.results)[0], encode_receipt(answer.receipt)
         if result.status != Status.WRITTEN:
             return pb.TransactReply(otherwise=await self._find_mismatch(result, first), receipt=receipt)
-        version = Version(self.encoder("").timeline, anchor, Stamp(result.stamp))
+        version = Version(self.encoder(self._operations()[0].keyspace).timeline, anchor, Stamp(result.stamp))
         return pb.TransactReply(committed=True, version=str(version), committed_ms=version.wall, receipt=receipt)
 
     def _shares(self, client: int, sequence: int) -> list[tuple[GroupId, PrepareRequest]]:

@@ -43,7 +43,8 @@ class HealthService:
         return pb.HealthCheckResponse(status=status)
 
     async def List(self, _: pb.HealthListRequest, context: Context) -> pb.HealthListResponse:
-        ring = self._runtime.node.ring
+        """Name keyspaces only while authentication is off: this service is open to anyone."""
+        ring = self._runtime.node.ring if self._runtime.gate.anonymous.sees_all else None
         keyspaces = [f"{KV}/{keyspace.name}" for keyspace in (ring.keyspaces if ring is not None else ())]
         found = {name: pb.HealthCheckResponse(status=self._status(name)) for name in ("", *self._services, *keyspaces)}
         return pb.HealthListResponse(statuses=found)

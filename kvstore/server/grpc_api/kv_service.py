@@ -19,9 +19,11 @@ from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Command, Kind, Result, Status, alternative_to_atomic, batch_of, decode_results, encode
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.updates import Verb
-from kvstore.core.errors import InvalidRequest, KvError, NotReady, RequestTooLarge
+from kvstore.core.errors import InvalidRequest, KvError, NotReady, RequestTooLarge, UnknownKeyspace
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, OperationId
+from kvstore.core.rights import Right
+from kvstore.core.text_format import quoted
 from kvstore.core.typed_values import escape_marked
 from kvstore.core.versions import Version
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE
@@ -44,6 +46,8 @@ from kvstore.node.requests import (
 )
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.ring import Ring
+from kvstore.server.access.views import unknown_keyspace_for
+from kvstore.server.grpc_api.admission import current_call
 from kvstore.server.grpc_api.cross_partition import Scan, TransactCall
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms, write_error
 from kvstore.server.grpc_api.record_encoding import KeyState, RecordEncoder, decode_update, split_messages
@@ -232,13 +236,14 @@ class KvService(kv_pb2_grpc.KvServicer):
             encoder = self._encoder(request.keyspace)
             async for rows in Scan(encoder, request, partial(self._request, context)).rows():
                 for records in split_messages(_without_values(request, encoder.record(*row)) for row in rows):
+                    current_call().caller.require_range(Right.READ, encoder.keyspace.name, request.start, request.end)
                     yield pb.ScanReply(records=records)
 
     async def Watch(self, request: pb.WatchRequest, context: Context) -> AsyncIterator[pb.WatchReply]:
         async with handle_errors(context):
             runtime = self._runtime
             access = WatchBackend(
-                runtime.request,
+                self._submit,
                 partial(self._request, context),
                 lambda: runtime.node.open_requests.stopping,
                 lambda partition: reaches_majority(partition.replicas, runtime.node.liveness),
@@ -280,7 +285,7 @@ class KvService(kv_pb2_grpc.KvServicer):
         arrived, metrics, kind = time.perf_counter(), self._runtime.metrics, _METRIC_LABELS[type(request)]
         runtime = self._runtime
         answer = await retry(
-            lambda left: runtime.request(request, left),
+            lambda left: self._submit(request, left),
             remaining_ms(context),
             lambda: runtime.node.open_requests.stopping,
             once=once,
@@ -292,6 +297,20 @@ class KvService(kv_pb2_grpc.KvServicer):
 
     # ── requests to the node ──────────────────────────────────────────────────────────────────────────────────────────
 
+    async def _submit(self, request: DataRequest, deadline_ms: int) -> Answer:
+        """Submit a request of the current call when its connection has a turn, and wait for the answer."""
+        caller, _, share = current_call()
+        began, answer = time.perf_counter(), self._runtime.loop.create_future()
+        await share.turn()
+        reply = share.track(request, lambda found: None if answer.done() else answer.set_result(found))
+        try:
+            waited_ms = int((time.perf_counter() - began) * 1000)
+            self._runtime.gate.guard.submit(caller, request, deadline_ms - waited_ms, reply)
+        except KvError as error:
+            reply(Failure.of(error))
+        found: Answer = await answer
+        return found
+
     def _ring(self) -> Ring:
         ring = self._runtime.node.ring
         if ring is None:
@@ -299,7 +318,14 @@ class KvService(kv_pb2_grpc.KvServicer):
         return ring
 
     def _keyspace(self, name: str) -> Keyspace:
-        return self._ring().keyspace(name or DEFAULT_KEYSPACE)
+        """Return a keyspace. A caller without a right in it does not find out whether it exists."""
+        caller, name = current_call().caller, name or DEFAULT_KEYSPACE
+        if not caller.sees(name):
+            raise caller.denied(f"a right in keyspace {quoted(name)}")
+        try:
+            return self._ring().keyspace(name)
+        except UnknownKeyspace as error:
+            raise unknown_keyspace_for(caller, error) from None
 
     def _encoder(self, name: str) -> RecordEncoder:
         return RecordEncoder(self._keyspace(name), self._ring().timeline)
@@ -366,6 +392,7 @@ class KvService(kv_pb2_grpc.KvServicer):
         encoder = self._encoder(request.keyspace)
         groups: dict[GroupId, list[int]] = {}
         for position, pair in enumerate(request.pairs):
+            current_call().caller.require(Right.WRITE, encoder.keyspace.name, pair.key)  # before any pair is written
             groups.setdefault(encoder.group_of(pair.key), []).append(position)
         if request.atomic and len(groups) > 1:
             remedy = alternative_to_atomic(encoder.keyspace.settings.mode)

@@ -14,6 +14,7 @@ The handshake (`check_hello`) checks that the client expects this cluster. Simul
 from asyncio import TimerHandle
 from collections import deque
 from functools import partial
+from itertools import repeat
 from time import perf_counter
 from typing import TYPE_CHECKING, Protocol
 
@@ -26,16 +27,19 @@ from kvstore.core.errors import (
     WrongCluster,
     WrongTimeline,
 )
+from kvstore.core.rights import NO_RIGHTS
 from kvstore.node.config import NodeConfig
 from kvstore.node.requests import Answer, Failure, FeedFound, Found, PageFound
 from kvstore.placement.ring import Ring
 from kvstore.server.access.caller import Caller
+from kvstore.server.access.fairness import Share
+from kvstore.server.access.views import restrict_ring
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_request, encode_failure, put_reply, reply_size
 from kvstore.wire.rings import RingFeed
 
 if TYPE_CHECKING:
-    from kvstore.server.runtime import NodeRuntime
+    from kvstore.server.runtime import NodeRuntime, Reply
 
 REPLY_BYTES_MAX = 4 << 20
 """Approximate size of a message with several replies."""
@@ -91,9 +95,13 @@ class ServerSession:
     """Submits the calls of a client to the node, and queues the replies until its stream can take them."""
 
     def __init__(
-        self, runtime: "NodeRuntime", stream: SessionStream, offers: FramedOffers | None, caller: Caller | None = None
+        self, runtime: "NodeRuntime", stream: SessionStream, offers: FramedOffers | None, caller: Caller, share: Share
     ) -> None:
-        self._runtime, self._offers, self._caller = runtime, offers, caller or runtime.gate.anonymous
+        self._runtime, self._offers, self._caller, self._share = runtime, offers, caller, share
+        self._calls: deque[tuple[pb.Call, float]] = deque()
+        """Calls that wait for the session's next turn (`access/fairness.py`), with the time of their arrival."""
+        self._rights = caller.rights
+        """The rights for which the client has the ring."""
         self._streams = [stream]
         """The gRPC stream, then the framed connection."""
         self.stream = stream
@@ -122,13 +130,16 @@ class ServerSession:
         }
         runtime.metrics.sessions.inc()
         runtime.watch_ring(self._on_ring)
+        runtime.gate.watch(self._on_access_change)
 
     # ── received messages ─────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
     def is_reading(self) -> bool:
-        """Whether the client has read enough of its replies for its next message to be read."""
-        return self._unread_bytes <= UNREAD_BYTES_PAUSE and len(self._replies) <= UNREAD_REPLIES_PAUSE
+        """Whether the next message is read: no calls wait, and the client has read enough of its replies."""
+        return (
+            not self._calls and self._unread_bytes <= UNREAD_BYTES_PAUSE and len(self._replies) <= UNREAD_REPLIES_PAUSE
+        )
 
     def receive(self, request: pb.SessionRequest) -> None:
         """Submit the calls of a message to the node; an invalid call gets its error as the reply. A message that
@@ -136,7 +147,7 @@ class ServerSession:
         """
         if self._is_ending:
             return
-        calls, runtime, arrived = request.calls, self._runtime, perf_counter()
+        calls, is_waiting = request.calls, bool(self._calls)
         try:
             if not self._is_welcomed:
                 self._on_hello(request)
@@ -145,23 +156,55 @@ class ServerSession:
         except KvError as error:
             self.end(error)
             return
-        for call in calls[:]:
-            reply = partial(self._queue_reply, call.id, call.WhichOneof("body") or "nothing", arrived)
-            try:
-                decoded, deadline_ms = decode_request(call), call.deadline_ms
-                if not deadline_ms:
-                    raise InvalidRequest("a call needs a deadline (deadline_ms)")
-            except KvError as error:
-                reply(Failure.of(error))
-                runtime.submit()  # replies leave after a step
-            else:
-                runtime.submit_request(decoded, deadline_ms, reply)
+        now = perf_counter()
+        self._calls += zip(calls[:], repeat(now))
+        if not is_waiting:
+            self._submit_calls(now)
         if request.moves:
             self._wants_to_move = True
             self._move()
 
+    def _submit_calls(self, now: float) -> None:
+        """Submit waiting calls, as many as the session's share allows."""
+        calls, share, guard = self._calls, self._share, self._runtime.gate.guard
+        while calls:
+            if not share.take_turn():
+                share.wait(self._on_turn)
+                return
+            call, arrived = calls.popleft()
+            reply: Reply = partial(self._queue_reply, call.id, call.WhichOneof("body") or "nothing", arrived)
+            try:
+                decoded, deadline_ms = decode_request(call), call.deadline_ms
+                if not deadline_ms:
+                    raise InvalidRequest("a call needs a deadline (deadline_ms)")
+                reply = share.track(decoded, reply)
+                guard.submit(self._caller, decoded, deadline_ms - int((now - arrived) * 1000), reply)
+            except KvError as error:
+                reply(Failure.of(error))
+                self._runtime.submit()  # replies leave after a step
+
+    def _on_turn(self) -> None:
+        self._submit_calls(perf_counter())
+        if self.is_reading and not self._is_closed:
+            self._resume_reading()
+
+    def _resume_reading(self) -> None:
+        for paused in self._streams:
+            self._runtime.loop.call_soon(paused.resume_reading)
+
+    def _on_access_change(self) -> None:
+        """End the session of a login that has ended. Send a whole ring: the user may now see other keyspaces."""
+        if self._caller.is_refused:
+            self._calls.clear()
+            self.end(self._caller.refusal())
+        elif self._rights is not self._caller.rights:
+            self._rights, self._rings = self._caller.rights, RingFeed(wants_deltas=self._rings.wants_deltas)
+            self._on_ring()
+
     def _on_hello(self, request: pb.SessionRequest) -> None:
         """Check the client's first message and answer it. Raises the errors of `check_hello`."""
+        if self._caller.is_refused:
+            raise self._caller.refusal()
         welcome = check_hello(request, self._runtime.config, self._runtime.node.ring)
         offer = self._offers.offer(self) if self._offers is not None and request.hello.wants_framed else None
         if offer is not None:
@@ -244,12 +287,11 @@ class ServerSession:
             else:
                 break
         if not was_reading and self.is_reading:
-            for paused in self._streams:
-                self._runtime.loop.call_soon(paused.resume_reading)
+            self._resume_reading()
 
     def _next_message(self) -> pb.SessionReply | None:
         """Take the welcome, the ring, and as many replies as fit. A single one may be as large as a message can be."""
-        ring = self._runtime.node.ring if self._must_send_ring else None
+        ring = self._runtime.node.ring if self._must_send_ring and self._caller.rights is not NO_RIGHTS else None
         if not self._replies and ring is None and self._welcome is None:
             refusal, self._refusal = self._refusal, None
             return None if refusal is None else pb.SessionReply(refused=encode_failure(Failure.of(refusal)))
@@ -260,6 +302,7 @@ class ServerSession:
         if ring is not None:
             self._must_send_ring = False
             message.ring.CopyFrom(self._rings.encode(ring, self._runtime.node.leader_of))
+            restrict_ring(self._caller, message.ring)
         replies, add, size = self._replies, message.replies.add, 0
         while replies and (not size or size + replies[0][0] <= REPLY_BYTES_MAX):
             more, number, answer = replies.popleft()
@@ -282,6 +325,8 @@ class ServerSession:
             return
         self._is_ending = self._is_closed = True
         self._runtime.unwatch_ring(self._on_ring)
+        self._runtime.gate.unwatch(self._on_access_change)
+        self._calls.clear()
         if self._offers is not None:
             self._offers.withdraw(self._ticket)
         self._count_unread(-self._unread_bytes)

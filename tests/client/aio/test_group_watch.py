@@ -8,12 +8,13 @@ from typing import Any
 import pytest
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.client.aio.group_watch import KEYSPACE, AsyncGroupWatch
+from kvstore.client.aio.group_watch import AsyncGroupWatch
 from kvstore.client.results import EventKind
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Transport
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import ClientId
+from kvstore.core.watch_groups import WATCH_GROUPS
 from tests.client import virtual_client
 from tests.client.fake_feeds import FeedCluster
 
@@ -55,7 +56,7 @@ class Consumer:
 
 def bury(cluster: FeedCluster) -> None:
     """Expire the leases of members, as a real node does."""
-    (group,) = [cluster.groups[each.group] for each in cluster.keyspaces[KEYSPACE].partitions]
+    (group,) = [cluster.groups[each.group] for each in cluster.keyspaces[WATCH_GROUPS].partitions]
     for key in [key for key in group.rows if b"/member/" in key]:
         del group.rows[key]
 
@@ -140,7 +141,7 @@ def test_a_consumer_that_cannot_renew_its_leases_stops_before_others_take_over()
         async with db.watch("k", group="mailer") as events:
             cluster.write((b"k", b"1"))
             await anext(events)
-            (claims,) = cluster.keyspaces[KEYSPACE].partitions
+            (claims,) = cluster.keyspaces[WATCH_GROUPS].partitions
             leader = cluster.nodes[cluster.groups[claims.group].leader]
             leader.always = lambda call: None if call.group == claims.group else False
             waiting = asyncio.ensure_future(anext(events))

@@ -1,0 +1,127 @@
+"""The rights that the calls of the service Admin need. A call without a rule is refused, also without users."""
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from google.protobuf.message import Message
+
+from kvstore.core.errors import PermissionDenied
+from kvstore.core.ids import METADATA_GROUP, GroupId
+from kvstore.core.rights import Right
+from kvstore.core.text_format import quoted
+from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.node.node import Node
+from kvstore.server.access.caller import Caller
+from kvstore.v1 import admin_pb2 as pb
+
+READ, ADMIN = Right.READ, Right.ADMIN
+CREATE_WATCH_GROUPS: Final = pb.CreateKeyspaceRequest(name=WATCH_GROUPS, mode="leader", partitions=1, if_absent=True)
+
+
+def check_admin_call(caller: Caller, node: Node, request: Message) -> None:
+    """Raise PermissionDenied unless the caller may make this call, or the errors of `Caller.check`."""
+    rule = RULES.get(request.DESCRIPTOR.name.removesuffix("Request"))
+    if rule is None:
+        raise PermissionDenied(f"no right allows a {request.DESCRIPTOR.name}; nothing was done")
+    rule(caller, node, request)
+
+
+def _any_user(caller: Caller, node: Node, request: Message) -> None:
+    caller.check()
+
+
+def _cluster_admin(caller: Caller, node: Node, request: Message) -> None:
+    caller.require(ADMIN)
+
+
+def _status(caller: Caller, node: Node, request: pb.StatusRequest) -> None:
+    """A node that does not know the users yet reports on itself: the report shows what it waits for."""
+    if caller.is_refused or request.whole_cluster:
+        caller.check()
+
+
+def _create_keyspace(caller: Caller, node: Node, request: pb.CreateKeyspaceRequest) -> None:
+    keyspaces = node.groups.metadata.keyspaces
+    if request.if_absent and keyspaces.get(request.name) is not None and caller.sees(request.name):
+        return
+    if request != CREATE_WATCH_GROUPS or not any(caller.sees(keyspace.name) for keyspace in keyspaces):
+        caller.require(ADMIN, request.name)
+
+
+def _alter_keyspace(caller: Caller, node: Node, request: pb.AlterKeyspaceRequest) -> None:
+    caller.require(ADMIN, request.name)
+    if request.HasField("quota_bytes"):
+        caller.require(ADMIN)
+
+
+def _drop_keyspace(caller: Caller, node: Node, request: pb.DropKeyspaceRequest) -> None:
+    caller.require(ADMIN, request.name)
+    keyspace = node.groups.metadata.keyspaces.get(request.name)
+    if keyspace is not None and keyspace.settings.quota_bytes:
+        caller.require(ADMIN)  # it could be created again without the quota
+
+
+def _plan(caller: Caller, node: Node, request: pb.PlanRequest) -> None:
+    caller.require(ADMIN if request.WhichOneof("action") else READ)
+
+
+def _repair(caller: Caller, node: Node, request: pb.RepairRequest) -> None:
+    caller.require(ADMIN, request.keyspace)
+
+
+def _partition_admin(caller: Caller, node: Node, request: Any) -> None:
+    if caller.allows(ADMIN):
+        return
+    caller.check()
+    group = GroupId(request.group)
+    if group == METADATA_GROUP or not caller.allows(ADMIN, node.groups.place_of(group).keyspace.name):
+        raise caller.denied(f"admin on the keyspace of partition {group}")
+
+
+def _backup_mark(caller: Caller, node: Node, request: pb.BackupMarkRequest) -> None:
+    """For group 0 the call returns only the time, which every backup needs."""
+    keyspaces = node.groups.metadata.keyspaces
+    if request.group != METADATA_GROUP or not any(caller.allows(ADMIN, keyspace.name) for keyspace in keyspaces):
+        _partition_admin(caller, node, request)
+
+
+def _read_key(caller: Caller, node: Node, request: pb.WhyNotGcRequest) -> None:
+    caller.require(READ, request.keyspace, request.key)
+
+
+def _read_prefix(caller: Caller, node: Node, request: pb.ListConflictsRequest | pb.CountConflictsRequest) -> None:
+    caller.require(READ, request.keyspace, request.prefix)
+
+
+def _list_conflicts(caller: Caller, node: Node, request: pb.ListConflictsRequest) -> None:
+    """A client that asks for one lost value does not know its key. `views.py` removes it if it is not allowed."""
+    if not request.operation:
+        _read_prefix(caller, node, request)
+    elif not caller.sees(request.keyspace):
+        raise caller.denied(f"read in keyspace {quoted(request.keyspace)}")
+
+
+RULES: Final[dict[str, Callable[[Caller, Node, Any], None]]] = {
+    "GetRing": _any_user,
+    "Status": _status,
+    "CreateKeyspace": _create_keyspace,
+    "AlterKeyspace": _alter_keyspace,
+    "DropKeyspace": _drop_keyspace,
+    "Repair": _repair,
+    "WhyNotGc": _read_key,
+    "ListConflicts": _list_conflicts,
+    "CountConflicts": _read_prefix,
+    "BackupMark": _backup_mark,
+    "BackupPage": _partition_admin,
+    "BackupLog": _partition_admin,
+    "RestorePage": _partition_admin,
+    "Plan": _plan,
+    "TransferLeader": _cluster_admin,
+    "MoveReplicas": _cluster_admin,
+    "Recover": _cluster_admin,
+    "Join": _cluster_admin,
+    "Scrub": _cluster_admin,
+    "ForgetLeader": _cluster_admin,
+    "HoldLevel": _cluster_admin,
+}
+"""By the name of the call."""

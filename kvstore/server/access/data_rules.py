@@ -1,0 +1,180 @@
+"""The rights that requests for data need.
+
+The keyspace is always that of the partition which the request names, in this node's ring. Partition numbers are never
+used again, and the node refuses keys of other partitions. A request for a partition that the ring lacks is refused
+here: the ring may have it by the next step.
+
+Whatever makes an answer depend on a stored value or version needs `read`, also in a write. A range must be allowed as a
+whole: nothing is silently left out.
+"""
+
+import re
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from kvstore.core.commands import Command, CommandBatch, Kind, PutBatch
+from kvstore.core.errors import InvalidRequest, PermissionDenied
+from kvstore.core.ids import GroupId, KeyspaceId
+from kvstore.core.rights import ALL_RIGHTS, Right
+from kvstore.core.text_format import quoted
+from kvstore.core.transaction_messages import CommitBatch, CommitRequest, PrepareRequest, Release, decode_any
+from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.node.replicas import Replicas
+from kvstore.node.requests import (
+    DataRequest,
+    FeedRequest,
+    HistoryRequest,
+    OutcomeRequest,
+    PageRequest,
+    ReadRequest,
+    WriteRequest,
+)
+from kvstore.server.access.caller import Caller
+from kvstore.server.access.operation_ids import is_plain_batch
+
+READ, WRITE = Right.READ, Right.WRITE
+COMMAND_READS: Final[dict[int, bool]] = {
+    Kind.PUT: False,
+    Kind.PUT_UNTIL: False,
+    Kind.DELETE: False,
+    Kind.UPDATE: True,
+    Kind.EDIT: True,
+}
+"""For each kind of command, whether its result depends on the stored value."""
+_GROUP_STATE: Final = re.compile(rb"(\d{1,10})/([^/]+)/")
+"""The id of the watched keyspace and the name of the group."""
+
+
+class DataRules:
+    """Checks the requests of one caller. All methods raise PermissionDenied, or another KvError."""
+
+    __slots__ = ("_caller", "_groups")
+
+    def __init__(self, caller: Caller, groups: Replicas) -> None:
+        self._caller, self._groups = caller, groups
+
+    def check(self, request: DataRequest) -> None:
+        if self._caller.rights is ALL_RIGHTS:
+            return
+        self._caller.check()
+        rule, keyspace = _rule_for(REQUEST_RULES, request), self._keyspace_of(request.group)
+        may_span_keyspaces = type(request) is WriteRequest and not is_plain_batch(request.commands)
+        if may_span_keyspaces or not self._caller.has_all_keys(keyspace):
+            rule(self, keyspace, request)
+
+    def _keyspace_of(self, partition: int) -> str:
+        """Return the keyspace of a partition. The error does not name a keyspace that the caller has no rights in."""
+        name = self._groups.place_of(GroupId(partition)).keyspace.name
+        if not (self._caller.has_all_keys(name) or self._caller.sees(name) or name == WATCH_GROUPS):
+            raise self._caller.denied(f"a right in the keyspace of partition {partition}")
+        return name
+
+    # ── keys and ranges ──
+
+    def _keys(self, right: Right, keyspace: str, keys: Iterable[bytes]) -> None:
+        allows = self._caller.rights.allows
+        if allows(right, keyspace):
+            return
+        for key in keys:
+            if not allows(right, keyspace, key) and not self._is_own_group(keyspace, key):
+                raise self._caller.denied(f"{right} on key {quoted(key)} of keyspace {quoted(keyspace)}", key=key)
+
+    def _is_own_group(self, keyspace: str, key: bytes) -> bool:
+        """Return whether the key belongs to the state of a watch group that the caller may use.
+
+        That is so if the caller may read the group's name as a prefix of the watched keyspace. Names have no slashes,
+        so a colon stands for one.
+        """
+        parts = _GROUP_STATE.match(key) if keyspace == WATCH_GROUPS else None
+        if parts is None:
+            return False
+        watched = self._groups.metadata.keyspaces.by_id(KeyspaceId(int(parts[1])))
+        names = (parts[2], parts[2].replace(b":", b"/"))
+        return watched is not None and any(self._caller.allows(READ, watched.name, name) for name in names)
+
+    # ── reads ──
+
+    def read(self, keyspace: str, request: ReadRequest) -> None:
+        self._keys(READ, keyspace, request.keys)
+        if request.lock:  # even a shared lock blocks writers, and aborts younger transactions
+            self._keys(WRITE, keyspace, request.keys)
+
+    def page(self, keyspace: str, request: PageRequest) -> None:
+        start, end = request.start, request.end
+        if not (self._is_own_group(keyspace, start) and end == b"/".join(start.split(b"/")[:2]) + b"0"):
+            self._caller.require_range(READ, keyspace, start, end)
+
+    def history(self, keyspace: str, request: HistoryRequest) -> None:
+        self._keys(READ, keyspace, [request.key])
+
+    def feed(self, keyspace: str, request: FeedRequest) -> None:
+        self._caller.require(READ, keyspace, request.prefix)
+
+    def own_operation(self, keyspace: str, request: OutcomeRequest | Release) -> None:
+        """Allow it: a user can name only its own operations (`operation_ids.py`)."""
+
+    # ── writes ──
+
+    def write(self, keyspace: str, request: WriteRequest) -> None:
+        batch = decode_any(request.commands)
+        _rule_for(BATCH_RULES, batch)(self, keyspace, batch)
+
+    def puts(self, keyspace: str, batch: PutBatch) -> None:
+        self._keys(WRITE, keyspace, batch.keys)
+
+    def commands(self, keyspace: str, batch: CommandBatch | PrepareRequest) -> None:
+        self._keys(WRITE, keyspace, [command.key for command in batch.commands])
+        self._keys(READ, keyspace, [command.key for command in batch.commands if _reads(command)])
+
+    def share(self, keyspace: str, share: PrepareRequest) -> None:
+        self.commands(keyspace, share)
+        # With a snapshot, the result shows whether a written key has changed since then.
+        self._keys(READ, keyspace, share.keys if share.snapshot else [check.key for check in share.checks])
+        for each in share.ranges:
+            self._caller.require_range(READ, keyspace, each.start, each.end)
+
+    def commit(self, keyspace: str, commit: CommitRequest) -> None:
+        for partition, data in commit.shares:
+            share = decode_any(data)
+            if not isinstance(share, PrepareRequest):
+                raise InvalidRequest("a transaction consists of shares, and contains no other batches")
+            self.share(self._keyspace_of(partition), share)
+
+    def commits(self, keyspace: str, batch: CommitBatch) -> None:
+        for shares in batch.transactions:
+            for partition, share in shares.items():
+                self.share(self._keyspace_of(partition), share)
+
+
+Rule = Callable[[DataRules, str, Any], None]
+REQUEST_RULES: Final[dict[type, Rule]] = {
+    ReadRequest: DataRules.read,
+    PageRequest: DataRules.page,
+    HistoryRequest: DataRules.history,
+    FeedRequest: DataRules.feed,
+    OutcomeRequest: DataRules.own_operation,
+    WriteRequest: DataRules.write,
+}
+BATCH_RULES: Final[dict[type, Rule]] = {
+    PutBatch: DataRules.puts,
+    CommandBatch: DataRules.commands,
+    PrepareRequest: DataRules.share,
+    CommitRequest: DataRules.commit,
+    CommitBatch: DataRules.commits,
+    Release: DataRules.own_operation,
+}
+"""The other batches are sent only by nodes."""
+
+
+def _rule_for(rules: dict[type, Rule], message: object) -> Rule:
+    rule = rules.get(type(message))
+    if rule is None:
+        raise PermissionDenied(f"no right allows a {type(message).__name__}; nothing was done")
+    return rule
+
+
+def _reads(command: Command) -> bool:
+    reads = COMMAND_READS.get(command.kind)
+    if reads is None:
+        raise PermissionDenied(f"no right allows commands of kind {command.kind}; nothing was done")
+    return reads or bool(command.condition)

@@ -1,0 +1,157 @@
+"""Shares of a node's time and queues, so that one client cannot starve the others.
+
+A connection may add a *quantum* of work to each step, and may have a *window* of work unanswered. Beyond that its calls
+wait, and it is not read; nothing is refused. So a step stays short, and a quiet client's request has little ahead of
+it. The busy connections of one user, or of one host without a user, divide one quantum and one window among them.
+
+Work is measured in units that cost about as much as one key.
+"""
+
+from asyncio import Future, TimerHandle
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+import prometheus_client as prometheus
+
+from kvstore.node.requests import Answer, DataRequest, FeedRequest, PageRequest, ReadRequest, WriteRequest
+
+if TYPE_CHECKING:
+    from kvstore.server.runtime import NodeRuntime, Reply
+
+CALL_UNITS: Final = 16
+PAGE_UNITS: Final = 256
+BYTES_PER_UNIT: Final = 64
+QUANTUM: Final = 4_096
+WINDOW: Final = 4 * QUANTUM
+ALONE_FACTOR: Final = 16
+ALONE_AFTER_S: Final = 5.0
+"""A connection gets that many times as much if no other one has sent a call for this time."""
+STALLED_S: Final = 0.1
+"""Seconds after which calls no longer count for a full window: they may wait for a lock, or for a node that is down."""
+
+
+def units_of(request: DataRequest) -> int:
+    if type(request) is WriteRequest:
+        return CALL_UNITS + len(request.commands) // BYTES_PER_UNIT
+    if type(request) is ReadRequest:
+        return CALL_UNITS + len(request.keys)
+    return PAGE_UNITS if type(request) is PageRequest else CALL_UNITS
+
+
+class Scheduler:
+    """What the shares of a node have in common."""
+
+    def __init__(self, runtime: "NodeRuntime") -> None:
+        self.runtime = runtime
+        self.busy: Counter[str] = Counter()
+        """By owner, the number of shares with unanswered calls."""
+        self._last: Share | None = None
+        self._last_at = self._contended_until = 0.0
+        text = "Times that calls of a connection waited because it had used up its share."
+        self.delays = prometheus.Counter("kvstore_fairness_delays", text, registry=runtime.metrics.registry)
+
+    def factor_for(self, share: "Share") -> float:
+        """Record that a share is in use, and return its part of a quantum and of a window."""
+        now = monotonic()
+        if share is not self._last:
+            self._last, self._contended_until = share, self._last_at + ALONE_AFTER_S
+        self._last_at = now
+        return ALONE_FACTOR if now > self._contended_until else 1 / (self.busy[share.owner] or 1)
+
+    @property
+    def has_spare_queue(self) -> bool:
+        """Whether the queue of the node is less than half full."""
+        requests, limits = self.runtime.node.open_requests, self.runtime.config.limits
+        return (
+            2 * requests.requests_open < limits.queue_requests_max and 2 * requests.bytes_open < limits.queue_bytes_max
+        )
+
+
+class Share:
+    """The share of one connection. `owner` is its user or its host."""
+
+    def __init__(self, scheduler: Scheduler, owner: str) -> None:
+        self._scheduler, self._runtime, self.owner = scheduler, scheduler.runtime, owner
+        self._steps = self._runtime.metrics.steps
+        self._step = -1
+        self._credit = self._window = 0.0
+        """What is left of the quantum for the step after `_step`, and the window at that time."""
+        self._open = self._stalled = 0
+        """Units of the unanswered calls, and those of them that do not count."""
+        self._waiting: list[Callable[[], None]] = []
+        self._is_wake_due = False
+        self._stall_timer: TimerHandle | None = None
+
+    def take_turn(self) -> bool:
+        """Return whether the connection may submit a call now, and charge it if so."""
+        if self._step != self._steps.value:
+            factor = self._scheduler.factor_for(self)
+            self._step, self._credit, self._window = self._steps.value, QUANTUM * factor, WINDOW * factor
+        if self._credit <= 0 or self._open - self._stalled >= self._window:
+            return False
+        self._credit -= CALL_UNITS
+        return True
+
+    def track(self, request: DataRequest, reply: "Reply") -> "Reply":
+        """Charge the size of a request. The returned function must be called in place of `reply`."""
+        if type(request) is FeedRequest:
+            return reply  # it costs nothing while it waits
+        units = units_of(request)
+        if not self._open:
+            self._scheduler.busy[self.owner] += 1
+        self._open += units
+        self._credit -= units - CALL_UNITS
+        return partial(self._on_answer, units, reply)
+
+    def _on_answer(self, units: int, reply: "Reply", answer: Answer) -> None:
+        self._open -= units
+        if self._stalled > self._open:
+            self._stalled = self._open
+        if not self._open:
+            busy = self._scheduler.busy
+            if (others := busy.pop(self.owner) - 1) > 0:
+                busy[self.owner] = others
+        if self._waiting:
+            self._wake_soon()
+        reply(answer)
+
+    def wait(self, resume: Callable[[], None]) -> None:
+        """Call `resume` when `take_turn` may succeed again."""
+        self._scheduler.delays.inc()
+        self._waiting.append(resume)
+        if self._open - self._stalled < self._window:
+            self._runtime.submit()  # the next step renews the quantum
+            self._wake_soon()
+        elif self._stall_timer is None:
+            self._stall_timer = self._runtime.loop.call_later(STALLED_S, self._on_stall_timer)
+
+    async def turn(self) -> None:
+        """Wait until `take_turn` succeeds."""
+        while not self.take_turn():
+            woken: Future[None] = self._runtime.loop.create_future()
+            self.wait(partial(_resolve, woken))
+            await woken
+
+    def _on_stall_timer(self) -> None:
+        self._stall_timer = None
+        if self._waiting and self._scheduler.has_spare_queue:
+            self._stalled = self._open
+        self._wake_soon()
+
+    def _wake_soon(self) -> None:
+        if not self._is_wake_due:
+            self._is_wake_due = True
+            self._runtime.loop.call_soon(self._wake)
+
+    def _wake(self) -> None:
+        waiting, self._waiting, self._is_wake_due = self._waiting, [], False
+        for resume in () if self._runtime.ended.done() else waiting:
+            resume()
+
+
+def _resolve(future: "Future[None]") -> None:
+    if not future.done():
+        future.set_result(None)

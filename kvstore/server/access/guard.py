@@ -1,0 +1,63 @@
+"""The way of every request for data from a client to the node: rights, rate limit, operation id.
+
+A read may wait for minutes: for a change, a lock or a position. So waiting reads are checked again when rights change,
+and fail at once. A write that was accepted goes on.
+"""
+
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING
+
+from kvstore.core.errors import KvError, PermissionDenied
+from kvstore.core.rights import ALL_RIGHTS
+from kvstore.node.requests import Answer, DataRequest, Failure, FeedRequest, WriteRequest
+from kvstore.server.access.caller import Caller
+from kvstore.server.access.data_rules import DataRules
+from kvstore.server.access.limits import Rates, Refusals, operations_of
+from kvstore.server.access.operation_ids import with_ids_of
+
+if TYPE_CHECKING:
+    from kvstore.server.runtime import NodeRuntime, Reply
+
+
+class Guard:
+    """Submits the requests of all clients of a node."""
+
+    def __init__(self, runtime: "NodeRuntime", rates: Rates, refusals: Refusals) -> None:
+        self._runtime, self._rates, self._refusals = runtime, rates, refusals
+        self._waiting: dict[int, tuple[Caller, DataRequest, Reply]] = {}
+        self._numbers = count()
+
+    def submit(self, caller: Caller, request: DataRequest, deadline_ms: int, reply: "Reply") -> None:
+        """Like `NodeRuntime.submit_request`. Raises KvError in place of a reply if the request is refused."""
+        if caller.login is None and caller.rights is ALL_RIGHTS and type(request) is not FeedRequest:
+            self._runtime.submit_request(request, deadline_ms, reply)  # authentication is off
+            return
+        self.check(caller, request)
+        if rate := caller.limits.operations_per_s:
+            self._rates.take(caller.name, rate, operations_of(request))
+        if type(request) is not WriteRequest:
+            number = next(self._numbers)
+            self._waiting[number], reply = (caller, request, reply), partial(self._reply, number)
+        self._runtime.submit_request(with_ids_of(caller.name, request), deadline_ms, reply)
+
+    def check(self, caller: Caller, request: DataRequest) -> None:
+        """Raise KvError unless the caller may make the request."""
+        try:
+            DataRules(caller, self._runtime.node.groups).check(request)
+        except PermissionDenied:
+            self._refusals.permission.inc()
+            raise
+
+    def _reply(self, number: int, answer: Answer) -> None:
+        waiting = self._waiting.pop(number, None)
+        if waiting is not None:
+            waiting[2](answer)
+
+    def check_waiting(self) -> None:
+        """Fail the waiting reads that their callers may no longer make."""
+        for number, (caller, request, _) in list(self._waiting.items()):
+            try:
+                self.check(caller, request)
+            except KvError as error:
+                self._reply(number, Failure.of(error))

@@ -1,0 +1,155 @@
+"""Limits of connections and of operations per second. Each node counts for itself."""
+
+from collections import Counter
+from math import ceil
+from time import monotonic
+from typing import Final
+
+import prometheus_client as prometheus
+
+from kvstore.core.errors import Overloaded
+from kvstore.core.rights import Right
+from kvstore.core.text_format import quoted
+from kvstore.core.transaction_messages import (
+    PLAIN_BATCHES,
+    CommitBatch,
+    CommitRequest,
+    PrepareRequest,
+    decode_any,
+)
+from kvstore.node.requests import DataRequest, ReadRequest, WriteRequest
+from kvstore.server.access.caller import Caller
+
+CONNECTION_RETRY_MS: Final = 1_000
+PROTOCOLS: Final = ("grpc", "http", "redis")
+
+
+class Refusals:
+    """Counters of refused requests and connections."""
+
+    def __init__(self, registry: prometheus.CollectorRegistry) -> None:
+        text = "Requests and connections refused for lack of a right, or at a limit."
+        counter = prometheus.Counter("kvstore_refusals", text, ["reason"], registry=registry)
+        self.permission, self.rate = counter.labels("permission"), counter.labels("rate")
+        self.user_connections = counter.labels("user_connections")
+        self.node_connections = counter.labels("node_connections")
+
+
+# ── operations per second ─────────────────────────────────────────────────────────────────────────────────────────────
+
+
+class Rates:
+    """A token bucket for each user, which holds the operations of one second.
+
+    A request is accepted while the bucket is not empty, whatever its size. Later requests wait until its debt is paid.
+    """
+
+    def __init__(self, refusals: Refusals) -> None:
+        self._refusals = refusals
+        self._buckets: dict[str, tuple[float, float]] = {}
+        """By user: the tokens, and when they were counted."""
+
+    def take(self, user: str, per_s: int, operations: int) -> None:
+        """Count operations of a user. Raises Overloaded."""
+        now = monotonic()
+        tokens, counted_at = self._buckets.get(user, (per_s, now))
+        tokens = min(per_s, tokens + (now - counted_at) * per_s)
+        if tokens < 1 and operations:
+            self._refusals.rate.inc()
+            wait_ms = ceil((1 - tokens) * 1000 / per_s)
+            raise Overloaded(
+                f"user {quoted(user)} is limited to {per_s:,} operations a second at each node; nothing was done: try "
+                f"again in {wait_ms:,} ms",
+                retry_after_ms=wait_ms,
+                limit=per_s,
+            )
+        self._buckets[user] = tokens - operations, now
+
+
+def operations_of(request: DataRequest) -> int:
+    """Return the number of keys that a request reads or writes; 1 for a page or a poll. Raises MalformedFrame."""
+    if isinstance(request, WriteRequest):
+        return _writes_in(decode_any(request.commands))
+    return max(1, len(request.keys)) if isinstance(request, ReadRequest) else 1
+
+
+def _writes_in(batch: object) -> int:
+    """Releasing locks is free: other users may wait for them."""
+    if isinstance(batch, CommitRequest):
+        shares = (decode_any(data) for _, data in batch.shares)
+        return sum(len(share) for share in shares if isinstance(share, PrepareRequest))
+    if isinstance(batch, CommitBatch):
+        return sum(len(share) for shares in batch.transactions for share in shares.values())
+    return len(batch) if isinstance(batch, (*PLAIN_BATCHES, PrepareRequest)) else 0
+
+
+# ── connections ───────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+class Connections:
+    """The client connections of a node, in all protocols."""
+
+    def __init__(self, connections_max: int, refusals: Refusals, registry: prometheus.CollectorRegistry) -> None:
+        self._connections_max, self._refusals = connections_max, refusals
+        self.by_protocol: Counter[str] = Counter()
+        self.by_user: Counter[str] = Counter()
+        gauge = prometheus.Gauge("kvstore_connections", "Open connections of clients.", ["protocol"], registry=registry)
+        for protocol in PROTOCOLS:
+            gauge.labels(protocol).set_function(lambda protocol=protocol: self.by_protocol[protocol])  # type: ignore[misc]
+
+    def open(self, protocol: str, caller: Caller | None = None) -> "Connection":
+        """Count a new connection, and assign it to its caller if that is known. Raises Overloaded.
+
+        A known administrator is admitted beyond the limit of the node, to be able to end a flood.
+        """
+        is_administrator = caller is not None and bool(caller.name) and caller.allows(Right.ADMIN)
+        if self.by_protocol.total() >= self._connections_max and not is_administrator:
+            self._refusals.node_connections.inc()
+            raise _too_many("this node", self._connections_max, " (limits.connections_max)")
+        user = self.add_to_user(caller) if caller is not None else ""
+        self.by_protocol[protocol] += 1
+        return Connection(self, protocol, user)
+
+    def add_to_user(self, caller: Caller) -> str:
+        """Count a connection for the user of a caller, and return its name. Raises Overloaded."""
+        limit = caller.limits.connections
+        if 0 < limit <= self.by_user[caller.name]:
+            self._refusals.user_connections.inc()
+            raise _too_many(f"user {quoted(caller.name)}", limit, " at each node")
+        if caller.name:
+            self.by_user[caller.name] += 1
+        return caller.name
+
+    def remove_from_user(self, user: str) -> None:
+        if user:
+            self.by_user[user] -= 1
+
+
+class Connection:
+    """One counted connection."""
+
+    __slots__ = ("_connections", "_protocol", "_user")
+
+    def __init__(self, connections: Connections, protocol: str, user: str) -> None:
+        self._connections, self._protocol, self._user = connections, protocol, user
+
+    def assign(self, caller: Caller) -> None:
+        """Count the connection for this caller from now on. If that raises Overloaded, nothing has changed."""
+        if self._protocol and caller.name != self._user:
+            before, self._user = self._user, self._connections.add_to_user(caller)
+            self._connections.remove_from_user(before)
+
+    def close(self) -> None:
+        """Stop counting the connection. May be repeated."""
+        if self._protocol:
+            self._connections.by_protocol[self._protocol] -= 1
+            self._connections.remove_from_user(self._user)
+            self._protocol = ""
+
+
+def _too_many(owner: str, limit: int, detail: str) -> Overloaded:
+    return Overloaded(
+        f"{owner} is limited to {limit:,} connections{detail}; nothing was done: close one, or try again later",
+        retry_after_ms=CONNECTION_RETRY_MS,
+        limit=limit,
+    )

@@ -1,0 +1,71 @@
+"""Separate operation ids for each user.
+
+Clients choose their ids, and watches show them. With the id of another client, a user could query its outcomes, release
+its locks, or use up its next numbers, so that its writes count as retries and are lost. So the client id of each
+request is replaced by a hash of it and the user's name. All nodes compute the same hash, so retries stay exact.
+"""
+
+from functools import lru_cache
+from hashlib import blake2b
+from typing import Final, TypeVar
+
+from msgspec.structs import replace
+
+from kvstore.core.commands import encode
+from kvstore.core.ids import CLIENT_ID_MAX
+from kvstore.core.transaction_messages import AnyBatch, CommitBatch, DecisionForgotten, decode_any, decode_lock_request
+from kvstore.node.requests import DataRequest, OutcomeRequest, ReadRequest, WriteRequest
+
+_PLAIN_HEADS: Final = frozenset(bytes([0x90 + size, tag, 0xCF]) for size in range(2, 16) for tag in (0, 1))
+"""MessagePack: a short array, the tag of CommandBatch or PutBatch, and the marker of a client id of 8 bytes."""
+_CLIENT_START, _CLIENT_END = 3, 11
+
+Batch = TypeVar("Batch", bound=AnyBatch)
+
+
+def is_plain_batch(data: bytes) -> bool:
+    """Return True if the first bytes show that the batch is no part of a transaction. False proves nothing."""
+    return data[:_CLIENT_START] in _PLAIN_HEADS and len(data) > _CLIENT_END
+
+
+@lru_cache(maxsize=4096)
+def client_id_of(user: str, client: int) -> int:
+    """Return the client id that the cluster stores. One that is out of range stays as it is, and the node refuses it.
+
+    >>> client_id_of("ann", 7) == client_id_of("ann", 7) != client_id_of("bob", 7)
+    True
+    """
+    if not 0 <= client <= CLIENT_ID_MAX:
+        return client
+    return int.from_bytes(blake2b(client.to_bytes(8) + user.encode(), digest_size=8).digest()) % CLIENT_ID_MAX + 1
+
+
+def with_ids_of(user: str, request: DataRequest) -> DataRequest:
+    """Return the request with the client ids of this user. Raises MalformedFrame or InvalidRequest."""
+    if not user:
+        return request
+    if type(request) is WriteRequest:
+        return replace(request, commands=_encoded_with_ids(user, request.commands))
+    if type(request) is ReadRequest and request.lock:
+        lock = decode_lock_request(request.lock)
+        return replace(request, lock=encode(replace(lock, client=client_id_of(user, lock.client))))
+    if type(request) is OutcomeRequest:
+        return replace(request, client=client_id_of(user, request.client))
+    return request
+
+
+def _encoded_with_ids(user: str, data: bytes) -> bytes:
+    if not is_plain_batch(data):
+        return encode(_batch_with_ids(user, decode_any(data)))
+    client = client_id_of(user, int.from_bytes(data[_CLIENT_START:_CLIENT_END]))
+    return b"".join((data[:_CLIENT_START], client.to_bytes(8), memoryview(data)[_CLIENT_END:]))
+
+
+def _batch_with_ids(user: str, batch: Batch) -> Batch:
+    """The encoded shares of a CommitRequest stay as they are: the coordinator gives them the id of the request."""
+    if isinstance(batch, CommitBatch):
+        transactions = [{n: _batch_with_ids(user, share) for n, share in each.items()} for each in batch.transactions]
+        return replace(batch, transactions=transactions)
+    if isinstance(batch, DecisionForgotten):
+        return batch  # the node refuses it
+    return replace(batch, client=client_id_of(user, batch.client))

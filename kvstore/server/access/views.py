@@ -1,0 +1,100 @@
+"""The ring, status reports, metrics and errors, without the keyspaces that a user has no rights in."""
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+from google.protobuf.message import Message
+from prometheus_client import CollectorRegistry, generate_latest
+from prometheus_client.core import Metric
+from prometheus_client.registry import Collector
+
+from kvstore.core.errors import UnknownKeyspace
+from kvstore.core.rights import NO_RIGHTS, Right
+from kvstore.core.text_format import quoted
+from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.server.access.caller import Caller
+from kvstore.server.metrics import Metrics
+from kvstore.v1 import admin_pb2, ring_pb2
+
+PUBLIC_STATUS: Final = frozenset({
+    "node", "cluster", "timeline", "zone", "incarnation", "founded", "ready", "healthy", "epoch", "leads", "replicas",
+    "requests_open", "bytes_open", "storage_bytes", "storage_bytes_max", "clock_ahead_ms", "peers", "hints", "hedged",
+    "scrub", "conflicts", "transactions", "format_level", "unlisted", "keyspaces", "members",
+    "partitions_lacking_replicas", "operations", "call_durations", "storage_free_bytes",
+})  # fmt: skip
+"""The fields of a status report that contain no keys and no names of keyspaces."""
+HIDDEN_PROBLEMS: Final = "it has problems; the right to read the cluster shows them"
+
+
+def restrict_reply(caller: Caller, request: Any, reply: Message) -> None:
+    """Remove from the reply of an admin call what the caller may not see."""
+    if isinstance(reply, ring_pb2.Ring):
+        restrict_ring(caller, reply)
+    elif isinstance(reply, admin_pb2.StatusReply):
+        reply.nodes_json[:] = [status_for(caller, report) for report in reply.nodes_json]
+    elif isinstance(reply, admin_pb2.ListConflictsReply):
+        allowed = [value for value in reply.values if caller.allows(Right.READ, request.keyspace, value.key)]
+        reply.ClearField("values")
+        reply.values.extend(allowed)
+
+
+def restrict_ring(caller: Caller, ring: ring_pb2.Ring) -> None:
+    """Remove the keyspaces in which the caller has no right."""
+    if caller.sees_all:
+        return
+    visible = [each for each in ring.keyspaces if each.name == WATCH_GROUPS or caller.sees(each.name)]
+    ring.ClearField("keyspaces")
+    ring.keyspaces.extend(visible)
+    ring.restricted_to.user = caller.name
+    ring.restricted_to.keyspaces.extend(caller.keyspaces)
+
+
+def status_for(caller: Caller, report: bytes) -> bytes:
+    """Return a node's status report, which is JSON, as the caller may see it."""
+    if caller.allows(Right.READ):
+        return report
+    whole: dict[str, Any] = msgspec.json.decode(report)
+    if "groups" not in whole:
+        return report  # the node does not answer
+    shown = {name: value for name, value in whole.items() if name in PUBLIC_STATUS}
+    shown |= {
+        "problems": problems_for(caller, whole["problems"]),
+        "merge_functions": {},
+        "moves": [],
+        "groups": [each for each in whole["groups"] if not each["keyspace"] or caller.sees(each["keyspace"])],
+        "quotas": {name: usage for name, usage in whole.get("quotas", {}).items() if caller.sees(name)},
+        "outside": [each for each in whole.get("outside", ()) if caller.allows(Right.READ, each["keyspace"])],
+    }
+    return msgspec.json.encode(shown)
+
+
+def problems_for(caller: Caller, problems: list[str]) -> list[str]:
+    """Return the problems of a node, whose texts may name keyspaces and keys, as the caller may see them."""
+    is_starting = caller.rights is NO_RIGHTS and not caller.is_refused  # no user could log in to read them
+    return problems if not problems or is_starting or caller.allows(Right.READ) else [HIDDEN_PROBLEMS]
+
+
+class _VisibleMetrics(Collector):
+    def __init__(self, caller: Caller, registry: CollectorRegistry) -> None:
+        self._caller, self._registry = caller, registry
+
+    def collect(self) -> Iterator[Metric]:
+        for family in self._registry.collect():
+            names = [sample.labels.get("keyspace") for sample in family.samples]
+            pairs = zip(family.samples, names, strict=True)
+            family.samples = [sample for sample, name in pairs if not name or self._caller.sees(name)]
+            yield family
+
+
+def metrics_for(caller: Caller, metrics: Metrics) -> bytes:
+    """Return the text for Prometheus, without the series of keyspaces that the caller has no right in."""
+    return metrics.text() if caller.sees_all else generate_latest(_VisibleMetrics(caller, metrics.registry))
+
+
+def unknown_keyspace_for(caller: Caller, error: UnknownKeyspace) -> UnknownKeyspace:
+    """Return the error without its list of all keyspaces."""
+    name = error.facts.get("keyspace")
+    if caller.sees_all or not isinstance(name, str):
+        return error
+    return UnknownKeyspace(f"there is no keyspace {quoted(name)}", keyspace=name)

@@ -1,0 +1,138 @@
+"""Admission of gRPC calls: finds the caller of each call, and counts connections. A method without a rule is refused.
+
+Services get the caller from `current_call`, and check each request against it (`server/access`).
+"""
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+from enum import Enum
+from typing import Any, Final, NamedTuple
+
+import grpc
+
+from kvstore.core.errors import PermissionDenied
+from kvstore.core.rights import Right
+from kvstore.server.access.admin_rules import RULES
+from kvstore.server.access.authentication import host_of, parse_authorization
+from kvstore.server.access.caller import Caller
+from kvstore.server.access.fairness import Share
+from kvstore.server.access.gate import Gate
+from kvstore.server.access.limits import Connection
+from kvstore.server.grpc_api.errors import Context, Handler, handle_errors
+
+
+class Needs(Enum):
+    """What a call needs to reach its service."""
+
+    NOTHING = "anyone may call it"
+    LOGIN = "a login; the service checks the rights"
+    CLUSTER_ADMIN = "admin on the cluster"
+
+
+_CHECKED_BY_SERVICE: Final = {
+    "Kv": "Get Put Delete Update GetMany PutMany Transact Scan History Watch Outcome Session",
+    "Sessions": "Get Put Delete",
+    "Locks": "Acquire Renew Release",
+    "Transactions": "Begin Get Scan Commit Rollback",
+    "Sync": "Lead",
+    "Admin": " ".join(RULES),
+}
+METHODS: Final = {
+    **{f"/grpc.health.v1.Health/{name}": Needs.NOTHING for name in ("Check", "Watch", "List")},
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo": Needs.NOTHING,
+    **{
+        f"/kvstore.v1.{service}/{name}": Needs.LOGIN
+        for service, names in _CHECKED_BY_SERVICE.items()
+        for name in names.split()
+    },
+    "/kvstore.v1.Testing/SetFaults": Needs.CLUSTER_ADMIN,
+}
+
+
+class AdmittedCall(NamedTuple):
+    """The client of a call."""
+
+    caller: Caller
+    address: str
+    share: Share
+
+
+_CALL: Final[ContextVar[AdmittedCall]] = ContextVar("_CALL")
+current_call: Final = _CALL.get
+"""Return the call that the current task serves. Raises LookupError if it was not admitted."""
+
+
+@dataclass(slots=True)
+class _Channel:
+    """The connection of a client, while it has running calls of one caller."""
+
+    connection: Connection
+    share: Share
+    calls: int = 0
+
+
+class AdmissionInterceptor(grpc.aio.ServerInterceptor):
+    """Interceptor in front of every service of a server."""
+
+    def __init__(self, gate: Gate) -> None:
+        self._gate = gate
+        self._channels: dict[tuple[str, Caller], _Channel] = {}
+
+    async def intercept_service(
+        self,
+        continuation: Callable[[grpc.HandlerCallDetails], Awaitable["Handler | None"]],
+        handler_call_details: grpc.HandlerCallDetails,
+    ) -> "Handler | None":
+        handler: Any = await continuation(handler_call_details)
+        needs = METHODS.get(handler_call_details.method)
+        if handler is None or needs is Needs.NOTHING:
+            return handler  # type: ignore[no-any-return]
+        if handler.unary_stream is not None:
+            return handler._replace(unary_stream=self._wrap_stream(handler.unary_stream, needs))  # type: ignore[no-any-return]
+        kind = next(kind for kind in ("unary_unary", "stream_stream", "stream_unary") if getattr(handler, kind))
+        return handler._replace(**{kind: self._wrap(getattr(handler, kind), needs)})  # type: ignore[no-any-return]
+
+    def _wrap(self, serve: Callable[[Any, Context], Awaitable[Any]], needs: Needs | None) -> Callable[..., Any]:
+        async def admitted(request: Any, context: Context) -> Any:
+            async with self._admit(context, needs):
+                return await serve(request, context)
+
+        return admitted
+
+    def _wrap_stream(self, serve: Callable[[Any, Context], Any], needs: Needs | None) -> Callable[..., Any]:
+        async def admitted(request: Any, context: Context) -> AsyncIterator[Any]:
+            async with self._admit(context, needs):
+                async for reply in serve(request, context):
+                    yield reply
+
+        return admitted
+
+    @asynccontextmanager
+    async def _admit(self, context: Context, needs: Needs | None) -> AsyncIterator[None]:
+        async with handle_errors(context):
+            address = context.peer().partition(":")[2]
+            caller = await self._authenticate(context, address, needs)
+            channel = self._channels.get((address, caller))
+            if channel is None:
+                share = Share(self._gate.scheduler, caller.name or host_of(address))
+                channel = self._channels[address, caller] = _Channel(self._gate.connections.open("grpc", caller), share)
+        channel.calls += 1
+        _CALL.set(AdmittedCall(caller, address, channel.share))
+        try:
+            yield
+        finally:
+            channel.calls -= 1
+            if not channel.calls:
+                del self._channels[address, caller]
+                channel.connection.close()
+
+    async def _authenticate(self, context: Context, address: str, needs: Needs | None) -> Caller:
+        if needs is None:
+            raise PermissionDenied("no right allows this call; nothing was done")
+        header = next((value for key, value in context.invocation_metadata() or () if key == "authorization"), "")
+        caller = await self._gate.authenticate(parse_authorization(str(header)), address)
+        if needs is Needs.CLUSTER_ADMIN and self._gate.authenticator.access is not None:
+            caller.require(Right.ADMIN)
+        return caller

@@ -1,0 +1,280 @@
+"""A user reaches only the keys that its grants name, by any request."""
+
+import asyncio
+from typing import get_args
+
+import grpc
+import msgspec
+import pytest
+
+from kvstore.core import edits
+from kvstore.core.commands import Command, CommandBatch, Condition, Kind, PutBatch, encode
+from kvstore.core.crdt import updates
+from kvstore.core.errors import NotReady, PermissionDenied, UnknownKeyspace
+from kvstore.core.transaction_messages import (
+    AnyBatch,
+    Check,
+    CommitBatch,
+    CommitRequest,
+    Decision,
+    DecisionForgotten,
+    DecisionQuery,
+    LockRequest,
+    PrepareRequest,
+    RangeCheck,
+    Release,
+)
+from kvstore.node.requests import DataRequest, StatusRequest
+from kvstore.server.access import data_rules
+from kvstore.server.access.operation_ids import client_id_of
+from kvstore.v1 import kv_pb2 as pb
+from tests.server.access.locked_cluster import (
+    MODES,
+    SECRET,
+    add_user,
+    denied,
+    error_of,
+    is_denied,
+    may,
+    shares_the_loop,
+)
+from tests.server.real_nodes import refused
+
+pytestmark = shares_the_loop
+MINE, THEIRS = b"mine:key", b"theirs:key"
+CLIENT = 1 << 62
+"""Its encoding has 8 bytes, like those of real clients."""
+
+
+def put(key, sequence=1, **fields):
+    return Command(sequence, Kind.PUT, key, b"written", **fields)
+
+
+def share(*commands, checks=(), ranges=(), snapshot=0):
+    return PrepareRequest(CLIENT, 0, 1, snapshot, list(checks), list(ranges), list(commands))
+
+
+async def is_untouched(cluster):
+    return all([await cluster.root.keyspace(name).get(THEIRS) == b"secret" for name in (SECRET, *MODES)])
+
+
+async def test_every_request_batch_and_command_has_a_rule_or_is_sent_only_by_nodes(cluster):
+    assert set(data_rules.REQUEST_RULES) == set(get_args(DataRequest))
+    assert set(get_args(AnyBatch)) - set(data_rules.BATCH_RULES) == {Decision, DecisionQuery, DecisionForgotten}
+    assert set(data_rules.COMMAND_READS) == set(Kind)
+    user, group = await add_user(cluster, *may("rw", prefix=b"mine:")), cluster.group_of(MINE, "leader")
+    assert is_denied(await user.write(group, CommandBatch(CLIENT, 0, False, [Command(1, 99, MINE)])))
+    with pytest.raises(PermissionDenied, match="no right allows a StatusRequest"):
+        cluster.one.gate.guard.check(await user.caller(), StatusRequest("n1"))
+
+
+@pytest.mark.parametrize("mode", MODES)
+async def test_a_client_with_a_prefix_works_inside_it_and_is_refused_outside(cluster, mode):
+    db = (await (await add_user(cluster, *may("rw", mode, b"mine:"))).client()).keyspace(mode)
+    async with db.watch(prefix="mine:") as events:
+        await cluster.root.keyspace(mode).put("theirs:other", b"secret")
+        await db.put("mine:1", b"1")
+        assert (await anext(events)).key == b"mine:1"
+    assert [record.value async for record in db.scan_records(prefix="mine:1")] == [b"1"]
+    assert await db.delete("mine:1")
+    outside = (db.get(THEIRS), db.put(THEIRS, b""), db.delete(THEIRS), db.get_many([MINE, THEIRS]))
+    for call in (*outside, anext(db.scan_records()), anext(db.scan_records(prefix="mine"))):
+        with pytest.raises(PermissionDenied):
+            await call
+    assert await is_untouched(cluster)
+
+
+async def test_a_refused_key_does_not_fail_the_others_of_its_batch(cluster):
+    db = (await (await add_user(cluster, *may("rw", prefix=b"mine:"))).client()).keyspace("leader")
+    keys = [f"{'mine' if number % 3 else 'theirs'}:batch{number}" for number in range(12)]
+    for calls in ((db.put(key, b"") for key in keys), (db.get(key) for key in keys)):
+        results = await asyncio.gather(*calls, return_exceptions=True)
+        assert [isinstance(each, PermissionDenied) for each in results] == [key.startswith("theirs") for key in keys]
+        assert not any(isinstance(each, Exception) for each in results[1::3])
+
+
+async def test_locks_and_transactions_need_only_the_prefix(cluster):
+    db = (await (await add_user(cluster, *may("rw", prefix=b"mine:"))).client()).keyspace("leader")
+    async with db.lock("mine:lock", ttl=30) as lock:
+        await lock.renew()
+    for strategy in ("optimistic", "pessimistic"):
+        async with db.transaction(strategy=strategy) as tx:
+            for number in range(8):
+                await tx.get(f"mine:tx{number}")
+                await tx.put(f"mine:tx{number}", strategy.encode())
+        assert await db.get("mine:tx7") == strategy.encode()
+
+
+async def test_a_watch_group_is_open_to_users_who_may_read_its_name(cluster):
+    client = await (await add_user(cluster, *may("r", prefix=b"mail/"))).client()
+    async with client.keyspace("leader").watch(prefix="mail/", group="mail:sender") as events:
+        await cluster.root.keyspace("leader").put("mail/1", b"")
+        assert (await anext(events)).key == b"mail/1"
+    with pytest.raises(PermissionDenied):
+        await client.keyspace("leader").watch(prefix="mail/", group="billing").begin()
+    with pytest.raises(PermissionDenied):
+        await anext(client.keyspace("watch-groups").scan_records())
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        {"read": pb.Read(keys=[MINE, THEIRS], spans=True)},
+        {"read": pb.Read(keys=[THEIRS], level=pb.READ_LEVEL_SNAPSHOT)},
+        {"history": pb.History(key=THEIRS)},
+        {"page": pb.Page(start=b"mine:")},
+        {"page": pb.Page(start=b"mine:", end=b"mine;\0")},
+        {"page": pb.Page(start=b"mine", end=b"mine;", keys_only=True)},
+        {"page": pb.Page(start=b"mine:", end=b"z;")},  # both ends are allowed, the middle is not
+        {"feed": pb.Feed()},
+        {"feed": pb.Feed(prefix=b"mine")},
+        {"feed": pb.Feed(prefix=THEIRS, is_key=True)},
+    ],
+    ids=lambda body: next(iter(body)),
+)
+async def test_a_read_or_a_range_beyond_the_prefix_is_refused(cluster, body):
+    user = await add_user(cluster, *may("rw", prefix=b"mine:"), *may("r", prefix=b"z:"))
+    assert is_denied(await user.call(cluster.group_of(THEIRS, "leader"), **body))
+
+
+async def test_the_keyspace_is_that_of_the_partition_and_a_shared_log_shows_nothing_else(cluster):
+    user = await add_user(cluster, *may("rw"))
+    own, foreign = cluster.group_of(THEIRS, "leader"), cluster.group_of(THEIRS, SECRET)
+    reply = await user.call(foreign, read=pb.Read(keys=[THEIRS]))
+    assert is_denied(reply) and SECRET not in reply.failure.message
+    assert is_denied(await user.write(foreign, PutBatch(CLIENT, 0, 1, [THEIRS], [b""])))
+    carrier = cluster.one.node.ring.keyspaces.carrier_of(foreign)
+    for group, error in ((0, UnknownKeyspace), (carrier, (UnknownKeyspace, NotReady)), (foreign + 1000, NotReady)):
+        assert isinstance(error_of(await user.call(group, page=pb.Page())), error)
+    position = (await user.call(own, feed=pb.Feed())).feed.position
+    await asyncio.gather(*(cluster.root.keyspace(SECRET).put(f"salary{number}", b"") for number in range(8)))
+    assert b"salary" not in (await user.call(own, feed=pb.Feed(after=position))).feed.feed
+
+
+async def test_every_share_of_a_transaction_is_checked(cluster):
+    user = await add_user(cluster, *may("rw"))
+    own, foreign = cluster.group_of(MINE, "leader"), cluster.group_of(THEIRS, SECRET)
+    hidden = [share(put(THEIRS)), share(checks=[Check(THEIRS, 1)]), share(ranges=[RangeCheck(b"", b"", b"")]), share()]
+    for each in hidden:
+        shares = [(own, encode(share(put(MINE)))), (foreign, encode(each))]
+        assert is_denied(await user.write(own, CommitRequest(CLIENT, 0, 1, shares)))
+        assert is_denied(await user.write(own, CommitBatch([{own: share(put(MINE))}, {foreign: each}])))
+    nested = CommitRequest(CLIENT, 0, 1, [(foreign, encode(share(put(THEIRS))))])
+    shares = [(own, encode(share(put(MINE)))), (own + 1, encode(nested))]
+    assert error_of(await user.write(own, CommitRequest(CLIENT, 0, 1, shares))).definite
+    for decision in (Decision(CLIENT, 1, 1, [put(THEIRS)]), DecisionQuery(CLIENT, 1), DecisionForgotten([(CLIENT, 1)])):
+        assert is_denied(await user.write(own, decision))
+    assert await is_untouched(cluster) and await cluster.root.keyspace("leader").get(MINE) is None
+
+
+async def test_a_write_whose_answer_depends_on_the_stored_value_needs_read(cluster):
+    user, group = await add_user(cluster, *may("w", prefix=b"theirs:")), cluster.group_of(THEIRS, "leader")
+    update = updates.encode(updates.Update(updates.Type.COUNTER, updates.Verb.ADD, [1]))
+    commands = [put(THEIRS, condition=Condition.ABSENT), Command(1, Kind.UPDATE, THEIRS, update)]
+    commands += [Command(1, Kind.EDIT, THEIRS, encode(edits.Take()))]
+    batches = [CommandBatch(CLIENT, 0, False, [command]) for command in commands]
+    batches += [share(checks=[Check(THEIRS, 1)]), share(put(THEIRS), snapshot=1)]
+    batches += [share(ranges=[RangeCheck(b"theirs:", b"theirs;", b"")])]
+    for batch in batches:
+        assert is_denied(await user.write(group, batch))
+    async with denied():
+        await user.kv.Transact(pb.TransactRequest(compares=[pb.Compare(keyspace="leader", key=THEIRS)]))
+    assert (await user.kv.Put(pb.PutRequest(keyspace="leader", key=b"theirs:new"))).version
+    puts = [pb.TransactPut(keyspace="leader", key=b"theirs:new")]
+    assert (await user.kv.Transact(pb.TransactRequest(puts=puts))).committed
+
+
+async def test_a_reader_can_neither_write_nor_lock(cluster):
+    user, group = await add_user(cluster, *may("r")), cluster.group_of(THEIRS, "leader")
+    assert error_of(await user.call(group, read=pb.Read(keys=[THEIRS]))) is None
+    lock = encode(LockRequest(CLIENT, 1, 1, False, 1000))
+    assert is_denied(await user.call(group, read=pb.Read(keys=[THEIRS], lock=lock)))
+    deletion = CommandBatch(CLIENT, 0, True, [Command(1, Kind.DELETE, THEIRS)])
+    for batch in (PutBatch(CLIENT, 0, 1, [THEIRS], [b""]), deletion, share(put(THEIRS))):
+        assert is_denied(await user.write(group, batch))
+
+
+@pytest.mark.parametrize("client", [CLIENT, 5])
+async def test_the_operation_ids_of_another_user_can_be_neither_used_nor_queried(cluster, client):
+    ann, bob = await add_user(cluster, *may("rw")), await add_user(cluster, *may("rw"))
+    key, stored = b"ids:%d" % client, client_id_of(ann.name, client)
+    group = cluster.group_of(key, "leader")
+    for known in (client, stored):  # a watch shows the second
+        await bob.write(group, PutBatch(known, 0, 2, [key], [b"bob"]))
+    first = await ann.write(group, PutBatch(client, 0, 1, [key], [b"ann"]))
+    await ann.write(group, PutBatch(client, 0, 2, [key], [b"ann again"]))
+    retry = await ann.write(group, CommandBatch(client, 0, False, [put(key)]))
+    assert msgspec.msgpack.decode(retry.results)[0][1] == msgspec.msgpack.decode(first.results)["first"]
+    assert await cluster.root.keyspace("leader").get(key) == b"ann again"
+    for user, known, is_found in ((ann, client, True), (bob, client, False), (bob, stored, False)):
+        reply = await user.call(group, outcome=pb.OutcomeQuery(client=known, sequence=1))
+        assert (msgspec.msgpack.decode(reply.outcome) is not None) == is_found
+
+
+async def test_the_locks_of_another_user_cannot_be_released(cluster):
+    ann, bob = await add_user(cluster, *may("rw")), await add_user(cluster, *may("rw"))
+    group = cluster.group_of(b"locked", "leader")
+    await ann.call(group, read=pb.Read(keys=[b"locked"], lock=encode(LockRequest(CLIENT, 1, 1, True, 60_000))))
+    locks = cluster.runtimes[cluster.one.node.leader_of(group)].node.groups.partition(group).admission.locks
+    for known in (CLIENT, client_id_of(ann.name, CLIENT)):
+        await bob.write(group, Release(known, 1))
+    assert len(locks) == 1
+    await ann.write(group, Release(CLIENT, 1))
+    assert len(locks) == 0
+
+
+async def test_unary_calls_and_streams_obey_the_prefix(cluster):
+    kv, space = (await add_user(cluster, *may("rw", prefix=b"mine:"))).kv, {"keyspace": "leader"}
+    pairs = [pb.Pair(key=b"mine:many%d" % number) for number in range(8)]
+    calls = [
+        lambda: kv.Get(pb.GetRequest(key=THEIRS, as_of_ms=1, **space)),
+        lambda: kv.GetMany(pb.GetManyRequest(keys=[MINE, THEIRS], **space)),
+        lambda: kv.Put(pb.PutRequest(key=THEIRS, **space)),
+        lambda: kv.PutMany(pb.PutManyRequest(pairs=[*pairs, pb.Pair(key=THEIRS)], **space)),
+        lambda: kv.Delete(pb.DeleteRequest(key=THEIRS, **space)),
+        lambda: kv.Update(pb.UpdateRequest(key=THEIRS, type=pb.VALUE_TYPE_FLAG, verb=pb.VERB_ASSIGN, **space)),
+        lambda: kv.Transact(pb.TransactRequest(deletes=[pb.TransactDelete(key=THEIRS, **space)])),
+        lambda: kv.Scan(pb.ScanRequest(start=b"mine:", **space)).read(),
+        lambda: kv.History(pb.HistoryRequest(key=THEIRS, **space)).read(),
+        lambda: kv.Watch(pb.WatchRequest(**space)).read(),
+        lambda: kv.Outcome(pb.OutcomeRequest(keyspace=SECRET, operation=pb.OperationId(client=1))),
+        lambda: kv.Get(pb.GetRequest(keyspace="there-is-none", key=MINE)),
+    ]
+    for call in calls:
+        async with denied():
+            await call()
+    assert await kv.Scan(pb.ScanRequest(start=b"mine:many", end=b"mine:manz", **space)).read() is grpc.aio.EOF
+    assert await is_untouched(cluster)
+
+
+async def test_the_cursor_of_a_wider_watch_gives_no_further_keys(cluster):
+    wide, narrow = await add_user(cluster, *may("r")), await add_user(cluster, *may("r", prefix=b"mine:"))
+    watch = wide.kv.Watch(pb.WatchRequest(keyspace="leader"))
+    cursor = (await watch.read()).cursor
+    watch.cancel()
+    async with cluster.root.keyspace("leader").transaction() as tx:
+        for key in (*(f"theirs:cursor{number}" for number in range(8)), "mine:cursor"):
+            await tx.put(key, b"")
+    watch = narrow.kv.Watch(pb.WatchRequest(keyspace="leader", prefix=b"mine:", since=cursor))
+    await watch.read()
+    assert [event.record.key for event in (await watch.read()).events] == [b"mine:cursor"]
+    watch.cancel()
+    async with denied():
+        watch = narrow.kv.Watch(pb.WatchRequest(keyspace="leader", since=cursor))
+        assert not [event async for reply in watch for event in reply.events]
+
+
+async def test_errors_name_no_other_keyspace(cluster):
+    user = await add_user(cluster, *may("a", "planned"))
+    async with refused(UnknownKeyspace, grpc.StatusCode.NOT_FOUND) as errors:
+        await user.kv.Get(pb.GetRequest(keyspace="planned", key=MINE))
+    client = await user.client()
+    for kind, call in (
+        (UnknownKeyspace, client.repair("planned")),
+        (UnknownKeyspace, client.keyspace("planned").get(MINE)),
+        (PermissionDenied, client.keyspace("leader").get(MINE)),
+    ):
+        with pytest.raises(kind) as caught:
+            await call
+        errors.append(caught.value)
+    assert not any(SECRET in str(error) for error in errors)
