@@ -2,6 +2,7 @@
 
     python -m bench load          one closed-loop load on a fresh local cluster of kvstore
     python -m bench compare       the same load on kvstore and on another store, in the same run, with ratios
+    python -m bench redis         the Redis port beside the kvstore client, Valkey and etcd
     python -m bench txn           the cost of transactions compared with puts: in one partition, in two, with contention
     python -m bench anti-entropy  the cost for leaderless replicas to compare and repair their data
     python -m bench staleness     the staleness of reads with small quorums, simulated, and as the WARS model predicts
@@ -51,6 +52,8 @@ Method, so that the figures can be compared:
     multileader_replication.py   `bench load --mode multileader`: each topology, and catching up after a partition
     replication_lag.py           replication lag, sampled during the load
     compare.py                   `bench compare`: several stores in turn
+    redis_port.py                `bench redis`
+    redis_load.py                its load generator; a separate process
     txn.py                       `bench txn`
     anti_entropy.py              `bench anti-entropy`
     staleness.py                 `bench staleness`

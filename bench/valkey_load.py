@@ -100,9 +100,10 @@ class ValkeyConnection(asyncio.Protocol):
 class Valkey:
     """A client with a pool of connections. Its calls raise OSError, which ends the load."""
 
-    def __init__(self, outstanding: int, pipeline: int) -> None:
+    def __init__(self, outstanding: int, pipeline: int, needs_wait: bool = True) -> None:
         self._pipeline = pipeline
-        self._waits = [WAIT, WAITAOF] if outstanding <= FEW_CONNECTIONS * pipeline else [WAITAOF]
+        waits = [WAIT, WAITAOF] if outstanding <= FEW_CONNECTIONS * pipeline else [WAITAOF]
+        self._waits = waits if needs_wait else []
         self._loop = asyncio.get_running_loop()
         self._idle: deque[ValkeyConnection] = deque()
         self._commands: list[bytes] = []
@@ -159,9 +160,10 @@ def _rewrites(db: Valkey, workload: OperationSource, window: MeasuredWindow) -> 
         yield db.rewrite(workload.key(), workload.value(), window)
 
 
-async def run(plan: LoadPlan) -> LoadResult | None:
+async def run(plan: LoadPlan, needs_wait: bool = True) -> LoadResult | None:
     """Run the whole load. Return None if there is nothing to measure. Raises OSError or LoadFailed."""
-    workload, db = OperationSource(plan.op, plan.key_count, plan.seed), Valkey(plan.outstanding, plan.pipeline)
+    workload = OperationSource(plan.op, plan.key_count, plan.seed)
+    db = Valkey(plan.outstanding, plan.pipeline, needs_wait)
     try:
         await db.connect(plan.endpoints[0], max(plan.outstanding, PRELOAD_OUTSTANDING))
         if plan.preload:

@@ -13,6 +13,7 @@ from kvstore.server.runtime import NodeRuntime
 if TYPE_CHECKING:
     from kvstore.gateway.clients import LocalClients
     from kvstore.gateway.http.api import HttpApi
+    from kvstore.gateway.redis.server import RedisServer
 
 
 class Gateways:
@@ -20,6 +21,7 @@ class Gateways:
 
     def __init__(self, runtime: NodeRuntime, listen: ListenConfig, http: HttpServer) -> None:
         self._runtime, self._listen, self._http = runtime, listen, http
+        self.redis: RedisServer | None = None
 
     @cached_property
     def clients(self) -> "LocalClients":
@@ -40,7 +42,14 @@ class Gateways:
     async def open(self) -> None:
         """Open the gateways. Raises ConfigError naming the port that is taken."""
         self._http.gateway = lambda request: self._http_api.respond(request)
+        if self._listen.redis:
+            from kvstore.gateway.redis.server import RedisServer
+
+            self.redis = RedisServer(self._runtime, self, self._listen.redis)
+            await self.redis.open()
 
     async def close(self) -> None:
+        if self.redis is not None:
+            await self.redis.close()
         if "clients" in vars(self):
             await self.clients.close()

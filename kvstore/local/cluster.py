@@ -112,6 +112,8 @@ class ProcessCluster:
         """
         home = _new_folder(folder, topology.name)
         nodes = _assign_addresses(topology, ports, homes or {})
+        if tuple(command) == NODE_COMMAND:  # older versions refuse the setting
+            _assign_redis_addresses(nodes, topology.ports.redis if ports == "base" else 0)
         record = ClusterRecord(topology.name, time.time(), keep, register, list(command), nodes)
         try:
             write_node_files(home, record, topology.settings)
@@ -552,6 +554,16 @@ def _assign_addresses(
     return nodes
 
 
+def _assign_redis_addresses(nodes: Sequence[NodeRecord], base: int) -> None:
+    """Give node i the port base + i, or any free one if the base is 0 or one of these ports is in use."""
+    taken = {split_address(address)[1] for node in nodes for address in node.addresses}
+    numbers = [base + i for i in range(1, len(nodes) + 1)]
+    if not base or not all(port not in taken and is_free(port) for port in numbers):
+        numbers = [port for port in free_ports(len(nodes) + len(taken)) if port not in taken]
+    for node, port in zip(nodes, numbers, strict=False):
+        node.redis = f"{node.client.rpartition(':')[0]}:{port}"
+
+
 def _remove(folder: Path, record: ClusterRecord) -> None:
     """Remove the cluster's files, and the folder if it is then empty."""
     for path in created_files(folder, [node.id for node in record.nodes]):
@@ -566,6 +578,6 @@ def _remove(folder: Path, record: ClusterRecord) -> None:
 def check_ports(record: ClusterRecord, nodes: Iterable[str] | None = None) -> None:
     """Raise InvalidRequest if another program uses a port of these nodes (default: all). Running nodes are skipped."""
     for node in record.nodes if nodes is None else [_find(record, n) for n in nodes]:
-        for address in (node.client, node.http, node.peer):
+        for address in node.addresses:
             if not _is_alive(node) and not node.is_removed and not is_free(split_address(address)[1]):
                 raise InvalidRequest(f"{address} of node {node.id} is in use by another program")

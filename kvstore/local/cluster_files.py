@@ -2,8 +2,8 @@
 
 The user writes the cluster file (`Topology`):
 
-    name = "demo"                                       # optional
-    ports = {client = 7400, http = 7500, peer = 7600}   # node i listens on base + i; 0: any free port
+    name = "demo"                                                     # optional
+    ports = {client = 7400, http = 7500, peer = 7600, redis = 7300}   # node i listens on base + i; 0: any free port
     nodes = [{id = "n1", zone = "z1"}, {id = "n2", zone = "z2"}]
 
     [raft]                # and leaderless, multileader, merge, storage, limits, log, testing
@@ -82,6 +82,12 @@ class NodeRecord(msgspec.Struct):
     """The addresses at which it joined; empty for a founder."""
     is_removed: bool = False
     """Whether the cluster has removed it."""
+    redis: str = ""
+    """The address for Redis clients; empty if the node has none."""
+
+    @property
+    def addresses(self) -> list[str]:
+        return [address for address in (self.client, self.http, self.peer, self.redis) if address]
 
     @property
     def listens(self) -> bool:
@@ -107,6 +113,11 @@ class ClusterRecord(msgspec.Struct):
     @property
     def url(self) -> str:
         return "kv://" + ",".join(node.client for node in self.nodes if not node.is_removed)
+
+    @property
+    def redis_url(self) -> str:
+        """The URL of the first member for Redis clients; empty if there is none."""
+        return next((f"redis://{node.redis}" for node in self.nodes if node.redis and not node.is_removed), "")
 
     @property
     def alive(self) -> list[Process]:
@@ -302,12 +313,11 @@ def add_node(folder: Path, record: ClusterRecord, name: str | None, zone: str | 
     zones = Counter(node.zone for node in members)
     if zone is None and zones.keys() <= set(PLAIN_ZONES):
         zones.update(dict.fromkeys(PLAIN_ZONES, 0))
-    taken = {
-        int(address.rpartition(":")[2]) for node in record.nodes for address in (node.client, node.http, node.peer)
-    }
-    client, http, peer, *_ = (f"{host}:{port}" for port in free_ports(3 + len(taken)) if port not in taken)
+    taken = {int(address.rpartition(":")[2]) for node in record.nodes for address in node.addresses}
+    client, http, peer, redis, *_ = (f"{host}:{port}" for port in free_ports(4 + len(taken)) if port not in taken)
     seeds = [node.client for node in sorted(members, key=lambda node: not node.listens)]
     added = NodeRecord(name, zone or min(zones, key=zones.__getitem__), client, http, peer, join=seeds)
+    added.redis = redis if record.redis_url else ""
     tables = tomllib.loads(read_text(config_file(folder, names[0])))
     _write_node_file(folder, record, added, {section: tables[section] for section in SETTINGS if section in tables})
     record.nodes.append(added)
@@ -323,7 +333,8 @@ def _node_toml(record: ClusterRecord, node: NodeRecord, settings: Mapping[str, M
         **settings,
         "testing": {"faults": True, **settings.get("testing", {})},
     }  # needed by fault_injector.py
-    tables = {"node": {"id": node.id, "zone": node.zone, "data": "./data"}, **settings}
+    listen = {"listen": {"redis": node.redis}} if node.redis else {}
+    tables = {"node": {"id": node.id, "zone": node.zone, "data": "./data"}, **listen, **settings}
     head = f"# Node {node.id} of the local cluster {record.name}, written by `kvstore local`.\n"
     cluster = ["[cluster]", f"id = {_value(record.name)}", "nodes = [", *(f"  {line}," for line in members), "]\n"]
     if node.join:
@@ -414,16 +425,17 @@ class BasePorts(Section):
     client: BasePort = 7400
     http: BasePort = 7500
     peer: BasePort = 7600
+    redis: BasePort = 7300
 
     @classmethod
     def from_first(cls, client: int, nodes: int) -> "BasePorts":
         """Return the ports of a cluster whose first node listens for clients on this one: first those for clients, then
-        for HTTP, then for peers, without gaps. Raises ConfigError.
+        for HTTP, then for peers, without gaps. Redis clients get any free ports. Raises ConfigError.
         """
         last = 65_535 - 3 * MEMBERS_MAX
         if not 1 <= client <= last:
             raise ConfigError(f"port {client}: expected a number from 1 to {last}")
-        return cls(client=client - 1, http=client - 1 + nodes, peer=client - 1 + 2 * nodes)
+        return cls(client=client - 1, http=client - 1 + nodes, peer=client - 1 + 2 * nodes, redis=0)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

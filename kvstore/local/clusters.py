@@ -221,6 +221,7 @@ class LocalNodeStatus:
     """Process id, or 0 if the node is not running."""
     document: dict[str, Any] | None
     """The node's /api/v1/status."""
+    redis: str = ""
 
     @property
     def is_up(self) -> bool:
@@ -306,4 +307,4 @@ def _status_of_node(node: NodeRecord, timeout_s: float) -> LocalNodeStatus:
     elif state == "up" and not is_ready(node.http, timeout_s):
         state = "starting"
     pid = node.process.pid if node.process is not None and node.process.is_alive else 0
-    return LocalNodeStatus(node.id, node.zone, state, node.since, node.client, node.http, pid, document)
+    return LocalNodeStatus(node.id, node.zone, state, node.since, node.client, node.http, pid, document, node.redis)

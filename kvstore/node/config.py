@@ -24,6 +24,7 @@ from kvstore.node.config_schema import (
     Folder,
     HostNames,
     Name,
+    OptionalAddress,
     OptionalName,
     Origins,
     PemFile,
@@ -57,7 +58,7 @@ class SelfConfig(Section):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListenConfig(Section):
-    """`[listen]`: the three addresses to listen at. They default to this node's line in `cluster.nodes`."""
+    """`[listen]`: the addresses to listen at. The first three default to this node's line in `cluster.nodes`."""
 
     TABLE: ClassVar[str] = "listen"
     client: Address
@@ -66,9 +67,13 @@ class ListenConfig(Section):
     """Framed TCP from other nodes."""
     http: Address
     """Health, metrics, status and the HTTP API."""
+    redis: OptionalAddress = ""
+    """The Redis protocol; empty: off."""
 
     def check_section(self) -> None:
-        check_distinct(self.TABLE, [("client", self.client), ("peer", self.peer), ("http", self.http)])
+        if self.redis:
+            check_value("listen.redis", self.redis, Address)
+        check_distinct(self.TABLE, [(name, getattr(self, name)) for name in ("client", "peer", "http", "redis")])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -37,6 +37,7 @@ Address = Annotated[
         description='an address as "127.0.0.1:7401", with a port from 1 to 65535',
     ),
 ]
+OptionalAddress = Annotated[str, Meta(description='an address as "127.0.0.1:7301", or "" for none')]
 Addresses = Annotated[tuple[Address, ...], Meta(description='a list of addresses such as ["10.0.0.1:7401"]')]
 HostNames = Annotated[
     tuple[Annotated[str, Meta(pattern=r"\A[\w.-]+\Z")], ...],

@@ -220,6 +220,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     partitions_lacking_replicas: int = 0
     quotas: dict[str, tuple[int, int]] = {}
     """The size and the quota of each keyspace that has one, and a replica here."""
+    redis: str = ""
+    """The address at which the node listens for Redis clients; empty: none."""
     operations: dict[str, int] = {}
     """Operations that the node has served since its start, by kind."""
     call_durations: dict[str, list[int]] = {}
@@ -291,6 +293,7 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
         moves=moves_status(node),
         partitions_lacking_replicas=partitions_lacking_replicas(node),
         quotas=node.quota_meter.usage(),
+        redis=node.config.listen.redis if node.config.listen is not None else "",
         operations=dict(node.operations),
         call_durations=node.call_durations,
         storage_free_bytes=max(0, node.open_requests.free_bytes),

@@ -50,7 +50,8 @@ def configs_on_machine(config: NodeConfig, count: int) -> list[NodeConfig]:
 
 
 def _addresses(node: ListenConfig | MemberConfig) -> dict[str, str]:
-    return {"client": node.client, "peer": node.peer, "http": node.http}
+    redis = {"redis": node.redis} if isinstance(node, ListenConfig) and node.redis else {}
+    return {"client": node.client, "peer": node.peer, "http": node.http, **redis}
 
 
 def _shifted(node: ListenConfig | MemberConfig, offset: int) -> dict[str, str]:

@@ -83,6 +83,11 @@ class LocalCluster(Cluster):
         """The address for `kvstore.Client` and other programs."""
         return self.processes.url
 
+    @property
+    def redis_url(self) -> str:
+        """The address of the first node for Redis clients."""
+        return self.processes.record.redis_url
+
     def client(self, *, near: Node | None = None, zone: str = "", **options: Any) -> Client:
         client = Client(self._url_at(near, zone), **self._transport_option(near), **options)
         self._clients.append(client)

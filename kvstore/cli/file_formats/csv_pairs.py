@@ -30,10 +30,10 @@ from kvstore.cli.file_formats.pairs import (
     not_utf8,
     quoted_names,
 )
-from kvstore.cli.file_formats.redis_commands import unquoted
 from kvstore.cli.file_formats.streams import HEAD_BYTES
 from kvstore.cli.formats import B64_BEGINS, bytes_from_csv, csv_bytes, csv_row, format_count
 from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.core.quoted_words import unquoted
 
 # ── the output of redis-cli --csv ─────────────────────────────────────────────────────────────────────────────────────
 

@@ -22,11 +22,9 @@ import msgspec
 from kvstore.cli.file_formats.pairs import BadLine, Entries, Note, Pair
 from kvstore.cli.file_formats.redis_dump import STRING_BYTES_MAX, DamagedDump, DumpReader, RedisKey, Value
 from kvstore.cli.formats import format_count, json_bytes
+from kvstore.core.quoted_words import split_words
 
 _RESP = re.compile(rb"(?:#TS:\d+\r\n)?\*\d+\r?\n\$\d+\r?\n")
-_WORD = re.compile(rb"""("(?:[^"\\]++|\\.)*+"|'(?:[^'\\]++|\\.)*+'|[^\s"']\S*)(?:\s+|$)""")
-_ESCAPE = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
-_ESCAPED = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
 _MEMORY_BYTES = 16 << 20
 """Size of the commands after which their keys are written to the temporary file."""
 _COMMAND_BYTES = 100
@@ -68,7 +66,7 @@ def commands(stream: BinaryIO) -> Iterator[tuple[int, list[bytes]] | BadLine]:
             else:
                 for command in line.splitlines():  # a file may have \r between lines
                     if command.strip() and command[:1] != b"#":
-                        yield number, _words(command.strip())
+                        yield number, split_words(command.strip())
         except EOFError:
             yield BadLine(number, "the file is cut short")
             return
@@ -87,29 +85,6 @@ def _bulk(stream: BinaryIO) -> bytes:
     if len(data) < length or not stream.readline(3):
         raise EOFError
     return data
-
-
-def _words(line: bytes) -> list[bytes]:
-    """Split a line as redis-cli does. Raises ValueError."""
-    found, at = [], 0
-    while at < len(line):
-        word = _WORD.match(line, at)
-        if word is None:
-            raise ValueError("a quotation mark is not closed")
-        found.append(unquoted(word[1]))
-        at = word.end()
-    return found
-
-
-def unquoted(word: bytes) -> bytes:
-    """Return the text that redis-cli shows or accepts in quotation marks."""
-    if word[:1] == b'"':
-        return _ESCAPE.sub(_unescaped, word[1:-1])
-    return word[1:-1].replace(b"\\'", b"'") if word[:1] == b"'" else word
-
-
-def _unescaped(found: re.Match[bytes]) -> bytes:
-    return bytes.fromhex(found[1].decode()) if found[1] else _ESCAPED.get(found[2], found[2])
 
 
 def _expiry(option: str, number: bytes) -> int:

@@ -81,6 +81,7 @@ def up(context: Context, parsed: Parsed) -> CliResult:
         blocks=[
             StyledLine(f"{record.name}: {len(_states(cluster))} nodes ready in {spent}", "good"),
             StyledLine(f"  clients  {record.url}"),
+            *([StyledLine(f"  redis    {record.redis_url}")] if record.redis_url else []),
             StyledLine(f"  status   http://{record.nodes[0].http}/api/v1/status"),
             StyledLine(f"  data     {data}"),
             StyledLine(_next_step(context, record.name, record.url), "faint"),
@@ -110,6 +111,7 @@ def _described(cluster: "ProcessCluster") -> dict[str, Any]:
     record = cluster.record
     nodes = [
         {"id": node.id, "zone": node.zone, "client": node.client, "http": node.http, "state": cluster.state(node.id)}
+        | {"redis": node.redis}
         for node in record.nodes
     ]
     return {"name": record.name, "url": record.url, "dir": str(cluster.folder), "keep": record.keep, "nodes": nodes}
@@ -157,6 +159,7 @@ def status(context: Context, parsed: Parsed) -> CliResult:
             n.pid or None,
             n.client,
             n.http,
+            n.redis or None,
         )
         for n in found.nodes
     ]
@@ -168,6 +171,7 @@ def status(context: Context, parsed: Parsed) -> CliResult:
         Column("pid"),
         Column("clients"),
         Column("http"),
+        Column("redis"),
     )
     up = sum(node.is_up for node in found.nodes)
     headline = StyledLine(f"{found.name}: {up} of {len(found.members)} nodes up", "good" if found.is_healthy else "bad")

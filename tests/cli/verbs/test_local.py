@@ -35,8 +35,9 @@ class Cluster:
 
     @property
     def record(self) -> Any:
-        nodes = [SimpleNamespace(id=n, zone="z1", client=f"{n}:1", http=f"{n}:2") for n in self.states]
-        return SimpleNamespace(name=self.name, url=self.url, nodes=nodes, keep=self.keep, timeline=7)
+        nodes = [SimpleNamespace(id=n, zone="z1", client=f"{n}:1", http=f"{n}:2", redis=f"{n}:3") for n in self.states]
+        facts = {"url": self.url, "redis_url": "redis://n1:3", "keep": self.keep}
+        return SimpleNamespace(name=self.name, nodes=nodes, timeline=7, **facts)
 
     def node(self, n: str) -> Any:
         name = n if n in self.states else f"n{n}"
@@ -128,6 +129,7 @@ def test_up_prints_the_address_and_first_commands(kvstore: CommandLine, cluster:
     assert run.err == "starting 5 nodes ...\n"
     lines = run.text.splitlines()
     assert lines[0].startswith("demo: 3 nodes ready in ")
+    assert lines.pop(2) == "  redis    redis://n1:3"
     assert lines[1:3] == ["  clients  kv://127.0.0.1:7401", "  status   http://n1:2/api/v1/status"]
     assert "kvstore put hello world" in lines[4]
     assert kvstore("local", "up", "-q").text == "kv://127.0.0.1:7401\n"

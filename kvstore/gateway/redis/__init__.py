@@ -1,0 +1,15 @@
+"""The Redis protocol (RESP2 and RESP3): commands of Redis clients become calls of a client inside the node.
+
+    server.py       the port, its connections and its metrics
+    connection.py   one connection: which commands run side by side, the order of replies, back pressure
+    requests.py     bytes to commands
+    replies.py      results and errors to bytes
+    session.py      what a connection has chosen: user, protocol, database, open MULTI
+    table.py        the table of commands, and how one is written
+    execution.py    runs a command directly, in a transaction of its own, or within a larger one
+    keys.py         the keys of a database, as commands see them in each of these cases
+    patterns.py     patterns such as `user:*`
+    commands/       the commands, by topic
+
+Start reading at `table.py`.
+"""

@@ -1,0 +1,77 @@
+"""Commands for keys of any type, and for whole databases."""
+
+from kvstore.core.commands import StoredValue
+from kvstore.core.errors import KvError, OutcomeUnknown, UnknownKeyspace
+from kvstore.core.typed_values import type_of
+from kvstore.gateway.redis.execution import read_all
+from kvstore.gateway.redis.keys import DATABASES, NUMBERED, Keys
+from kvstore.gateway.redis.replies import OK, SYNTAX, RedisError, Reply, shown
+from kvstore.gateway.redis.table import ALL_KEYS, NO_KEYS, Call, Flag, command, integer_of
+
+
+@command("DEL", Flag.WRITE | Flag.MANY_KEYS, ALL_KEYS)
+@command("UNLINK", Flag.WRITE | Flag.MANY_KEYS, ALL_KEYS)
+async def delete(call: Call, key: bytes, *keys: bytes) -> Reply:
+    if not keys:
+        return await call.keys.delete(key)
+    names = list(dict.fromkeys((key, *keys)))
+    await read_all(call.keys, names)
+    return sum([await call.keys.delete(name) for name in names])
+
+
+@command("EXISTS", Flag.READ | Flag.MANY_KEYS, ALL_KEYS)
+@command("TOUCH", Flag.READ | Flag.MANY_KEYS, ALL_KEYS)
+async def exists(call: Call, key: bytes, *keys: bytes) -> Reply:
+    return sum(row is not None for row in await read_all(call.keys, (key, *keys)))
+
+
+def type_name(row: StoredValue | None) -> str:
+    """Return the type as Redis names it. GET returns a CRDT as JSON, so that is a string."""
+    return "none" if row is None else type_of(row.value).replace("crdt", "string")
+
+
+@command("TYPE", Flag.READ)
+async def type_(call: Call, key: bytes) -> Reply:
+    return type_name(await call.keys.read(key))
+
+
+@command("SELECT", Flag.NOT_NESTED)
+async def select(call: Call, database: bytes) -> Reply:
+    """Select a database by its number, or any keyspace by its name."""
+    if database.lstrip(b"-").isdigit():
+        if not 0 <= (number := integer_of(database)) < DATABASES:
+            raise RedisError("ERR DB index is out of range")
+        call.session.select(f"redis-{number}")
+        return OK
+    try:
+        await (await call.session.client()).keyspace(shown(database)).info()
+    except UnknownKeyspace:
+        raise RedisError(f"ERR invalid DB index: '{shown(database)}' is no number and no keyspace") from None
+    call.session.select(shown(database))
+    return OK
+
+
+async def _clear(keys: Keys, mode: bytes) -> None:
+    if mode.upper() not in (b"SYNC", b"ASYNC"):
+        raise RedisError(SYNTAX)
+    await keys.clear()
+
+
+@command("FLUSHDB", Flag.WRITE, NO_KEYS)
+async def flushdb(call: Call, mode: bytes = b"SYNC") -> Reply:
+    await _clear(call.keys, mode)
+    return OK
+
+
+@command("FLUSHALL", Flag.WRITE | Flag.NOT_NESTED, NO_KEYS)
+async def flushall(call: Call, mode: bytes = b"SYNC") -> Reply:
+    """Clear the numbered databases, and no other keyspace."""
+    names = [info.name for info in await (await call.session.client()).list_keyspaces()]
+    for cleared, name in enumerate(filter(NUMBERED.fullmatch, names)):
+        try:
+            await _clear(Keys(await call.session.database_named(name)), mode)
+        except KvError as error:
+            if cleared:
+                raise OutcomeUnknown(f"the databases before {name} were cleared: {error}") from error
+            raise
+    return OK

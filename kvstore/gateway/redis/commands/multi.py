@@ -1,0 +1,98 @@
+"""MULTI, EXEC and WATCH. EXEC runs the commands in one serializable transaction, which also reads the watched keys."""
+
+from typing import Final
+
+from kvstore.core.commands import StoredValue
+from kvstore.core.transaction_messages import OPERATIONS_MAX
+from kvstore.gateway.redis.execution import read_all, run_in_transaction, run_nested
+from kvstore.gateway.redis.keys import Database, TransactionKeys
+from kvstore.gateway.redis.replies import OK, NullArray, RedisError, Reply
+from kvstore.gateway.redis.session import OpenMulti, WatchedKey
+from kvstore.gateway.redis.table import ALL_KEYS, NO_KEYS, Call, Flag, command, find_command
+
+UNREAD: Final = WatchedKey(True, -1)
+"""The state of a key whose WATCH failed. It counts as changed: EXEC may follow in the same pipeline."""
+
+
+@command("MULTI", Flag.NOT_NESTED)
+async def multi(call: Call) -> Reply:
+    call.session.multi = OpenMulti()
+    return OK
+
+
+@command("DISCARD", Flag.NOT_QUEUED)
+async def discard(call: Call) -> Reply:
+    if call.session.multi is None:
+        raise RedisError("ERR DISCARD without MULTI")
+    call.session.multi = None
+    return await unwatch(call)
+
+
+@command("UNWATCH")
+async def unwatch(call: Call) -> Reply:
+    call.session.watched = {}
+    return OK
+
+
+@command("WATCH", Flag.NOT_NESTED | Flag.ALONE, ALL_KEYS)
+async def watch(call: Call, key: bytes, *keys: bytes) -> Reply:
+    session, database = call.session, call.keys.database
+    names = [
+        name for name in dict.fromkeys((key, *keys)) if session.watched.get((database.name, name), UNREAD) == UNREAD
+    ]
+    if len(session.watched) + len(names) > OPERATIONS_MAX:
+        session.watched = {(database.name, key): UNREAD}
+        raise RedisError(f"ERR a connection watches at most {OPERATIONS_MAX} keys; all watches have ended")
+    session.watched.update(((database.name, name), UNREAD) for name in names)
+    await database.require_leader()
+    for name, row in zip(names, await read_all(call.keys, names), strict=True):
+        stamp = await _last_stamp(database, name) if row is None else row.stamp
+        session.watched[database.name, name] = WatchedKey(row is not None, stamp)
+    return OK
+
+
+async def _last_stamp(database: Database, key: bytes) -> int:
+    """Return the stamp of the newest version that is kept, which may be a deletion; 0 if there is none."""
+    return max((each.version.stamp for each in await database.history(key, limit=1) if each.version), default=0)
+
+
+async def _has_changed(database: Database, key: bytes, row: StoredValue | None, watched: WatchedKey) -> bool:
+    if row is not None:
+        return watched != (True, row.stamp)
+    return watched.exists or await _last_stamp(database, key) > watched.stamp
+
+
+async def _is_unchanged(call: Call, watched: dict[tuple[str, bytes], WatchedKey]) -> bool:
+    """Read the watched keys in the transaction, so that its commit fails if they change later."""
+    if UNREAD in watched.values():
+        return False
+    assert isinstance(call.keys, TransactionKeys), "EXEC has a transaction"
+    for keyspace in {keyspace for keyspace, _ in watched}:
+        keys = call.keys.within(await call.session.database_named(keyspace))
+        names = [key for each, key in watched if each == keyspace]
+        for key, row in zip(names, await read_all(keys, names), strict=True):
+            if await _has_changed(keys.database, key, row, watched[keyspace, key]):
+                return False
+    return True
+
+
+@command("EXEC", Flag.NOT_QUEUED | Flag.WRITE, NO_KEYS)
+async def execute(call: Call) -> Reply:
+    session = call.session
+    queued, watched = session.multi, session.watched
+    if queued is None:
+        raise RedisError("ERR EXEC without MULTI")
+    await discard(call)
+    if queued.has_failed:
+        raise RedisError("EXECABORT Transaction discarded because of previous errors.")
+    commands = [(find_command(words), words) for words in queued.commands]
+    keys = [key for each, words in commands for key in words[each.keys]]
+    read = {key: None for each, words in commands if Flag.READ in each.flags for key in words[each.keys]}
+
+    async def run_all(inner: Call) -> Reply:
+        if not await _is_unchanged(inner, watched):
+            return NullArray()
+        await read_all(inner.keys, list(read))  # together, not one by one
+        return [await run_nested(inner, words) for words in queued.commands]
+
+    return await run_in_transaction(session, run_all, keys, any(Flag.WRITE in each.flags for each, _ in commands))

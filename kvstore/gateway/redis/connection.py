@@ -1,0 +1,337 @@
+"""One connection of a Redis client: starts its commands, and writes their replies in order.
+
+Commands of a pipeline run side by side, so that they share batches and fsyncs. A command waits for the earlier ones
+that name one of its keys. A command without keys waits for all earlier ones, and all later ones wait for it.
+
+Replies that end in the same turn of the event loop are written together. While the client does not read them, no
+further commands are started. Its input is still read up to a limit, because many clients send a whole pipeline before
+they read.
+"""
+
+import asyncio
+import logging
+import socket
+from collections import deque
+from collections.abc import Callable
+from contextvars import Context
+from time import monotonic
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from kvstore.core.errors import KvError
+from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.core.transaction_messages import OPERATIONS_MAX
+from kvstore.gateway.redis import commands as commands  # fills the table
+from kvstore.gateway.redis.execution import run_command
+from kvstore.gateway.redis.replies import NO_AUTH, RedisError, Reply, encode, error_reply
+from kvstore.gateway.redis.requests import LIMITS, LIMITS_BEFORE_LOGIN, ProtocolError, RequestParser
+from kvstore.gateway.redis.session import OpenMulti, Session
+from kvstore.gateway.redis.table import Command, Flag, find_command
+
+if TYPE_CHECKING:
+    from kvstore.gateway.redis.server import RedisServer
+
+log = logging.getLogger("kvstore.gateway.redis")
+
+WINDOW_MIN, WINDOW_MAX = 16, 512
+"""Commands that are started and not answered. The number grows while their replies are small."""
+WINDOW_BYTES: Final = 4 << 20
+"""Approximate size of these commands, and of their replies."""
+OUTPUT_BYTES: Final = 4 << 20
+"""Unread replies at which no further commands are started."""
+PUSHED_BYTES_MAX: Final = 32 << 20
+"""Unread messages at which a subscriber is disconnected."""
+INPUT_BYTES: Final = 256 << 10
+"""Input that is read ahead while commands run."""
+INPUT_BYTES_MAX: Final = 64 << 20
+"""Input that is read ahead while the client reads no replies. Beyond it the connection is closed after STALL_S."""
+STALL_S: Final = 30.0
+_HTTP_WORDS: Final = (b"POST", b"HOST:")
+
+
+class _Pending:
+    """A command from its arrival until its reply is written."""
+
+    __slots__ = ("blockers", "command", "connection", "convert", "followers", "keys", "reply", "since", "task", "words")
+
+    def __init__(self, connection: "Connection", command: Command, words: list[bytes]) -> None:
+        self.connection, self.command, self.words = connection, command, words
+        self.keys = words[command.side_by_side_keys]
+        self.blockers = 0
+        """The number of earlier commands that it waits for."""
+        self.followers: list[_Pending] = []
+        self.reply: bytes | None = None
+        self.since = monotonic()
+        self.convert: Callable[[Any], Reply] | None = None
+
+    def start(self, session: Session) -> None:
+        shortcut, future = self.command.shortcut, None
+        if shortcut is not None and session.database is not None:
+            future = shortcut[0](session.database, self.words)
+            self.convert = None if future is None else shortcut[1]
+        self.task = future or session.server.runtime.loop.create_task(run_command(session, self.command, self.words))
+        self.task.add_done_callback(self._on_done)
+
+    def _on_done(self, task: asyncio.Future[Any]) -> None:
+        if task.cancelled():
+            return
+        try:
+            reply = task.result() if self.convert is None else self.convert(task.result())
+        except RedisError as error:
+            reply = error
+        except KvError as error:
+            reply = error_reply(error, self.command.name, Flag.WRITE in self.command.flags)
+        except Exception:
+            log.exception("the Redis command %s failed", self.command.name)
+            reply = RedisError("UNKNOWN internal error, see the log of the node; a write may have happened")
+        self.connection.finish(self, reply)
+
+
+class _Answered:
+    """A reply that needed no work."""
+
+    __slots__ = ("reply",)
+
+    def __init__(self, reply: bytes) -> None:
+        self.reply = reply
+
+
+class Connection(asyncio.Protocol):
+    """See the module."""
+
+    transport: asyncio.Transport
+    session: Session
+
+    def __init__(self, server: "RedisServer") -> None:
+        self._server, self._loop = server, server.runtime.loop
+        self._context = Context()
+        """Commands must not inherit the deadline of a task that has called `push`."""
+        self._parser = RequestParser()
+        self._queue: deque[_Pending | _Answered] = deque()
+        """Replies that are not written yet, in order."""
+        self._last_by_key: dict[bytes, _Pending] = {}
+        self._running = self._running_bytes = self._pushed_bytes = 0
+        self._waiting: _Pending | None = None
+        """A command that runs alone and waits for the earlier ones."""
+        self._is_alone = False
+        """Whether such a command waits or runs."""
+        self._window = WINDOW_MIN
+        self._is_scheduled = self._is_output_full = self._is_input_paused = self._is_closing = False
+        self.has_ended = False
+        """Whether no further input is expected, so that no command should block."""
+        self._stall_timer: asyncio.TimerHandle | None = None
+
+    # ── events of the transport ──
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast(asyncio.Transport, transport)
+        self.transport.set_write_buffer_limits(OUTPUT_BYTES)
+        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        self.session = Session(self._server, self, self._server.add(self))
+
+    def data_received(self, data: bytes) -> None:
+        if not self._is_closing:
+            self._parser.feed(data)
+            self._serve()
+
+    def eof_received(self) -> bool:
+        """Answer the commands that have arrived, if the transport can still write."""
+        self.has_ended = True
+        self._serve()
+        return self.transport.can_write_eof()
+
+    def pause_writing(self) -> None:
+        self._is_output_full = True
+
+    def resume_writing(self) -> None:
+        self._is_output_full = False
+        self._schedule()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Commands that were accepted continue, so that a transaction is not left with its locks."""
+        self._is_closing = self.has_ended = True
+        if self._stall_timer is not None:
+            self._stall_timer.cancel()
+        self._serve()
+
+    # ── for commands and the server ──
+
+    def push(self, reply: Reply) -> None:
+        self._answer(reply)
+        self._pushed_bytes += len(self._queue[-1].reply or b"")
+        if self._pushed_bytes + self.transport.get_write_buffer_size() > PUSHED_BYTES_MAX:
+            self._abort("it does not read its messages")
+        self._schedule()
+
+    def close(self) -> None:
+        """Accept no further commands, and close after the replies to the accepted ones."""
+        self._is_closing = self.has_ended = True
+        self._schedule()
+
+    def _abort(self, reason: str) -> None:
+        if not self.transport.is_closing():
+            log.warning("closed the Redis connection of %s: %s", self.transport.get_extra_info("peername"), reason)
+        self._is_closing = True
+        self.transport.abort()
+
+    # ── commands ──
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._serve, context=self._context)
+
+    def _serve(self) -> None:
+        """Write the replies that are due, and accept commands as far as there is room."""
+        self._is_scheduled = False
+        queue = self._queue
+        if queue:
+            self._write()
+        is_starved = self._accept_commands()
+        if queue and queue[0].reply is not None:
+            self._write()
+            if not is_starved:
+                self._schedule()  # other connections run first
+        if self._is_input_paused or self._parser.buffered_bytes > INPUT_BYTES:
+            self._limit_input(is_starved)
+        if self.has_ended and not queue and (is_starved or self._is_closing):
+            self.transport.close()
+            self.session.reset()
+            self._server.remove(self)
+
+    def _accept_commands(self) -> bool:
+        """Return whether all complete commands were accepted."""
+        session, queue = self.session, self._queue
+        for _ in range(self._window - len(queue)):
+            if self._is_alone or self._is_closing or self._is_output_full or self._running_bytes > WINDOW_BYTES:
+                return False
+            is_admitted = session.is_admitted
+            try:
+                words = self._parser.next_command(LIMITS if is_admitted else LIMITS_BEFORE_LOGIN)
+            except ProtocolError as error:
+                self._answer(RedisError(f"ERR Protocol error: {error}"))
+                self.close()
+                return False
+            if words is None:
+                return True
+            try:
+                if words:
+                    self._accept(words, is_admitted)
+            except RedisError as error:
+                if session.multi is not None:
+                    session.multi.has_failed = True
+                self._answer(error)
+        if len(queue) < self._window:
+            self._schedule()  # the commands were empty
+        return False
+
+    def _accept(self, words: list[bytes], is_admitted: bool) -> None:
+        """Start a command, or let it wait. Raises RedisError."""
+        session = self.session
+        try:
+            command = find_command(words)
+        except RedisError:
+            if words[0].upper() in _HTTP_WORDS:  # a web page may try to send commands in the body of a request
+                return self._abort("it sent an HTTP request; the HTTP API has another port")
+            raise
+        if not is_admitted and Flag.BEFORE_LOGIN not in command.flags:
+            raise RedisError(NO_AUTH)
+        if session.subscriptions and session.protocol == 2 and Flag.WHILE_SUBSCRIBED not in command.flags:
+            raise RedisError(
+                f"ERR Can't execute '{command.name}': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET are "
+                "allowed in this context"
+            )
+        if session.multi is not None and Flag.NOT_QUEUED not in command.flags:
+            _add_to_multi(session.multi, command, words)
+            return self._answer("QUEUED")
+        pending = _Pending(self, command, words)
+        self._queue.append(pending)
+        self._running += 1
+        self._running_bytes += sum(map(len, words))
+        return self._start_in_order(pending)
+
+    def _start_in_order(self, pending: _Pending) -> None:
+        last_by_key = self._last_by_key
+        for key in pending.keys:
+            earlier = last_by_key.get(key)
+            if earlier is not None and earlier is not pending:
+                earlier.followers.append(pending)
+                pending.blockers += 1
+            last_by_key[key] = pending
+        if not pending.keys:
+            self._is_alone = True
+            if self._running > 1:
+                self._waiting = pending
+                return
+        if not pending.blockers:
+            pending.start(self.session)
+
+    def finish(self, pending: _Pending, reply: Reply) -> None:
+        """Handle the end of a command: start those that waited for it, and write its reply when it is due."""
+        pending.reply = self._encode(reply)
+        self._server.command_seconds.labels(pending.command.name).observe(monotonic() - pending.since)
+        self._running -= 1
+        self._running_bytes -= sum(map(len, pending.words))
+        for key in pending.keys:
+            if self._last_by_key.get(key) is pending:
+                del self._last_by_key[key]
+        for follower in pending.followers:
+            follower.blockers -= 1
+            if not follower.blockers:
+                follower.start(self.session)
+        if not self._running:
+            self._is_alone = False
+            self._serve()
+            return
+        if self._running == 1 and self._waiting is not None:
+            self._waiting.start(self.session)
+            self._waiting = None
+        self._schedule()
+
+    # ── input and output ──
+
+    def _encode(self, reply: Reply) -> bytes:
+        if type(reply) is RedisError:
+            self._server.count_error(str(reply))
+        return encode(reply, self.session.protocol)
+
+    def _answer(self, reply: Reply) -> None:
+        self._queue.append(_Answered(self._encode(reply)))
+
+    def _write(self) -> None:
+        queue, replies = self._queue, []
+        while queue and (reply := queue[0].reply) is not None:
+            replies.append(reply)
+            queue.popleft()
+        if not queue:
+            self._pushed_bytes = 0
+        if replies and not self.transport.is_closing():
+            data = b"".join(replies)
+            self.transport.write(data)
+            fitting = WINDOW_BYTES * len(replies) // (len(data) + 1)
+            self._window = max(WINDOW_MIN, min(fitting, self._window + len(replies) - 1, WINDOW_MAX))
+
+    def _limit_input(self, is_starved: bool) -> None:
+        limit = INPUT_BYTES_MAX if self._is_output_full else INPUT_BYTES
+        must_pause = not is_starved and self._parser.buffered_bytes > limit
+        if must_pause != self._is_input_paused and not self.transport.is_closing():
+            self._is_input_paused = must_pause
+            (self.transport.pause_reading if must_pause else self.transport.resume_reading)()
+        if must_pause and self._is_output_full:
+            reason = "it sends commands and reads no replies"
+            self._stall_timer = self._stall_timer or self._loop.call_later(STALL_S, self._abort, reason)
+        elif self._stall_timer is not None:
+            self._stall_timer.cancel()
+            self._stall_timer = None
+
+
+def _add_to_multi(multi: OpenMulti, command: Command, words: list[bytes]) -> None:
+    """Keep a command for EXEC. Raises RedisError."""
+    if Flag.NOT_NESTED in command.flags:
+        raise RedisError(f"ERR Command '{command.name}' not allowed inside a transaction")
+    multi.bytes += sum(map(len, words)) + 8 * len(words)
+    if len(multi.commands) >= OPERATIONS_MAX or multi.bytes > REQUEST_BYTES_MAX:
+        raise RedisError(
+            f"ERR a transaction has at most {OPERATIONS_MAX} commands and {REQUEST_BYTES_MAX} bytes: split it, or use "
+            "a pipeline without MULTI"
+        )
+    multi.commands.append(words)

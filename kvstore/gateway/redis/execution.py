@@ -1,0 +1,113 @@
+"""Runs commands: directly, in a transaction of their own, or as part of MULTI or of a script."""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Sequence
+from contextlib import asynccontextmanager
+from typing import Final
+
+from kvstore.client.aio.transaction import AsyncTransaction
+from kvstore.client.deadlines import timeout
+from kvstore.core.commands import StoredValue
+from kvstore.core.errors import KvError, TransactionConflict, TransactionExpired, WrongType
+from kvstore.gateway.redis.keys import Keys, TransactionKeys
+from kvstore.gateway.redis.replies import WRONG_TYPE, RedisError, Reply
+from kvstore.gateway.redis.session import Session
+from kvstore.gateway.redis.table import Call, Command, Flag, find_command
+
+TRANSACTION_S_MAX: Final = 10.0
+"""Seconds for a transaction with all its attempts. Its locks outlive a killed node by as much."""
+RETRIES: Final = 200
+TURN_S_MAX: Final = 2.0
+PREFETCH_KEYS: Final = 500
+
+
+class KeyTurns:
+    """Lets the transactions of this node that write the same keys run one after the other, so that they rarely
+    conflict. Correctness does not depend on it.
+    """
+
+    def __init__(self) -> None:
+        self._last: dict[Hashable, asyncio.Future[None]] = {}
+
+    @asynccontextmanager
+    async def turn(self, names: Iterable[Hashable]) -> AsyncIterator[None]:
+        ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        mine = dict.fromkeys(names, ended)
+        earlier = {self._last[name] for name in mine if name in self._last}
+        self._last.update(mine)
+        try:
+            if earlier:
+                await asyncio.wait(earlier, timeout=TURN_S_MAX)
+            yield
+        finally:
+            ended.set_result(None)
+            for name in mine:
+                if self._last.get(name) is ended:
+                    del self._last[name]
+
+
+async def run_command(session: Session, command: Command, words: list[bytes]) -> Reply:
+    """Run a command of a connection. Raises RedisError or KvError."""
+    arguments, keys, flags = words[command.name_words :], words[command.keys], command.flags
+    if Flag.TRANSACTION in flags or (Flag.MANY_KEYS in flags and len(keys) > 1):
+        return await run_in_transaction(session, lambda call: command.run(call, *arguments), keys, Flag.WRITE in flags)
+    return await command.run(Call(session, Keys(await session.open_database())), *arguments)
+
+
+async def run_in_transaction(
+    session: Session, work: Callable[[Call], Awaitable[Reply]], keys: Sequence[bytes], writes: bool
+) -> Reply:
+    """Run `work` in a serializable transaction, and again after a conflict. If it raises, nothing is written.
+
+    `keys` are those that it is known to use.
+    """
+    database = await session.open_database()
+    await database.require_leader()
+    is_committing = False
+
+    async def attempt(transaction: AsyncTransaction[bytes]) -> Reply:
+        nonlocal is_committing
+        is_committing = False
+        reply = await work(Call(session, TransactionKeys(database, transaction, writes)))
+        is_committing = True
+        return reply
+
+    async with session.server.turns.turn((session.caller, database.name, key) for key in keys if writes):
+        try:
+            with timeout(TRANSACTION_S_MAX):
+                return await database.run_transaction(attempt, retries=RETRIES, timeout=TRANSACTION_S_MAX)
+        except KvError as error:
+            if isinstance(error, TransactionExpired) or not (error.definite or is_committing):
+                raise TransactionConflict(f"the transaction did not reach its commit: {error}") from error
+            raise
+
+
+async def run_nested(call: Call, words: list[bytes]) -> Reply:
+    """Run a command within the transaction of `call`.
+
+    An error that Redis has, too, is returned, and the transaction can continue. Any other KvError is raised, such as
+    that of a limit: the command may have made a part of its writes.
+    """
+    try:
+        command = find_command(words)
+        if command.flags & (Flag.NOT_NESTED | Flag.NOT_QUEUED):
+            raise RedisError(f"ERR '{command.name}' is not allowed inside a transaction or a script")
+        return await command.run(call, *words[command.name_words :])
+    except RedisError as error:
+        return error
+    except WrongType:
+        return RedisError(WRONG_TYPE)
+
+
+async def read_all(keys: Keys, names: Sequence[bytes]) -> list[StoredValue | None]:
+    """Read many keys with few round trips, and return their rows."""
+    if len(names) == 1:
+        return [await keys.read(names[0])]
+    rows: list[Reply] = []
+    for start in range(0, len(names), PREFETCH_KEYS):
+        reads = map(keys.read, names[start : start + PREFETCH_KEYS])
+        rows += await asyncio.gather(*reads, return_exceptions=True)
+        for row in rows[start:]:
+            if isinstance(row, BaseException):
+                raise row
+    return rows

@@ -1,0 +1,236 @@
+"""The keys of a database, as commands see them: directly, or within a transaction.
+
+A database is a keyspace. Database N is `redis-N`, which is created at its first use.
+"""
+
+import re
+from asyncio import Future, sleep
+from collections.abc import AsyncIterator
+from datetime import timedelta
+from typing import Any, Final
+
+from kvstore.client import codecs
+from kvstore.client.aio.client import AsyncClient
+from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.aio.transaction import AsyncTransactionSpace
+from kvstore.client.options import Options
+from kvstore.client.rpc.request_batch import OPERATION_BYTES
+from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.scan import Range, ScanCursor
+from kvstore.core.commands import Kind, StoredValue
+from kvstore.core.edits import Edit, EditResult
+from kvstore.core.errors import (
+    KvError,
+    OutcomeUnknown,
+    PermissionDenied,
+    TransactionTooLarge,
+    UnknownKeyspace,
+    WrongMode,
+)
+from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.core.typed_values import escape
+from kvstore.gateway.redis.replies import RedisError
+from kvstore.v1 import kv_pb2 as pb
+
+DATABASES: Final = 16
+NUMBERED: Final = re.compile(r"redis-(\d|1[0-5])")
+PAGE_KEYS_MAX: Final = 500
+READ_BYTES_MAX: Final = 64 << 20
+CALLS_PER_TURN: Final = 100
+_PUT: Final = int(Kind.PUT)
+
+
+class _ShortPages(ScanCursor):
+    """A scan whose pages are small enough to be merged on the event loop of a node."""
+
+    def _page(self, start: bytes) -> pb.Page:
+        page = super()._page(start)
+        page.limit = min(page.limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
+        return page
+
+
+class Database(AsyncSpace[bytes]):
+    """A keyspace as one connection uses it. Values are in their stored form."""
+
+    def __init__(self, client: AsyncClient, name: str) -> None:
+        super().__init__(client._runtime, name, b"", codecs.stored, client._options)
+        self._client, self.name = client, name
+        self.written: dict[int, bytes] = {}
+        """A key of each partition that the connection has written to, for WAIT."""
+        self.was_cleared = False
+        """Whether it has written to unknown partitions."""
+
+    async def route(self) -> Route:
+        return await self._route(self._deadline(None))
+
+    async def require_leader(self) -> None:
+        """Raise WrongMode unless the keyspace has a leader."""
+        route = await self.route()
+        if route.is_causal:
+            raise WrongMode(
+                f"it needs a keyspace with a leader, and {self.name!r} is {route.info.mode}; nothing was done"
+            )
+
+    def note_write(self, route: Route, key: bytes) -> None:
+        self.written[route.partition_of(key)] = key
+
+    def start_get(self, key: bytes) -> Future[Any] | None:
+        """Start the read of a StoredValue without a coroutine, if nothing has to be awaited or refused."""
+        batcher, runtime = self._default_read_batcher, self._runtime
+        if batcher is None or not (batcher.version.is_current and batcher.reads_latest):
+            return None
+        weight = len(key) + OPERATION_BYTES + batcher.route.value_bytes
+        if not 0 < len(key) <= KEY_BYTES_MAX or not runtime.in_flight_limit.try_acquire(1, weight):
+            return None
+        return batcher.add(key, runtime.clock() + self._options.timeout_s, weight)
+
+    def start_put(self, key: bytes, stored: bytes) -> Future[Any] | None:
+        """Start a put in the same way."""
+        batcher, runtime = self._default_write_batcher, self._runtime
+        if batcher is None or not (batcher.version.is_current and batcher.is_plain):
+            return None
+        fits = 0 < len(key) <= KEY_BYTES_MAX and len(stored) <= batcher.value_bytes_max
+        if not fits or not runtime.in_flight_limit.try_acquire(1, len(key) + len(stored) + OPERATION_BYTES):
+            return None
+        self.note_write(batcher.route, key)
+        return batcher.add(_PUT, key, stored, 0, 0, runtime.clock() + self._options.timeout_s)
+
+    async def _route(self, deadline: float) -> Route:
+        try:
+            return await super()._route(deadline)
+        except UnknownKeyspace:
+            if not NUMBERED.fullmatch(self.name):
+                raise
+        try:
+            await self._client.create_keyspace(self.name, if_absent=True)
+        except PermissionDenied:
+            raise PermissionDenied(
+                f"this user has no rights in the keyspace {self.name}, or it does not exist yet; nothing was done. "
+                "An administrator can create it and grant rights"
+            ) from None
+        except KvError as error:
+            if error.definite:
+                raise
+            raise RedisError(f"TRYAGAIN nothing was written: {self.name} is not created yet: {error}") from None
+        return await super()._route(deadline)
+
+    def _open_scan(self, what: Range, options: Options) -> ScanCursor:
+        return _ShortPages(self._runtime, self._route, what, options, lambda: self._deadline(None))
+
+
+class Keys:
+    """Direct access: each call is atomic by itself. Methods raise the errors of the client."""
+
+    def __init__(self, database: Database) -> None:
+        self.database = database
+
+    async def read(self, key: bytes) -> StoredValue | None:
+        """Return the stored value with its expiry; None if the key does not exist."""
+        if not (await self.database.route()).is_causal:
+            return await self.database.read_stored(key)
+        record = await self.database.read(key)
+        expires = round(record.expires.timestamp() * 1000) if record.expires else 0
+        return None if record.value is None else StoredValue(0, record.value, expires)
+
+    async def put(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
+        """Replace whatever the key holds by a string."""
+        route = await self._before_write(key)
+        seen = await self.database.read(key) if route.is_causal else None
+        await self.database.put(key, escape(value), context=seen, ttl=timedelta(milliseconds=ttl_ms) or None)
+
+    async def delete(self, key: bytes) -> bool:
+        """Delete a key, and return whether it existed."""
+        await self._before_write(key)
+        return await self.database.delete(key)
+
+    async def edit(self, key: bytes, edit: Edit) -> EditResult:
+        """Change a value or its expiry atomically; see `kvstore.core.edits`."""
+        await self.database.require_leader()
+        await self._before_write(key)
+        return await self.database.edit(key, edit)
+
+    async def clear(self) -> None:
+        """Delete all keys, in several steps."""
+        await self.database.require_leader()
+        self.database.was_cleared = True
+        try:
+            await self.database.delete_range(everything=True)
+        except KvError as error:
+            if error.facts.get("deleted") or error.facts.get("versions"):
+                raise OutcomeUnknown(f"a part of the keys was deleted: {error}") from error
+            raise
+
+    def scan_keys(self, start: bytes = b"", end: bytes = b"", limit: int | None = None) -> AsyncIterator[bytes]:
+        """Return the keys from `start` to before `end`, in order."""
+        return self.database.scan(start=start, end=end, limit=limit, keys_only=True)
+
+    async def _before_write(self, key: bytes) -> Route:
+        route = await self.database.route()
+        self.database.note_write(route, key)
+        return route
+
+
+class TransactionKeys(Keys):
+    """Access within a transaction. Writes take effect together at its commit."""
+
+    def __init__(self, database: Database, transaction: AsyncTransactionSpace[bytes], writes: bool) -> None:
+        super().__init__(database)
+        self.transaction, self._writes = transaction, writes
+        self._rows: dict[bytes, StoredValue | None] = {}
+        """Keys that were read and not written since."""
+        self._calls = self._bytes_read = 0
+
+    def within(self, database: Database) -> "TransactionKeys":
+        """Return the keys of a database in the same transaction."""
+        if database is self.database:
+            return self
+        space = self.transaction.keyspace(database.name).space(codec=codecs.stored)
+        return TransactionKeys(database, space, self._writes)
+
+    async def read(self, key: bytes) -> StoredValue | None:
+        if key not in self._rows:
+            self._rows[key] = await self.transaction.read_stored(key, for_update=self._writes)
+        row = self._rows[key]
+        await self._count(None if row is None else row.value)
+        return row
+
+    async def put(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
+        await self._before_write(key)
+        await self.transaction.put(key, escape(value), ttl=timedelta(milliseconds=ttl_ms) or None)
+
+    async def delete(self, key: bytes) -> bool:
+        if await self.read(key) is None:
+            return False
+        await self._before_write(key)
+        await self.transaction.delete(key)
+        return True
+
+    async def edit(self, key: bytes, edit: Edit) -> EditResult:
+        await self._before_write(key)
+        result = await self.transaction.edit(key, edit)
+        await self._count(result.value)
+        return result
+
+    async def clear(self) -> None:
+        async for key in self.scan_keys():
+            await self._before_write(key)
+            await self.transaction.delete(key)
+
+    def scan_keys(self, start: bytes = b"", end: bytes = b"", limit: int | None = None) -> AsyncIterator[bytes]:
+        return self.transaction.scan(start=start, end=end, limit=limit, keys_only=True)
+
+    async def _before_write(self, key: bytes) -> Route:
+        self._rows.pop(key, None)
+        await self._count(None)
+        return await super()._before_write(key)
+
+    async def _count(self, value: bytes | None) -> None:
+        """Bound the size of the reply, and let the node run between calls that need no request."""
+        self._calls += 1
+        self._bytes_read += len(value or b"")
+        if self._bytes_read > READ_BYTES_MAX:
+            raise TransactionTooLarge(
+                f"one command or transaction reads at most {READ_BYTES_MAX} bytes; nothing was written: split it"
+            )
+        if not self._calls % CALLS_PER_TURN:
+            await sleep(0)

@@ -1,0 +1,100 @@
+"""The Redis port of a node: its connections and its metrics. The commands are imported with the first connection."""
+
+import asyncio
+from functools import cached_property
+from itertools import count
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+from prometheus_client import Counter, Gauge
+
+from kvstore.core.errors import ConfigError
+from kvstore.gateway.redis.replies import ERROR_WORDS
+from kvstore.node.config_schema import split_address
+from kvstore.server.metrics import Durations
+from kvstore.server.runtime import NodeRuntime
+
+if TYPE_CHECKING:
+    from kvstore.gateway.gateways import Gateways
+    from kvstore.gateway.redis.commands.cluster import Members
+    from kvstore.gateway.redis.commands.scanning import CursorCache
+    from kvstore.gateway.redis.connection import Connection
+    from kvstore.gateway.redis.execution import KeyTurns
+    from kvstore.server.tls.listener import TlsListener
+
+NEEDS_TLS: Final = b"-ERR this port accepts only TLS: use rediss://, or redis-cli --tls\r\n"
+CLOSE_S_MAX: Final = 2.0
+"""Seconds for running commands to end when the node stops."""
+
+
+class RedisServer:
+    """Listens at `listen.redis`, and has what the connections share."""
+
+    def __init__(self, runtime: NodeRuntime, gateways: "Gateways", address: str) -> None:
+        self.runtime, self.gateways, self.address = runtime, gateways, address
+        self.connections: set[Connection] = set()
+        self.started = monotonic()
+        self.cursors: CursorCache = {}
+        self._numbers = count(1)
+        self._listener: asyncio.Server | TlsListener | None = None
+        registry = runtime.metrics.registry
+        self.command_seconds = Durations(
+            "kvstore_redis_command_seconds", "Time from a Redis command's arrival to its end.", registry, ["command"]
+        )
+        self._errors = Counter("kvstore_redis_errors", "Error replies, by first word.", ["code"], registry=registry)
+        for word in ERROR_WORDS:
+            self._errors.labels(word)
+        connections = Gauge("kvstore_redis_connections", "Open connections of Redis clients.", registry=registry)
+        connections.set_function(lambda: len(self.connections))
+
+    @cached_property
+    def turns(self) -> "KeyTurns":
+        from kvstore.gateway.redis.execution import KeyTurns
+
+        return KeyTurns()
+
+    @cached_property
+    def members(self) -> "Members":
+        from kvstore.gateway.redis.commands.cluster import Members
+
+        return Members(self.runtime)
+
+    async def open(self) -> None:
+        """Listen. Raises ConfigError."""
+        try:
+            self._listener = await self.runtime.tls.listen(
+                self._connect, *split_address(self.address), refusal=NEEDS_TLS
+            )
+        except OSError as error:
+            raise ConfigError(
+                f"listen.redis: cannot listen on {self.address} (is the port in use?): {error}"
+            ) from error
+
+    def _connect(self) -> "Connection":
+        from kvstore.gateway.redis.connection import Connection
+
+        return Connection(self)
+
+    def add(self, connection: "Connection") -> int:
+        """Register a connection, and return its id."""
+        self.connections.add(connection)
+        return next(self._numbers)
+
+    def remove(self, connection: "Connection") -> None:
+        self.connections.discard(connection)
+
+    def count_error(self, text: str) -> None:
+        word = text.partition(" ")[0]
+        self._errors.labels(word if word in ERROR_WORDS else "ERR").inc()
+
+    async def close(self) -> None:
+        """Stop listening, answer the commands that are running, and close all connections."""
+        if self._listener is not None:
+            self._listener.close()
+        for connection in self.connections:
+            connection.close()
+        give_up_at = monotonic() + CLOSE_S_MAX
+        while self.connections and monotonic() < give_up_at and not self.runtime.ended.done():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        for connection in self.connections:
+            connection.transport.abort()

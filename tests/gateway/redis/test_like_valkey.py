@@ -1,0 +1,75 @@
+"""Seeded sequences of commands get the same bytes from kvstore and from Valkey."""
+
+import os
+import time
+from random import Random
+
+import pytest
+
+from tests.gateway.redis.nodes import RedisNodes, Resp, running_valkey
+
+SEEDS = range(int(os.environ.get("KVSTORE_REDIS_SEEDS", 2)))
+SOON = int(time.time()) + 100_000
+WORDS = {
+    "K": ["a", "b", "c", "ab", "a*", b"\xff\r\n"],
+    "V": ["", "0", "7", "-3", "007", " 1", "1.5", "x", "9223372036854775807", b"\xc1crdt\x01", b"\r\n*1000\r\n"],
+    "N": ["0", "1", "-1", "-4", "3", "+1", "x", "1.0", "9223372036854775807", "-9223372036854775808"],
+    "F": ["0.5", "-1.25", "2", "1e2", "x", "inf"],
+    "S": ["0", "-1", "x", "100000000"],
+    "T": ["0", "-1", "5", SOON, SOON + 1, SOON + 2],
+    "M": ["0", "5", SOON * 1000, SOON * 1000 + 700],
+    "O": ["NX", "xx", "GET", "KEEPTTL", "other"],
+    "C": ["NX", "XX", "gt", "LT", "other"],
+    "P": ["*", "a*", "?", "[a-b]", "[^a]*", "a\\*", "*b", "[", "[b-a]?", "\\"],
+}
+FORMS = """GET K, SET K V, SET K V, SET K V O, SET K V O O, SET K V EXAT T, SET K V O PXAT M, SET K V EX, SETNX K V,
+GETSET K V, GETDEL K, GETEX K, GETEX K PERSIST, GETEX K EXAT T, GETEX K O, MGET K K K, MSET K V K V, MSET K V K,
+MSETNX K V K V, DEL K, DEL K K K, UNLINK K K, EXISTS K K K, TOUCH K, TYPE K, STRLEN K, GETRANGE K N N, APPEND K V,
+INCR K, DECR K, INCRBY K N, DECRBY K N, INCRBYFLOAT f F, EXPIREAT K T, EXPIREAT K T C, PEXPIREAT K M C C, PERSIST K,
+EXPIRETIME K, PEXPIRETIME K, SETEX t S V, PSETEX t S V, EXPIRE t S, PERSIST t, KEYS P, DBSIZE, ECHO V, PING, GET"""
+CONTROL = ["MULTI", "MULTI", "EXEC", "EXEC", "EXEC", "DISCARD", "WATCH K", "WATCH K K", "UNWATCH", "FLUSHDB"]
+
+
+def draw(rng, forms):
+    return [rng.choice(WORDS[word]) if word in WORDS else word for word in rng.choice(forms).split()]
+
+
+@pytest.fixture(scope="module")
+def ports(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("valkey")
+    with running_valkey(folder) as valkey, RedisNodes(folder, 1) as nodes:
+        yield nodes.ports["n1"], valkey
+
+
+def comparable(reply):
+    """Keys are listed in any order."""
+    if isinstance(reply, list):
+        return sorted(reply) if all(isinstance(each, bytes) for each in reply) else list(map(comparable, reply))
+    return reply
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_two_connections_with_transactions(ports, seed):
+    rng, forms = Random(seed), FORMS.split(",")
+    with Resp(ports[0]) as ours, Resp(ports[1]) as theirs, Resp(ports[0]) as ours2, Resp(ports[1]) as theirs2:
+        for connection in (ours, theirs):
+            connection.pipeline(["FLUSHDB", f"HELLO {2 + seed % 2}"])
+        lists_keys = False
+        for step in range(400):
+            pair = (ours, theirs) if rng.random() < 0.7 else (ours2, theirs2)
+            words = draw(rng, CONTROL if pair[0] is ours and rng.random() < 0.2 else forms)
+            one, other = (connection.pipeline([words])[0] for connection in pair)
+            lists_keys = lists_keys or words[0] == "KEYS"
+            if lists_keys and isinstance(other, list) and words[0] != "MGET":
+                assert comparable(one) == comparable(other), (step, words)
+            else:
+                assert pair[0].received == pair[1].received, (step, words)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_pipeline_gets_the_replies_of_commands_that_run_one_by_one(ports, seed):
+    rng, forms = Random(seed), FORMS.split(",")
+    commands = ["FLUSHDB", *(draw(rng, forms) for _ in range(400))]
+    with Resp(ports[0]) as ours, Resp(ports[1]) as theirs:
+        for words, one, other in zip(commands, ours.pipeline(commands), theirs.pipeline(commands), strict=True):
+            assert (sorted(one), words) == (sorted(other), words) if words[0] == "KEYS" else one == other, words

@@ -1,0 +1,214 @@
+"""Redis clients on three nodes."""
+
+import socket
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import redis as redis_py
+
+from kvstore.gateway.redis import connection, keys
+from tests.gateway.redis.nodes import packed, wait_until
+
+
+def server_of(nodes, name="n1"):
+    return nodes.listeners[name].frontend.redis
+
+
+# ── clients ──
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_redis_py(nodes, protocol):
+    with redis_py.Redis("127.0.0.1", nodes.ports["n2"], protocol=protocol, db=3, client_name="shop") as client:
+        assert client.set("visits", 1, ex=100) and client.incr("visits") == 2 and 90 < client.ttl("visits") <= 100
+        assert client.pipeline().incr("visits").get("visits").delete("visits").execute() == [3, b"3", 1]
+        assert client.info()["loading"] == 0 and client.config_get("appendf*") == {"appendfsync": "always"}
+        assert (client.client_info()["name"], client.client_info()["db"]) == ("shop", 3)
+        assert client.command()["mset"]["step_count"] == 2
+
+
+def test_values_are_shared_with_the_kvstore_client(nodes, redis):
+    db = nodes.client(keyspace="redis-0")
+    assert redis.pipeline([("SET", "a", b"\xff", "EX", 100), "INCRBY n 5", ("SET", "m", b"\xc1crdt\x01")])[1] == 5
+    assert db.get_many(["a", "n", "m"]) == {"a": b"\xff", "n": b"5", "m": b"\xc1crdt\x01"} and db.read("a").expires
+    db.put("b", b"41", ttl=100)
+    db.counter("c").add(3)
+    assert redis.pipeline(["INCR b", "GET c"]) == [42, b"3"] and 0 < redis("TTL b") <= 100
+    nodes.client().put("elsewhere", b"1")
+    assert redis.pipeline(["FLUSHALL", "DBSIZE", "SELECT default", "GET elsewhere"]) == [b"OK", 0, b"OK", b"1"]
+    assert "no keyspace" in redis("SELECT nothing") and "out of range" in redis("SELECT 16")
+
+
+def test_a_value_expires_and_transactions_do_not_prolong_it(redis):
+    redis("SET n 0 PX 100000")
+    expires = redis("PEXPIRETIME n")
+    assert redis.pipeline(["MULTI", "INCR n", "SET other 1", "EXEC", "PEXPIRETIME n"])[3:] == [[1, b"OK"], expires]
+    redis("PEXPIRE n 20")
+    wait_until(lambda: redis("GET n") is None)
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_other_modes_refuse_by_name_what_they_cannot_keep(nodes, redis, mode):
+    nodes.client().create_keyspace(mode, mode=mode, partitions=1)
+    replies = redis.pipeline([f"SELECT {mode}", "SET a 1", "SET a 2 EX 100", "GET a", "KEYS *", "TTL a"])
+    assert replies[:5] == [b"OK", b"OK", b"OK", b"2", [b"a"]] and replies[5] > 0
+    for refused in ("INCR a", "SET a 3 NX", "EXPIRE a 1", "MSET a 3 b 3", "MGET a b", "DEL a b", "FLUSHDB", "WATCH a"):
+        assert redis(refused).startswith(f"ERR '{refused.split()[0].lower()}' is refused: it needs a keyspace with a")
+    assert redis.pipeline(["MULTI", "SET a 4", "EXEC"])[2].startswith("ERR 'exec' is refused")
+    assert redis.pipeline(["GET a", "DEL a", "EXISTS a"]) == [b"2", 1, 0]
+
+
+# ── pipelines ──
+
+
+def test_a_pipeline_shares_log_entries_and_reads_its_own_writes(nodes, redis):
+    steps = nodes.one.metrics.steps.value
+    assert redis.pipeline([f"SET k{i} {i}" for i in range(2000)]) == [b"OK"] * 2000
+    assert nodes.one.metrics.steps.value - steps < 1000
+    replies = redis.pipeline([each for i in range(50) for each in (f"SET k{i} x", f"GET k{i}", f"DEL k{i} k{i + 50}")])
+    assert replies == [b"OK", b"x", 2] * 50
+    assert redis.pipeline([*(f"SET new{i} 1" for i in range(10)), "DBSIZE", "SET last 1"])[10] == 1910
+
+
+def test_a_client_that_reads_no_replies_holds_back_only_itself(nodes, redis):
+    value, number = b"x" * 100_000, redis("CLIENT ID")
+    redis("SET", "large", value)
+    redis.send(packed("GET", "large") * 400 + packed("SET", "end", "1"))
+    (slow,) = (each for each in list(server_of(nodes).connections) if each.session.id == number)
+    wait_until(lambda: slow.transport.get_write_buffer_size() > connection.OUTPUT_BYTES)
+    assert nodes.connect()("GET end") is None
+    assert slow.transport.get_write_buffer_size() < connection.OUTPUT_BYTES + 2 * connection.WINDOW_BYTES
+    assert all(redis.reply() == value for _ in range(400)) and redis.reply() == b"OK"
+
+
+def test_a_client_that_only_sends_is_disconnected(nodes, redis, monkeypatch):
+    monkeypatch.setattr(connection, "INPUT_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(connection, "STALL_S", 0.05)
+    with pytest.raises(ConnectionError):
+        for _ in range(1000):
+            redis.send(packed("ECHO", b"x" * (1 << 20)))
+
+
+def test_inline_commands_are_answered_after_the_client_has_closed_its_side(redis):
+    redis.send(b'SET a "b c"\r\nGET a\n')
+    redis.socket.shutdown(socket.SHUT_WR)
+    assert [redis.reply(), redis.reply()] == [b"OK", b"b c"] and redis.is_closed()
+
+
+@pytest.mark.parametrize("request_line", [b"POST / HTTP/1.1", b"GET / HTTP/1.1"])
+def test_an_http_request_closes_the_connection_before_its_body_runs(nodes, redis, request_line):
+    redis.send(request_line + b"\r\nHost: 127.0.0.1\r\n\r\nSET a 1\r\n")
+    assert redis.is_closed() and nodes.connect()("GET a") is None
+
+
+def test_bad_input_ends_the_connection_after_the_earlier_replies(redis):
+    redis.send(packed("SET", "a", "1") + b"*1\r\n:1\r\n" + packed("SET", "a", "2"))
+    assert redis.reply() == b"OK" and redis.reply().startswith("ERR Protocol error") and redis.is_closed()
+
+
+def test_limits_of_the_store_are_errors_of_the_command(redis, monkeypatch):
+    large = b"x" * (2 << 20)
+    assert "at most 480" in redis("GET", "k" * 481) and "allows 1048576" in redis("SET", "a", large)
+    assert "empty" in redis("SET", "", "1") and "ten years" in redis("SET a 1 EX 999999999")
+    assert "allows 1048576" in redis.pipeline(["MULTI", "SET a 1", ("MSET", "b", "1", "c", large), "EXEC"])[3]
+    assert redis("EXISTS a b") == 0
+    monkeypatch.setattr(keys, "READ_BYTES_MAX", 10)
+    assert "reads at most" in redis.pipeline(["SET a 1234", "MGET a a a"])[1]
+
+
+# ── transactions ──
+
+
+def test_transactions_over_all_partitions_are_serializable(nodes):
+    accounts = [f"account{i}" for i in range(8)]
+
+    def transfer(connection, source):
+        for target in accounts[:5]:
+            connection.pipeline(["MULTI", f"DECR {source}", f"INCR {target}", "INCR transfers", "EXEC"])
+            assert sum(int(each or 0) for each in connection("MGET", *accounts)) == 0
+
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(transfer, [nodes.connect(name) for name in nodes.ports], accounts[5:]))
+    assert nodes.connect()("GET transfers") == b"15"
+
+
+@pytest.mark.parametrize(
+    ("before", "between", "commits"),
+    [
+        ([], [], True),
+        (["SET w 1", "DEL w"], ["DEL w", "SET unwatched 1"], True),
+        ([], ["SET w 1"], False),
+        ([], ["SET w 1", "DEL w"], False),
+        (["SET w 1"], ["SET w 1"], False),
+        (["SET w 1"], ["DEL w"], False),
+        (["SET w 1"], ["EXPIRE w 100"], False),
+    ],
+)
+def test_exec_fails_if_a_watched_key_of_another_database_has_changed(nodes, redis, before, between, commits):
+    other = nodes.connect("n2")
+    other.pipeline(before)
+    redis("WATCH w")
+    other.pipeline(between)
+    replies = redis.pipeline(["SELECT 3", "DEL a", "MULTI", "SET a 1", "EXEC", "GET a"])
+    assert replies[4:] == ([[b"OK"], b"1"] if commits else [None, None])
+
+
+def test_exec_fails_after_a_watch_that_failed(redis):
+    replies = redis.pipeline([("WATCH", "a", "k" * 481), "MULTI", "SET a 1", "EXEC", "GET a"])
+    assert "at most 480" in replies[0] and replies[3:] == [None, None]
+
+
+# ── scans ──
+
+
+def test_any_node_continues_a_scan_even_if_keys_are_deleted(nodes, redis):
+    names = {b"session:0123456789:%03d" % i for i in range(120)}
+    redis("MSET", "other", "1", *(word for name in names for word in (name, "1")))
+    connections, cursor, found, pages = [nodes.connect(name) for name in nodes.ports], b"0", [], 0
+    while not pages or cursor != b"0":
+        cursor, page = connections[pages % 3]("SCAN", cursor, "MATCH", "session:*", "TYPE", "string")
+        assert int(cursor) < 1 << 53
+        found, pages = found + page, pages + 1
+        if pages == 2:
+            assert len(found) == len(set(found))
+            names.remove(following := min(names - set(found)))
+            redis("DEL", following)
+    assert set(found) == names and pages >= 3
+
+
+def test_long_scans_have_many_pages(redis, monkeypatch):
+    monkeypatch.setattr(keys, "PAGE_KEYS_MAX", 2)
+    redis.pipeline([f"SET k{i} 1" for i in range(100)])
+    assert redis("DBSIZE") == 100 and len(redis("KEYS k?")) == 10 and len(redis("SCAN 0 COUNT 70")[1]) == 70
+
+
+# ── cluster ──
+
+
+def test_metrics(nodes, redis):
+    redis.pipeline(["GET a", "NOTHING"])
+    text = nodes.one.metrics.text().decode()
+    assert 'kvstore_redis_command_seconds_count{command="get"}' in text
+    assert 'kvstore_redis_errors_total{code="ERR"} 0' not in text and 'kvstore_redis_errors_total{code="OOM"} 0' in text
+
+
+def test_cluster_clients_and_wait_while_a_node_stops(nodes, redis):
+    assert redis.pipeline(["SET a 1", "WAIT 1 0", "WAIT 2 0", "WAITAOF 1 2 0"]) == [b"OK", 1, 2, [1, 2]]
+    assert redis("CLUSTER KEYSLOT {user1000}.following") == 3443
+    wait_until(lambda: len(redis("CLUSTER SLOTS")[0]) == 5)
+    with redis_py.RedisCluster("127.0.0.1", nodes.ports["n3"]) as cluster:
+        assert cluster.incr("a") == 2 and cluster.get_default_node().port == nodes.ports["n3"]
+        leaving = nodes.connect("n3")
+        leaving.send(packed("SET", "b", "1") + packed("WAIT", 9, 0))
+        assert leaving.reply() == b"OK"
+        wait_until(lambda: any(each._running for each in list(server_of(nodes, "n3").connections)))
+        nodes.run(nodes.stop("n3"))
+        try:
+            assert leaving.reply() >= 1 and leaving.is_closed()
+            assert cluster.incr("a") == 3
+            began = time.monotonic()
+            assert redis.pipeline(["SET a 4", "WAIT 2 200"]) == [b"OK", 1] and time.monotonic() - began >= 0.2
+        finally:
+            nodes.run(nodes.start("n3"))
+    assert redis("WAIT 2 0") == 2
