@@ -225,7 +225,7 @@ class Listeners:
                 *([self._relay] if self._relay is not None else []),
                 self._calls,
                 MalformedRequestInterceptor(),
-                AdmissionInterceptor(runtime.gate),
+                AdmissionInterceptor(runtime),
                 *([self.fault_injector.client_interceptor] if self.fault_injector is not None else []),
             ],
             options=[
@@ -249,9 +249,7 @@ class Listeners:
         self._setting_root = start_setting_root(runtime)
         runtime.metrics.export_node(runtime.node, runtime.now)
         kv_pb2_grpc.add_KvServicer_to_server(KvService(runtime, self._open_session), self._grpc)
-        admin_pb2_grpc.add_AdminServicer_to_server(
-            AdminService(lambda: AdminApi(runtime, current_call().caller)), self._grpc
-        )
+        admin_pb2_grpc.add_AdminServicer_to_server(AdminService(self._admin_api), self._grpc)
         sync_pb2_grpc.add_SyncServicer_to_server(SyncService(runtime, lambda: current_call().caller), self._grpc)
         services = (*_SERVICES, *(self.frontend.add_services(self._grpc) if self.frontend is not None else ()))
         health_pb2_grpc.add_HealthServicer_to_server(HealthService(runtime, services), self._grpc)
@@ -284,6 +282,10 @@ class Listeners:
             await self.framed.open(host, framed.port, grpc_port, self._runtime.tls if self._relay else None)
         except OSError as error:
             raise _port_error("framed.port", f"port {framed.port} of {host}", error) from error
+
+    def _admin_api(self) -> AdminApi:
+        call = current_call()
+        return AdminApi(self._runtime, None if call.is_node else call.caller)
 
     def _open_session(self, stream: SessionStream) -> ServerSession:
         faults, call = self.fault_injector, current_call()

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 CALL_UNITS: Final = 16
 PAGE_UNITS: Final = 256
 BYTES_PER_UNIT: Final = 64
-QUANTUM: Final = 4_096
-WINDOW: Final = 4 * QUANTUM
+QUANTUM: Final = 2_048
+WINDOW: Final = 8 * QUANTUM
 ALONE_FACTOR: Final = 16
 ALONE_AFTER_S: Final = 5.0
 """A connection gets that many times as much if no other one has sent a call for this time."""

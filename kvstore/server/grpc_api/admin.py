@@ -95,7 +95,7 @@ class AdminApi(BackupApi):
         """Execute the call that takes this request. A method that returns None has an empty reply."""
         name, reply_type = CALLS[request.DESCRIPTOR.name]
         caller = self._caller
-        if caller is None:  # the application of an embedded or simulated node
+        if caller is None:  # a node that joins, or the application of an embedded or simulated node
             return await getattr(self, name)(request, deadline_ms) or reply_type()
         check_admin_call(caller, self._host.node, request)
         try:

@@ -18,9 +18,10 @@ from kvstore.server.access.admin_rules import RULES
 from kvstore.server.access.authentication import host_of, parse_authorization
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.fairness import Share
-from kvstore.server.access.gate import Gate
 from kvstore.server.access.limits import Connection
 from kvstore.server.grpc_api.errors import Context, Handler, handle_errors
+from kvstore.server.runtime import NodeRuntime
+from kvstore.server.tls.origin import Origin
 
 
 class Needs(Enum):
@@ -28,6 +29,7 @@ class Needs(Enum):
 
     NOTHING = "anyone may call it"
     LOGIN = "a login; the service checks the rights"
+    NODE_OR_LOGIN = "the certificate of a node, or else as LOGIN"
     CLUSTER_ADMIN = "admin on the cluster"
 
 
@@ -47,6 +49,7 @@ METHODS: Final = {
         for service, names in _CHECKED_BY_SERVICE.items()
         for name in names.split()
     },
+    "/kvstore.v1.Admin/Join": Needs.NODE_OR_LOGIN,
     "/kvstore.v1.Testing/SetFaults": Needs.CLUSTER_ADMIN,
 }
 
@@ -57,6 +60,8 @@ class AdmittedCall(NamedTuple):
     caller: Caller
     address: str
     share: Share
+    is_node: bool
+    """Whether the certificate of a node allows this call. The caller is anonymous then."""
 
 
 _CALL: Final[ContextVar[AdmittedCall]] = ContextVar("_CALL")
@@ -76,8 +81,8 @@ class _Channel:
 class AdmissionInterceptor(grpc.aio.ServerInterceptor):
     """Interceptor in front of every service of a server."""
 
-    def __init__(self, gate: Gate) -> None:
-        self._gate = gate
+    def __init__(self, runtime: NodeRuntime) -> None:
+        self._gate, self._tls = runtime.gate, runtime.tls
         self._channels: dict[tuple[str, Caller], _Channel] = {}
 
     async def intercept_service(
@@ -112,14 +117,15 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
     @asynccontextmanager
     async def _admit(self, context: Context, needs: Needs | None) -> AsyncIterator[None]:
         async with handle_errors(context):
-            address = context.peer().partition(":")[2]
-            caller = await self._authenticate(context, address, needs)
+            origin = self._tls.origin_of_call(context)
+            address, is_node = origin.address, origin.is_node and needs is Needs.NODE_OR_LOGIN
+            caller = self._gate.anonymous if is_node else await self._authenticate(context, origin, needs)
             channel = self._channels.get((address, caller))
             if channel is None:
                 share = Share(self._gate.scheduler, caller.name or host_of(address))
                 channel = self._channels[address, caller] = _Channel(self._gate.connections.open("grpc", caller), share)
         channel.calls += 1
-        _CALL.set(AdmittedCall(caller, address, channel.share))
+        _CALL.set(AdmittedCall(caller, address, channel.share, is_node))
         try:
             yield
         finally:
@@ -128,11 +134,13 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
                 del self._channels[address, caller]
                 channel.connection.close()
 
-    async def _authenticate(self, context: Context, address: str, needs: Needs | None) -> Caller:
+    async def _authenticate(self, context: Context, origin: Origin, needs: Needs | None) -> Caller:
         if needs is None:
             raise PermissionDenied("no right allows this call; nothing was done")
         header = next((value for key, value in context.invocation_metadata() or () if key == "authorization"), "")
-        caller = await self._gate.authenticate(parse_authorization(str(header)), address)
+        caller = await self._gate.authenticate(
+            parse_authorization(str(header), origin.certificate_name), origin.address
+        )
         if needs is Needs.CLUSTER_ADMIN and self._gate.authenticator.access is not None:
             caller.require(Right.ADMIN)
         return caller

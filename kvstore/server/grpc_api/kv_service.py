@@ -299,7 +299,7 @@ class KvService(kv_pb2_grpc.KvServicer):
 
     async def _submit(self, request: DataRequest, deadline_ms: int) -> Answer:
         """Submit a request of the current call when its connection has a turn, and wait for the answer."""
-        caller, _, share = current_call()
+        caller, share = current_call().caller, current_call().share
         began, answer = time.perf_counter(), self._runtime.loop.create_future()
         await share.turn()
         reply = share.track(request, lambda found: None if answer.done() else answer.set_result(found))
