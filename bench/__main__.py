@@ -16,6 +16,7 @@ COMMANDS = {
     "staleness": ("bench.staleness", "Measure the staleness of leaderless reads (simulated)."),
     "hedging": ("bench.hedging", "Measure tail latency with a slow replica (simulated)."),
     "watch": ("bench.watch", "Measure the delay of watches, and the cost of idle ones."),
+    "fairness": ("bench.fairness", "Measure the latency of a quiet client beside one that floods the node."),
     "embedded": ("bench.embedded", "Measure get and put of an embedded database beside the fsync."),
     "idle": ("bench.idle", "Measure memory and CPU of idle nodes, with few and many keyspaces."),
     "fill": ("bench.fill", "Measure cost, stalls and disk space while a keyspace grows."),
