@@ -120,7 +120,7 @@ class Live:
             arguments += ["--seed", str(self.seed), "--save-history", str(file)]
             status, last = _run([sys.executable, "-m", "chaos", "live", *arguments])
             recording = _recording(file)
-            if status == EXIT_INVALID and recording is not None:
+            if status and recording is not None:
                 self.folder.mkdir(parents=True, exist_ok=True)
                 saved = self.folder / f"live-{self.mode}-{self.workload}-{self.seed}.jsonl"
                 saved.write_bytes(file.read_bytes())

@@ -20,6 +20,7 @@ from kvstore.core.errors import InvalidRequest, NotReady, NotYetAvailable, Unava
 from kvstore.core.ids import METADATA_GROUP, NodeId, Term, timeline_after
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.cluster_requests import ForceVoterRequest, RecoverRequest
+from kvstore.node.leader.member_changes import configuration_version
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.recovery import Recover, recovered
 from kvstore.node.replica_factory import CausalHost, Host
@@ -105,7 +106,7 @@ def on_force_request(node: "Node", out: StepOutput, handle: int, request: ForceV
     host = node.groups.touch(request.target)
     if host is None:
         raise NotReady(f"{node.me} has not opened group {request.target} yet")
-    version = 2 * request.change + 1  # as `leader/member_changes.py` numbers the end of a change
+    version = configuration_version(request.change, is_last_step=True)
     if isinstance(host, MetadataGroup):
         if host.raft.last != request.last and not host.raft.is_only_voter:
             raise Unavailable("the log of the metadata group has grown since the inventory: try again")
@@ -120,10 +121,7 @@ def on_force_request(node: "Node", out: StepOutput, handle: int, request: ForceV
         raise NotReady(f"the replica of group {request.target} on {node.me} is damaged, or receives a snapshot")
     else:
         host.step_replica(out, VoterForced(Term(request.term), version))
-    if out.batch.operations:
-        out.reply_after_fsync(handle, AdminResult())
-    else:  # a complete replica of another mode, or a repetition
-        out.reply(handle, AdminResult())
+    node.reply_when_persisted(out, handle, AdminResult())  # a repetition writes nothing, but waits for the first one
 
 
 def _is_superseded(node: "Node", request: ForceVoterRequest) -> bool:

@@ -30,9 +30,14 @@ if TYPE_CHECKING:
 MemberChange = tuple[NodeId, Membership]
 
 
+def configuration_version(number: int, *, is_last_step: bool) -> int:
+    """Return the version of a configuration that the change with this number logs."""
+    return 2 * number + is_last_step
+
+
 def version_of(change: ReplicaChange) -> int:
     """Return the version of the configurations that the present step logs."""
-    return 2 * change.number + change.is_last_step
+    return configuration_version(change.number, is_last_step=change.is_last_step)
 
 
 def preference_of(group: int, replica_set: ReplicaSet) -> PreferenceChanged:
