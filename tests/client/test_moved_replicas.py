@@ -171,6 +171,7 @@ def test_a_client_outlives_all_nodes_of_its_url(mode):
             session.put("before", b"1")
             assert keys_until(watch, b"before") == {b"before"}
             cluster.add_node()
+            cluster.sleep(3)
             cluster.sleep(2)  # until it is no longer joining
             db.cluster.leave("n1")
             db.cluster.commit()
@@ -187,3 +188,21 @@ def test_a_client_outlives_all_nodes_of_its_url(mode):
             db.status()
             cluster.sleep(0.2)
         assert {each.address: each.failures for each in runtime.pool.connections} == attempts
+
+
+def test_an_idle_client_outlives_all_nodes_that_it_knew():
+    with SimCluster() as cluster:
+        idle, operator = cluster.client(), cluster.client()
+        idle.put("key", b"kept")
+        for node in cluster.nodes:  # ends its connections
+            cluster.kill(node)
+            cluster.start(node)
+        for old in list(cluster.nodes):
+            cluster.add_node()
+            cluster.sleep(3)
+            operator.cluster.leave(old)
+            operator.cluster.commit()
+            operator.cluster.wait()
+            cluster.sleep(3)
+            assert cluster.state(old) == "removed"
+        assert idle.get("key") == b"kept"

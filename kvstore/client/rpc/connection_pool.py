@@ -34,6 +34,8 @@ _CONNECTING_MAX: Final = 3
 """Number of endpoints that are tried at the same time until the ring is known."""
 _REFUSED_WAIT_S: Final = 5.0
 """Seconds before an endpoint is tried again that refused the client permanently, for example one of another cluster."""
+_IDLE_RECONNECT_S: Final = (1.0, 30.0)
+"""Least and most seconds after which a client without any connection dials a node, although it has no request."""
 
 
 class ConnectionPool:
@@ -46,6 +48,7 @@ class ConnectionPool:
         self._by_node: dict[str, NodeConnection] = {}
         self._former: set[str] = set()
         """Addresses of nodes that were removed, or have moved."""
+        self._reconnect_timer: TimerHandle | None = None
         seeds = list(endpoints)
         self._rng.shuffle(seeds)  # so that clients with the same URL do not all start with the same node
         self._seeds = [self._connection_at(address) for address in seeds]
@@ -162,6 +165,19 @@ class ConnectionPool:
         bound_s = min(DELAY_S_MAX, DELAY_S_FIRST * 2.0 ** min(connection.failures, 30))
         wait_s = _REFUSED_WAIT_S if connection.is_refused else self._rng.random() * bound_s
         connection.retry_at = self._clock() + wait_s
+        if self._reconnect_timer is None and len(self._cluster_map.nodes) > 1 and not connection.is_refused:
+            least_s, most_s = _IDLE_RECONNECT_S
+            delay_s = min(most_s, least_s * connection.failures)
+            self._reconnect_timer = self._runtime.loop.call_later(delay_s, self._reconnect)
+
+    def _reconnect(self) -> None:
+        """Keep one connection, over which the ring arrives: all nodes that an idle client knows may be replaced."""
+        self._reconnect_timer = None
+        if self._runtime.closed or any(one.transport is not None for one in self._by_address.values()):
+            return
+        members = filter(None, map(self._connection_to, self._cluster_map.nodes))
+        if (best := min(members, key=lambda one: one.failures, default=None)) is not None:
+            best.open()
 
     def unreachable_error(self) -> KvError:
         """Return the error for "no node reachable": the only node's own, a refusal if all nodes refused, else
@@ -196,6 +212,8 @@ class ConnectionPool:
         )
 
     async def close(self) -> None:
+        if self._reconnect_timer is not None:
+            self._reconnect_timer.cancel()
         for connection in self._by_address.values():
             await connection.close()
 
