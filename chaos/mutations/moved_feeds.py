@@ -57,4 +57,9 @@ RULES = (
         "A leaderless watch does not continue from a replica that it has read with a recent gap.",
         wrap_with(Sources, "position_for", _offer_all_positions),
     ),
+    _rule(
+        "cursor-marks-recent-gaps",
+        "A watch that resumes from a cursor does not rely on a replica that was read with a recent gap.",
+        replace_with(Sources, "for_cursor", lambda self, source, position, now: position),
+    ),
 )

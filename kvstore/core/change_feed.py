@@ -25,6 +25,7 @@ partition is one source. In leaderless mode there is no shared log, and every re
 reaches each replica eventually. So a source may be unreachable, or may have compacted its log past the watch's
 position, without loss: the others deliver the rest, and it begins anew. But writes that only this replica had at that
 moment arrive later, by way of the others. So it takes ten minutes until it may in turn replace one of them.
+Cursors mark such a source, and a watch that resumes from one waits the ten minutes again.
 
 When a replica moves, the feed of the new one continues that of an old one (`node/feeds/feed_copy.py`). So a leaderless
 request also has {actor: index} for the other sources of the partition that were read without a gap. A new replica that
@@ -53,6 +54,8 @@ ACTOR_KEY: Final = COMMANDS_OF_NEXT
 """Entry of a position in the other modes: the actor of the replica whose log index is under LOG."""
 REPLICA_SENT_KEY: Final = COMMANDS_OF_NEXT + 1
 """Entry of a leaderless position: how many records of the next log entry were sent."""
+BEGAN_ANEW_KEY: Final = -1
+"""Entry of a leaderless position in a cursor: its source has begun anew, and may not replace another one yet."""
 FEED_BYTES_MAX: Final = 1 << 20
 """A response ends after this many bytes; one batch that must be delivered as a whole may be larger."""
 
@@ -246,19 +249,32 @@ class Sources:
 
     def position_for(self, source: Source, positions: Mapping[Source, bytes], now: float) -> bytes:
         """Return the position for the next request to a source; the module describes that of a leaderless one."""
-        own = positions.get(source, b"")
-        if not source[1] or (not own and self._complete_from[source] != inf):
-            return own
+        if not source[1] or (source not in positions and self._complete_from[source] != inf):
+            return positions.get(source, b"")
+        own: Context = {}
         others: Context = {}
-        for other, position in positions.items():
-            if other[0] == source[0] and other != source and not now < self._complete_from.get(other, inf) < inf:
-                at = decode_context(position)
+        for each, position in positions.items():
+            if each[0] != source[0]:
+                continue
+            at = decode_context(position)
+            if at.pop(BEGAN_ANEW_KEY, 0) and self._complete_from.get(each, inf) == inf:
+                self._complete_from[each] = now + PROPAGATION_S
+            if each == source:
+                own = at
+            elif not self._has_begun_anew(each, now):
                 others[at[ACTOR_KEY]] = max(at[LOG], others.get(at[ACTOR_KEY], 0))
-        if not others:
-            return own
-        if not own:
+        if others and not own:
             self._arriving.add(source)
-        return encode_context(others | (decode_context(own) if own else {}))
+        return encode_context(others | own) if others or own else b""
+
+    def for_cursor(self, source: Source, position: bytes, now: float) -> bytes:
+        """Return a position that a source has sent, as a cursor must store it."""
+        if not (source[1] and self._has_begun_anew(source, now)):
+            return position
+        return encode_context(decode_context(position) | {BEGAN_ANEW_KEY: 1})
+
+    def _has_begun_anew(self, source: Source, now: float) -> bool:
+        return now < self._complete_from.get(source, inf) < inf
 
     def on_request(self, source: Source, position: bytes, now: float) -> bool:
         """Record a request to a source. Return whether it may be a long poll: not before the source has responded

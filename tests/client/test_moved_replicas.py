@@ -1,11 +1,13 @@
 """Watches, cursors and sessions of the real client, while replicas move in a simulated cluster."""
 
+from contextlib import nullcontext
 from itertools import takewhile
 
 import pytest
 
 from kvstore import EventKind
 from kvstore.client.rpc import long_polls
+from kvstore.core import change_feed
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.change_feed import Cursor
 from kvstore.core.errors import FeedCompacted
@@ -206,3 +208,31 @@ def test_an_idle_client_outlives_all_nodes_that_it_knew():
             cluster.sleep(3)
             assert cluster.state(old) == "removed"
         assert idle.get("key") == b"kept"
+
+
+@pytest.mark.parametrize("has_propagated", [False, True])
+def test_a_cursor_relies_on_a_restarted_replica_only_after_the_propagation_time(monkeypatch, has_propagated):
+    monkeypatch.setattr(change_feed, "PROPAGATION_S", 20.0)
+
+    def restart(*nodes):
+        for node in nodes:
+            cluster.kill(node)
+            cluster.start(node)
+
+    with SimCluster(mode="leaderless", partitions=1) as cluster:
+        db = cluster.client()
+        with db.watch(progress=1) as watch:
+            restart("n1")
+            until = cluster.now + (25 if has_propagated else 5)
+            while cluster.now < until:
+                db.put(f"before {cluster.now}", b"")
+                next(watch)
+                cluster.sleep(0.5)
+            cursor = str(watch.cursor)
+        db.put("after", b"", write=3)
+        restart("n2", "n3")
+        with nullcontext() if has_propagated else pytest.raises(FeedCompacted), db.watch(since=cursor) as resumed:
+            keys_until(resumed, b"after")
+            db.put("last", b"")
+            cluster.sleep(1)
+            keys_until(resumed, b"last")

@@ -159,8 +159,8 @@ class AsyncWatch(KeyspaceView[V]):
             left = {each: position for each, position in cursor.positions.items() if each != source}
             self._cursor = cursor._replace(positions=left)
         else:
-            events = self._events_of(cursor, source, page)
-            self._cursor = cursor.with_position(source, page.position)
+            events = self._events_of(polls, cursor, source, page)
+            self._cursor = cursor.with_position(source, polls.for_cursor(source, page.position))
             self._events.extend(events)
 
     async def _restart(self, polls: LongPolls, error: FeedCompacted) -> None:
@@ -172,7 +172,7 @@ class AsyncWatch(KeyspaceView[V]):
         self._cursor = await self._current_cursor(polls, b"")
         self._events.append(Event(EventKind.COMPACTED, place=partial(_return_cursor, self._cursor)))
 
-    def _events_of(self, cursor: Cursor, source: Source, page: FeedPage) -> list[Event[V]]:
+    def _events_of(self, polls: LongPolls, cursor: Cursor, source: Source, page: FeedPage) -> list[Event[V]]:
         """Convert a response to events. Within a group of changes that were written together, cursors point to its
         beginning.
         """
@@ -183,7 +183,8 @@ class AsyncWatch(KeyspaceView[V]):
             self._lagging.add(source)
             events.append(Event(EventKind.LAGGING, behind=page.behind_s, place=partial(_return_cursor, cursor)))
         before = cursor.positions.get(source, b"")
-        for after, rows in page.feed:
+        for position, rows in page.feed:
+            after = polls.for_cursor(source, position)
             new_rows = [(key, row) for key, row in rows if not source[1] or self._is_new(key, row)]
             for left, (key, row) in zip(range(len(new_rows) - 1, -1, -1), new_rows, strict=True):
                 place = partial(cursor.with_position, source, before if left else after)

@@ -149,6 +149,10 @@ class LongPolls:
             self._pending[source] = future = self._send_request(source, position, wait_s)
             future.add_done_callback(partial(self._on_response, source))
 
+    def for_cursor(self, source: Source, position: bytes) -> bytes:
+        """Return a position of a response as a cursor must store it."""
+        return self._sources.for_cursor(source, position, self._runtime.clock()) if source[1] else position
+
     def _on_response(self, source: Source, future: "asyncio.Future[FeedPage]") -> None:
         size = _size_of(future)
         if self._pending.get(source) is not future:

@@ -282,10 +282,13 @@ class WatchCall:
                     yield self._reply(part, behind_ms=found.behind_ms, more=True)
             events += batch
             size += batch_size
-            self._cursor = self._cursor.with_position(source, position)
-        self._cursor = self._cursor.with_position(source, found.position)
+            self._advance(source, position)
+        self._advance(source, found.position)
         if events:
             yield self._reply(events, behind_ms=found.behind_ms)
+
+    def _advance(self, source: Source, position: bytes) -> None:
+        self._cursor = self._cursor.with_position(source, self._sources.for_cursor(source, position, self._clock()))
 
     def _changes(
         self, source: Source, feed: bytes
