@@ -14,6 +14,8 @@ ALL_TO_ALL = "all-to-all"
 """The default topology of multileader partitions, which is not displayed."""
 CLUSTER = "(cluster)"
 """Displayed instead of a keyspace for the group that stores the cluster's metadata."""
+NO_ANSWER = "does not answer"
+"""The problem of a node that sent no report, although no other node considers it down."""
 QUOTA_WARNING = 0.9
 TWO_NODES = "a cluster of two nodes tolerates no failure, because its majority is both: add a third one"
 
@@ -355,5 +357,5 @@ def _problems(reports: Iterable[Report]) -> list[tuple[str, str]]:
             continue
         for problem in report["problems"]:
             reporters.setdefault(str(problem), node)
-    lost = [(node, "does not answer") for node in unreachable if f"{node} is down" not in reporters]
+    lost = [(node, NO_ANSWER) for node in unreachable if f"{node} is down" not in reporters]
     return [(node, problem) for problem, node in reporters.items()] + lost

@@ -7,6 +7,7 @@ retries, transactions and watches from the client, and the node checks its right
     clients.py   the clients inside the node, one for each user
     http/        the HTTP API
     grpc_services/  sessions, locks and transactions as unary calls
+    page/        the page for browsers
 """
 
 from typing import TYPE_CHECKING

@@ -12,6 +12,7 @@ from kvstore.gateway.http import batches, conflicts, keys, keyspaces, ranges, tr
 from kvstore.gateway.http.openapi import openapi_document
 from kvstore.gateway.http.routing import Call, Route, find_route
 from kvstore.gateway.http.schema import ApiProblem
+from kvstore.gateway.page.routes import ROUTES as PAGE_ROUTES
 from kvstore.server.http_messages import JSON, HttpError, Request, Response, problem_response
 from kvstore.server.http_server import HttpServer
 from kvstore.server.runtime import NodeRuntime
@@ -42,6 +43,7 @@ async def get_document(call: Call) -> Response:
 ROUTES: Final = (
     *API_ROUTES,
     Route("GET", "/v1/openapi.json", get_document, public=True),
+    *PAGE_ROUTES,
 )
 
 

@@ -1,0 +1,11 @@
+"""The page: `http://node:port/` shows the cluster and its keys in a browser (docs/page.md).
+
+The browser runs the modules in `static` as they are. It polls the routes of this package for the state of the cluster,
+and uses the HTTP API for keys. A node does nothing for the page while no browser has it open.
+
+    routes.py        the files, and the documents that the browser polls
+    overview.py      the state of all nodes, which all open pages share
+    findings.py      what is wrong with a cluster, and what to do
+    keyspaces.py     the keyspaces that a user may see
+    key_counter.py   counts their keys in the background
+"""

@@ -1,0 +1,96 @@
+"""Explains what is wrong with a cluster, and what to do about it (pure)."""
+
+from collections.abc import Iterator, Sequence
+from enum import StrEnum
+from typing import Final
+
+import msgspec
+
+from kvstore.client.cluster_view import NO_ANSWER, ClusterView
+from kvstore.core.text_format import format_count, format_names
+
+NAMES_MAX: Final = 6
+FINDINGS_MAX: Final = 20
+ADVICE: Final = {
+    "disk is full": ("Free disk space, raise storage.map_bytes_max, or delete keys.", "kvstore bigkeys"),
+    "disk is nearly full": ("Free disk space, raise storage.map_bytes_max, or add a node.", "kvstore bigkeys"),
+    "no leader": ("An election takes seconds. If this stays, check the network between the nodes.", ""),
+    "are recovering": ("The node copies them from the other nodes. Keep those running.", ""),
+    "clock is": ("Synchronize the clock of this machine.", ""),
+    "merge function": ("Give all nodes the same merge.functions, and restart this one.", "kvstore merge list"),
+    "waiting for the founding": ("Start all nodes of cluster.nodes once.", ""),
+    "of its quota": ("Delete keys, or raise the quota with kvstore keyspace alter.", ""),
+    NO_ANSWER: ("The other nodes consider it up, but its report is late. Check its load.", "kvstore top"),
+    " is down": ("Both nodes run. Check the network between their peer addresses.", ""),
+}
+"""By a part of the text of a problem or warning: the advice, and a command."""
+
+
+class Health(StrEnum):
+    """The verdict on a cluster."""
+
+    HEALTHY = "healthy"
+    DEGRADED = "degraded"
+    """All keyspaces are served, but a node is down or has a problem."""
+    UNAVAILABLE = "unavailable"
+    """This node cannot serve some keyspaces."""
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """One problem. `health` is what it makes of the cluster: a warning leaves it healthy."""
+
+    health: Health
+    text: str
+    advice: str = ""
+    command: str = ""
+
+
+def health_of(findings: Sequence[Finding]) -> Health:
+    """Return the worst verdict of the findings."""
+    return max((each.health for each in findings), key=list(Health).index, default=Health.HEALTHY)
+
+
+def findings_of(view: ClusterView, unserved: Sequence[str]) -> list[Finding]:
+    """Return the findings, the worst first. `unserved` are the keyspaces that the serving node cannot serve."""
+    silent = [node.id for node in view.nodes if node.state == "DOWN" and node.membership != "dead"]
+    slow = [name for name in silent if (name, NO_ANSWER) in view.problems]
+    down = [name for name in silent if name not in slow]
+    found = [*_unavailable(view, unserved), *_down(view, down)]
+    found += [_advised(Health.DEGRADED, f"{name} {NO_ANSWER}") for name in slow]
+    explained = {f"{name} is down" for name in down}
+    for node in view.nodes:
+        for problem in () if node.state == "DOWN" else node.problems:
+            if problem not in explained and not (down and "no leader" in problem):
+                found.append(_advised(Health.DEGRADED, f"{node.id}: {problem}"))
+    found += [_advised(Health.HEALTHY, warning) for warning in view.warnings]
+    return found[:FINDINGS_MAX]
+
+
+def _advised(health: Health, text: str) -> Finding:
+    return Finding(health, text, *next((advice for part, advice in ADVICE.items() if part in text), ()))
+
+
+def _unavailable(view: ClusterView, unserved: Sequence[str]) -> Iterator[Finding]:
+    leaderless = [f"{each.keyspace} p{each.number:02d}" for each in view.data if each.needs_leader]
+    if unserved:
+        text = f"{format_count(len(unserved), 'keyspace')} not available: {format_names(unserved, NAMES_MAX)}"
+        advice = "Too few replicas are reachable for reads and writes. Bring the missing nodes back."
+        if leaderless:
+            advice += f" Without a leader: {format_names(leaderless, NAMES_MAX)}."
+        yield Finding(Health.UNAVAILABLE, text, advice, "kvstore status --detail")
+    elif leaderless:
+        yield _advised(Health.UNAVAILABLE, f"Partitions with no leader: {format_names(leaderless, NAMES_MAX)}")
+
+
+def _down(view: ClusterView, down: Sequence[str]) -> Iterator[Finding]:
+    if not down:
+        return
+    text = f"{format_names(down, NAMES_MAX)} {'is' if len(down) == 1 else 'are'} down"
+    start = f"Start {'it' if len(down) == 1 else 'them'} again, or repair the network."
+    short = f": {format_count(view.under_replicated, 'partition')} short of a replica" * bool(view.under_replicated)
+    if 2 * len(down) < view.members:
+        advice = f"{start} If a machine is lost for good, join a new node and replace the old one:"
+        yield Finding(Health.DEGRADED, text + short, advice, f"kvstore cluster replace {down[0]} NEW")
+    else:
+        advice = f"This node reaches no majority. {start} If they are lost for good, see what can be recovered:"
+        yield Finding(Health.DEGRADED, text, advice, f"kvstore cluster recover {' '.join(down)} --dry-run")

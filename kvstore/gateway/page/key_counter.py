@@ -1,0 +1,157 @@
+"""Counts the keys, bytes and conflicts of the keyspaces that open pages show, one at a time in the background.
+
+Nodes keep no counts. A scan with the client of the user gives exact ones for small keyspaces. For larger ones, the
+rows of one partition on this node show the size of the others, because keys are hashed.
+"""
+
+import asyncio
+import time
+from collections.abc import Iterable
+from typing import Final, Literal, NamedTuple
+
+import msgspec
+
+from kvstore.client.aio.client import AsyncClient
+from kvstore.core.errors import KvError
+from kvstore.core.ids import KeyspaceId
+from kvstore.core.rights import KeyRange
+from kvstore.node.storage.row_sizes import measure_rows
+from kvstore.node.storage.scrubber import data_of
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.server.runtime import NodeRuntime
+from kvstore.storage.keys import VALUE
+
+ALL_KEYS: Final[tuple[KeyRange, ...]] = ((b"", b""),)
+SCANNED_KEYS_MAX: Final = 10_000
+SCANNED_KEYS_MAX_WITH_SIBLINGS: Final = 50_000
+SCANNED_BYTES_MAX: Final = 16 << 20
+SAMPLED_ROWS_MAX: Final = 1_000_000
+SLICE_KEYS: Final = 250
+PAGE_TIMEOUT_S: Final = 2.0
+FRESH_S: Final = 1.5
+FRESH_FACTOR: Final = 30
+"""A count is used for FRESH_S, or for this multiple of the time that it took."""
+PAUSE_FACTOR: Final = 9
+PAUSE_S_MAX: Final = 3.0
+"""The pause after a repeated count, in multiples of its duration, and its limit."""
+FIRST_COUNT_S_MAX: Final = 0.3
+"""A request waits this long for counts that do not exist yet."""
+SUBJECTS_MAX: Final = 500
+
+
+class KeyCount(msgspec.Struct, frozen=True):
+    """The keys of a keyspace that a user may read. `bytes` is that of keys and values, in one copy."""
+
+    keys: int
+    bytes: int
+    precision: Literal["exact", "about", "at least"]
+    conflicts: int
+    """Keys with siblings, among the `scanned` first keys."""
+    scanned: int
+
+
+class Subject(NamedTuple):
+    """What is counted. Users with the same rights share a count."""
+
+    keyspace: KeyspaceId
+    ranges: tuple[KeyRange, ...]
+
+
+def keeps_siblings(keyspace: Keyspace) -> bool:
+    """Return whether keys can have several values that wait for a decision."""
+    settings = keyspace.settings
+    return settings.mode != "leader" and (settings.conflicts == "siblings" or bool(settings.function))
+
+
+class KeyCounter:
+    """Counts only what was requested since its last count."""
+
+    def __init__(self, runtime: NodeRuntime) -> None:
+        self._runtime = runtime
+        self._counts: dict[Subject, tuple[KeyCount | None, float]] = {}
+        """The last count, and until when it is used; the least recently counted first."""
+        self._requested: dict[Subject, AsyncClient] = {}
+        self._worker: asyncio.Task[None] | None = None
+
+    async def request(self, subjects: Iterable[Subject], client: AsyncClient) -> None:
+        """Have those subjects counted whose count is not fresh. The client must have the right to read them."""
+        now = time.monotonic()
+        for subject in subjects:
+            if now >= self._counts.get(subject, (None, 0.0))[1] and len(self._requested) < SUBJECTS_MAX:
+                self._requested[subject] = client
+        if self._requested and (self._worker is None or self._worker.done()):
+            self._worker = asyncio.create_task(self._work())
+        if self._worker is not None and self._requested.keys() - self._counts.keys():
+            await asyncio.wait([self._worker], timeout=FIRST_COUNT_S_MAX)
+
+    def count_of(self, subject: Subject) -> KeyCount | None:
+        """Return the last count; None if there is none yet."""
+        return self._counts.get(subject, (None, 0.0))[0]
+
+    def close(self) -> None:
+        if self._worker is not None:
+            self._worker.cancel()
+
+    async def _work(self) -> None:
+        while self._requested:
+            subject = min(self._requested, key=self._counts.__contains__)  # first counts are preferred
+            began, is_repeated = time.monotonic(), subject in self._counts
+            try:
+                count = await self._count(subject, self._requested[subject])
+                fresh_s = max(FRESH_S, FRESH_FACTOR * (time.monotonic() - began))
+            except KvError:  # the overview shows why a keyspace is not available
+                count, fresh_s = self.count_of(subject), FRESH_S
+            finally:
+                del self._requested[subject]
+            self._counts.pop(subject, None)
+            self._counts[subject] = count, time.monotonic() + fresh_s
+            if len(self._counts) > SUBJECTS_MAX:
+                del self._counts[next(iter(self._counts))]
+            await asyncio.sleep(min(PAUSE_S_MAX, is_repeated * PAUSE_FACTOR * (time.monotonic() - began)))
+
+    async def _count(self, subject: Subject, client: AsyncClient) -> KeyCount | None:
+        keyspace = self._runtime.node.groups.metadata.keyspaces.by_id(subject.keyspace)
+        if keyspace is None:
+            return None
+        count = await _scan(client, keyspace, subject.ranges)
+        if count.precision != "exact" and subject.ranges == ALL_KEYS:
+            return await self._estimate(keyspace, count)
+        return count
+
+    async def _estimate(self, keyspace: Keyspace, scanned: KeyCount) -> KeyCount:
+        """Extrapolate from the rows on this node's disk. They include tombstones, and lack the latest writes."""
+        node, rows, size, measured = self._runtime.node, 0, 0, 0
+        for partition in keyspace.partitions:
+            if rows < SCANNED_KEYS_MAX and (data := data_of(node.groups, partition.group)) is not None:
+                measured += 1
+                for more_rows, more_bytes in measure_rows(node.engine, VALUE, data):
+                    rows, size = rows + more_rows, size + more_bytes
+                    await asyncio.sleep(0.002)
+                    if rows >= SAMPLED_ROWS_MAX or size >= 16 * SCANNED_BYTES_MAX or self._runtime.ended.done():
+                        return _extrapolated(scanned, rows, size, len(keyspace.partitions) / measured, "at least")
+        return _extrapolated(scanned, rows, size, len(keyspace.partitions) / max(1, measured), "about")
+
+
+def _extrapolated(
+    scanned: KeyCount, rows: int, size: int, factor: float, precision: Literal["about", "at least"]
+) -> KeyCount:
+    if rows * factor < scanned.keys:
+        return scanned
+    return msgspec.structs.replace(scanned, keys=round(rows * factor), bytes=round(size * factor), precision=precision)
+
+
+async def _scan(client: AsyncClient, keyspace: Keyspace, ranges: Iterable[KeyRange]) -> KeyCount:
+    """Read the first keys of the ranges."""
+    limit = SCANNED_KEYS_MAX_WITH_SIBLINGS if keeps_siblings(keyspace) else SCANNED_KEYS_MAX
+    keys = size = conflicts = 0
+    space = client.keyspace(keyspace.name)
+    for start, end in ranges:
+        async for record in space.scan_records(start=start, end=end, limit=limit + 1 - keys, timeout=PAGE_TIMEOUT_S):
+            if keys >= limit or size >= SCANNED_BYTES_MAX:
+                return KeyCount(keys, size, "at least", conflicts, keys)
+            values = [each.value for each in record.concurrent] or [record.content or b""]
+            keys, size = keys + 1, size + len(record.key) + sum(map(len, values))
+            conflicts += len(values) > 1
+            if keys % SLICE_KEYS == 0:
+                await asyncio.sleep(0)
+    return KeyCount(keys, size, "exact", conflicts, keys)

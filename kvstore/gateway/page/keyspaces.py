@@ -1,0 +1,116 @@
+"""The keyspaces that a user has rights in, with the counts of the keys that the user may read."""
+
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from operator import attrgetter
+from typing import Final
+
+import msgspec
+
+from kvstore.client.aio.client import AsyncClient
+from kvstore.core.errors import UnknownKeyspace
+from kvstore.core.rights import KeyRange, Right
+from kvstore.core.text_format import quoted
+from kvstore.gateway.page.key_counter import KeyCount, KeyCounter, Subject, keeps_siblings
+from kvstore.node.replicas import can_serve
+from kvstore.placement.keyspace_table import NO_KEYSPACES
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.server.access.caller import Caller
+from kvstore.server.runtime import NodeRuntime
+
+PAGE_KEYSPACES: Final = 12
+SEARCHED_FOR_CONFLICTS_MAX: Final = 12
+"""Keyspaces that are searched for conflicts besides the listed ones."""
+
+
+class KeyspaceRow(msgspec.Struct, frozen=True, kw_only=True):
+    """A keyspace as one user sees it."""
+
+    name: str
+    mode: str
+    replicas: int
+    partitions: int
+    conflicts: str
+    """How concurrent writes are handled; empty in leader mode."""
+    keeps_siblings: bool
+    value_bytes_max: int
+    ttl_ms: int
+    quota_bytes: int
+    is_available: bool
+    readable: list[tuple[str, str]]
+    writable: list[tuple[str, str]]
+    """Ranges of keys, in hexadecimal digits. An empty end means no end."""
+    count: KeyCount | None
+
+
+class KeyspaceList(msgspec.Struct, frozen=True):
+    """One page of keyspaces, sorted by name."""
+
+    keyspaces: list[KeyspaceRow]
+    total: int
+    page_size: int
+    conflicts: list[KeyspaceRow]
+    """Keyspaces in which keys wait for a decision, also those of other pages."""
+
+
+class KeyspaceSource:
+    """Describes keyspaces from the metadata of this node, so it needs no majority."""
+
+    def __init__(self, runtime: NodeRuntime) -> None:
+        self._runtime = runtime
+        self.counter = KeyCounter(runtime)
+        self._table, self._sorted = NO_KEYSPACES, list[Keyspace]()
+
+    async def page(self, caller: Caller, client: AsyncClient, search: str, offset: int) -> KeyspaceList:
+        """Return a page of the keyspaces whose name contains `search`, in any case."""
+        visible, search = self._visible(caller), search.lower()
+        matching = [each for each in visible if search in each.name.lower()] if search else visible
+        listed = matching[offset : offset + PAGE_KEYSPACES]
+        with_siblings = (each for each in self._table.with_own_replicas if keeps_siblings(each))
+        searched = islice((each for each in with_siblings if caller.sees(each.name)), SEARCHED_FOR_CONFLICTS_MAX)
+        rows = await self._rows(caller, client, {each.id: each for each in (*listed, *searched)}.values())
+        conflicts = [row for row in rows if row.count is not None and row.count.conflicts]
+        return KeyspaceList(rows[: len(listed)], len(matching), PAGE_KEYSPACES, conflicts)
+
+    async def describe(self, caller: Caller, client: AsyncClient, name: str) -> KeyspaceRow:
+        """Raises UnknownKeyspace, also for a keyspace in which the caller has no right."""
+        keyspace = self._runtime.node.groups.metadata.keyspaces.get(name)
+        if keyspace is None or not caller.sees(name):
+            raise UnknownKeyspace(f"there is no keyspace {quoted(name)} that you have rights in", keyspace=name)
+        return (await self._rows(caller, client, [keyspace]))[0]
+
+    def _visible(self, caller: Caller) -> Sequence[Keyspace]:
+        table = self._runtime.node.groups.metadata.keyspaces
+        if table is not self._table:
+            self._table, self._sorted = table, sorted(table, key=attrgetter("settings.name"))
+        return self._sorted if caller.sees_all else [each for name in caller.keyspaces if (each := table.get(name))]
+
+    async def _rows(self, caller: Caller, client: AsyncClient, keyspaces: Iterable[Keyspace]) -> list[KeyspaceRow]:
+        rights = caller.rights
+        found = [
+            (each, Subject(each.id, rights.ranges(Right.READ, each.name)), can_serve(self._runtime.node, each))
+            for each in keyspaces
+        ]
+        await self.counter.request((subject for _, subject, is_served in found if is_served and subject.ranges), client)
+        return [
+            KeyspaceRow(
+                name=keyspace.name,
+                mode=(settings := keyspace.settings).mode,
+                replicas=settings.replicas,
+                partitions=len(keyspace.partitions),
+                conflicts="" if settings.mode == "leader" else settings.conflicts,
+                keeps_siblings=keeps_siblings(keyspace),
+                value_bytes_max=settings.value_bytes_max,
+                ttl_ms=settings.ttl_ms,
+                quota_bytes=settings.quota_bytes,
+                is_available=is_served,
+                readable=_in_hex(subject.ranges),
+                writable=_in_hex(rights.ranges(Right.WRITE, keyspace.name)),
+                count=self.counter.count_of(subject),
+            )
+            for keyspace, subject, is_served in found
+        ]
+
+
+def _in_hex(ranges: Iterable[KeyRange]) -> list[tuple[str, str]]:
+    return [(start.hex(), end.hex()) for start, end in ranges]

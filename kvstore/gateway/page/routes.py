@@ -1,0 +1,139 @@
+"""The routes of the page: its files, which need no login, and the documents that it polls.
+
+They are private to the page of the same version. Programs use `/v1` and `/api/v1/status`.
+"""
+
+from functools import cache
+from hashlib import sha256
+from http import HTTPStatus
+from importlib.resources import files
+from typing import Annotated, Final
+
+import msgspec
+
+from kvstore.core.rights import Right
+from kvstore.gateway.http.routing import Call, Route
+from kvstore.gateway.http.schema import Input, KeyspaceName
+from kvstore.gateway.page.keyspaces import KeyspaceList, KeyspaceRow, KeyspaceSource
+from kvstore.gateway.page.overview import OverviewSource
+from kvstore.node.config_schema import split_address
+from kvstore.server.http_messages import HttpError, Response
+from kvstore.server.runtime import NodeRuntime
+
+CONTENT_SECURITY_POLICY: Final = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "
+    "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
+)
+"""The last two make the browser refuse to parse any text as HTML."""
+CONTENT_TYPES: Final = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
+SEEDS_MAX: Final = 3
+
+
+@cache
+def _files() -> dict[str, Response]:
+    found = {}
+    for file in (files("kvstore.gateway.page") / "static").iterdir():
+        if (kind := CONTENT_TYPES.get(file.name.rpartition(".")[2])) is not None:
+            body = file.read_bytes()
+            headers = {
+                "Content-Security-Policy": CONTENT_SECURITY_POLICY,
+                "Cache-Control": "no-cache",
+                "ETag": f'"{sha256(body).hexdigest()[:16]}"',
+                "Referrer-Policy": "same-origin",
+            }
+            found[file.name] = Response(body, content_type=f"{kind}; charset=utf-8", headers=headers)
+    return found
+
+
+async def get_file(call: Call, name: str) -> Response:
+    response = _files().get(name)
+    if response is None:
+        raise HttpError(HTTPStatus.NOT_FOUND, "the page has no such file")
+    if call.request.headers.get("if-none-match") == response.headers["ETag"]:
+        return response._replace(body=b"", status=HTTPStatus.NOT_MODIFIED)
+    return response
+
+
+async def get_index(call: Call) -> Response:
+    return (await get_file(call, "index.html")).with_headers({"Vary": "Accept"})
+
+
+class _Sources:
+    """What the open pages of one node share. It exists from the first request until the node ends."""
+
+    def __init__(self, runtime: NodeRuntime) -> None:
+        self.overview, self.keyspaces = OverviewSource(runtime), KeyspaceSource(runtime)
+        runtime.ended.add_done_callback(lambda _: _SOURCES.pop(runtime).close())
+
+    def close(self) -> None:
+        self.overview.close()
+        self.keyspaces.counter.close()
+
+
+_SOURCES: Final[dict[NodeRuntime, _Sources]] = {}
+
+
+def _sources_of(runtime: NodeRuntime) -> _Sources:
+    return _SOURCES.get(runtime) or _SOURCES.setdefault(runtime, _Sources(runtime))
+
+
+class Overview(msgspec.Struct, frozen=True, kw_only=True):
+    """What every view of the page needs."""
+
+    name: str
+    node: str
+    user: str
+    kv_url: str
+    redis_url: str
+    """Of this node; empty if it has no such listener."""
+    pages: dict[str, str]
+    """The address of the page of each node."""
+    cluster: msgspec.Raw | None
+    """A `ClusterOverview`; None without the right to read the cluster."""
+
+
+async def get_overview(call: Call) -> Overview:
+    runtime, config, caller = call.runtime, call.runtime.config, call.caller
+    cluster = await _sources_of(runtime).overview.get(caller) if caller.allows(Right.READ) else None
+    nodes = [node for node in runtime.node.groups.metadata.nodes if node.is_member]
+    seeds = [node.client_address for node in nodes if node.client_address][:SEEDS_MAX]
+    secure = "s" * runtime.tls.is_enabled
+    redis = config.listen.redis if config.listen is not None else ""
+    host = next((node.client_address.rpartition(":")[0] for node in nodes if node.id == config.node.id), "")
+    return Overview(
+        name=config.cluster.id,
+        node=config.node.id,
+        user=caller.name,
+        kv_url=f"kv{secure}://{','.join(seeds)}" if seeds else "",
+        redis_url=f"redis{secure}://{_reachable(redis, host)}" if redis else "",
+        pages={node.id: f"http{secure}://{node.http_address}/" for node in nodes if node.http_address},
+        cluster=cluster,
+    )
+
+
+def _reachable(address: str, announced_host: str) -> str:
+    """Return the address of a listener; if it listens on all interfaces, with the host that the node announces."""
+    host, port = split_address(address)
+    return f"{announced_host}:{port}" if announced_host and host in ("0.0.0.0", "::") else address
+
+
+class KeyspacesQuery(Input):
+    search: Annotated[str, msgspec.Meta(max_length=64)] = ""
+    offset: Annotated[int, msgspec.Meta(ge=0, lt=1 << 31)] = 0
+
+
+async def list_keyspaces(call: Call, query: KeyspacesQuery) -> KeyspaceList:
+    return await _sources_of(call.runtime).keyspaces.page(call.caller, call.client, query.search, query.offset)
+
+
+async def get_keyspace(call: Call, keyspace: KeyspaceName) -> KeyspaceRow:
+    return await _sources_of(call.runtime).keyspaces.describe(call.caller, call.client, keyspace)
+
+
+ROUTES: Final = (
+    Route("GET", "/", get_index, public=True),
+    Route("GET", "/page/static/{name}", get_file, public=True),
+    Route("GET", "/page/overview", get_overview),
+    Route("GET", "/page/keyspaces", list_keyspaces),
+    Route("GET", "/page/keyspaces/{keyspace}", get_keyspace),
+)

@@ -1,0 +1,127 @@
+// Starts the page: the login, the view that the address names, and the overview that all views depend on.
+
+import { Poll, hasCredentials, refusals, request, setCredentials } from "./api.js";
+import { dataOf, encode } from "./bytes.js";
+import { clusterPanels } from "./cluster.js";
+import { byId, h, render } from "./dom.js";
+import { closeEditor } from "./editor.js";
+import { duration, time } from "./format.js";
+import { keyList, openKeyspace } from "./keys.js";
+import { keyspaceList } from "./keyspaces.js";
+import { VERDICTS, summary } from "./summary.js";
+import { button, notice, sentence, state } from "./widgets.js";
+
+const ANSWER_MS_MAX = 5_000;
+const THEME = "kvstore-theme";
+const login = byId("login");
+/** The last overview, and when it arrived. */
+let last = null;
+
+const overviews = new Poll(() => request("page/overview", { timeout: ANSWER_MS_MAX }), (overview, problem) => {
+  const isFirst = overview && !last;
+  if (overview) last = { overview, at: Date.now() };
+  document.body.classList.toggle("is-lost", Boolean(problem));
+  render(byId("lost"), problem && lostNotice(problem));
+  if (last) showOverview(last.overview, problem);
+  if (isFirst) showView();
+});
+
+function showOverview(overview, problem) {
+  const verdict = problem ? VERDICTS.unknown : VERDICTS[overview.cluster?.health];
+  document.title = `${verdict && verdict.tone !== "good" ? `${verdict.title} · ` : ""}${overview.name} · kvstore`;
+  render(byId("announcement"), verdict && `Cluster: ${verdict.title}`);
+  render(byId("cluster-name"), overview.name);
+  render(
+    byId("session"),
+    h("span", problem ? state("bad", `no update for ${duration(Date.now() - last.at)}`) : state(verdict?.tone ?? "good", verdict && verdict.tone !== "good" ? verdict.title : "Live")),
+    overview.user && h("span.muted.wide", overview.user),
+    hasCredentials() && button("Log out", logOut, { class: "quiet" }),
+  );
+  render(byId("summary"), summary(overview, Boolean(problem)));
+  render(byId("details"), overview.cluster && clusterPanels(overview));
+}
+
+function lostNotice(problem) {
+  const node = last?.overview.node ?? "the node";
+  const others = Object.entries(last?.overview.pages ?? {}).filter(([name]) => name !== node);
+  return notice(
+    "bad",
+    state("bad", problem.status ? sentence(problem.message) : `This page has lost its connection to ${node}.`),
+    h("p", last && `What you see is from ${time(last.at)}. `, "The page keeps trying."),
+    others.length > 0 && h("p.row", "Other nodes: ", others.map(([name, href]) => h("a", { href }, name))),
+  );
+}
+
+function showOnly(id) {
+  for (const view of ["login", "overview", "keyspace"]) byId(view).hidden = view !== id;
+  keyList.stop();
+  keyspaceList.stop();
+  closeEditor();
+}
+
+/** Show the view of the address: #/ or #/TAB/KEYSPACE. */
+function showView() {
+  const [, tab, name] = location.hash.match(/^#\/(keys|conflicts|lost)\/([A-Za-z0-9][\w.-]*)$/) ?? [];
+  showOnly(name ? "keyspace" : "overview");
+  if (name) openKeyspace(name, tab);
+  else keyspaceList.start();
+}
+
+addEventListener("hashchange", () => {
+  if (!last) return;
+  showView();
+  if (!byId("tabs").contains(document.activeElement) || byId("keyspace").hidden) {
+    scrollTo(0, 0);
+    document.querySelector("main > :not([hidden]) h1")?.focus({ preventScroll: true });
+  }
+});
+
+// ── login ──
+
+refusals.addEventListener("unauthenticated", ({ detail: problem }) => {
+  const reason = hasCredentials() && notice("bad", sentence(problem.message));
+  overviews.stop();
+  setCredentials(null);
+  last = null;
+  document.body.classList.remove("is-lost");
+  for (const id of ["lost", "session", "summary", "details", "keyspaces", "keyspace-head", "tabs", "keys"]) render(byId(id));
+  showOnly("login");
+  render(byId("login-error"), reason);
+  login.elements[login.elements.user.value ? "secret" : "user"].focus();
+});
+
+login.onsubmit = (event) => {
+  event.preventDefault();
+  const [user, secret] = [login.elements.user.value.trim(), login.elements.secret.value];
+  if (!user && !/^[!-~]+$/.test(secret.trim())) return render(byId("login-error"), notice("bad", "That is no token. A password needs its user."));
+  setCredentials(user ? `Basic ${dataOf(encode(`${user}:${secret}`)).b64}` : `Bearer ${secret.trim()}`, { keep: !user });
+  login.elements.secret.value = "";
+  render(byId("login-error"));
+  overviews.start();
+};
+
+function logOut() {
+  setCredentials(null);
+  location.reload();
+}
+
+// ── theme ──
+
+const prefersDark = matchMedia("(prefers-color-scheme: dark)");
+const isDark = () => (localStorage.getItem(THEME) ?? (prefersDark.matches ? "dark" : "light")) === "dark";
+
+function applyTheme() {
+  document.documentElement.dataset.theme = isDark() ? "dark" : "light";
+  render(byId("theme"), isDark() ? "Light" : "Dark");
+  byId("theme").ariaLabel = `${byId("theme").textContent} theme`;
+}
+
+byId("theme").onclick = () => {
+  if (isDark() === prefersDark.matches) localStorage.setItem(THEME, isDark() ? "light" : "dark");
+  else localStorage.removeItem(THEME);
+  applyTheme();
+};
+
+prefersDark.onchange = applyTheme;
+applyTheme();
+overviews.start();

@@ -1,0 +1,88 @@
+// The first panel: health and what to do, capacity, and the addresses.
+
+import { h } from "./dom.js";
+import { count, millis, number, size } from "./format.js";
+import { copyable, meter, nodeState, sentence, state } from "./widgets.js";
+
+const CHIPS_MAX = 12;
+export const VERDICTS = {
+  healthy: { tone: "good", title: "Healthy", sign: "M9 16.5l5 5 9-10.5" },
+  degraded: { tone: "warn", title: "Degraded", sign: "M16 9v9m0 5v.1" },
+  unavailable: { tone: "bad", title: "Not fully available", sign: "M11 11l10 10m0-10L11 21" },
+  unknown: { tone: "idle", title: "State unknown", sign: "M10 16h12" },
+};
+
+const members = (cluster) => cluster.nodes.filter((node) => node.view.membership !== "dead");
+const running = (cluster) => members(cluster).filter((node) => node.view.state !== "DOWN");
+
+export function summary(overview, isLost) {
+  const { cluster } = overview;
+  const main = cluster ? [verdict(cluster, isLost), !isLost && findings(cluster), figures(cluster)] : welcome(overview);
+  return h("section.card.hero", { "aria-label": "Summary" }, h("div.hero-main", main), addresses(overview));
+}
+
+function welcome(overview) {
+  return h(
+    "div",
+    h("h1", { tabindex: -1 }, `Welcome, ${overview.user}`),
+    h("p.muted", "These are the keyspaces that you have rights to. Administrators also see the nodes here."),
+  );
+}
+
+function verdict(cluster, isLost) {
+  const health = isLost ? "unknown" : cluster.health;
+  const { tone, title, sign } = VERDICTS[health];
+  const nodes = members(cluster).length;
+  const text = {
+    healthy: `${nodes === 1 ? "The node is" : `All ${nodes} nodes are`} up, and every keyspace is available.`,
+    degraded: "Every keyspace is still available.",
+    unavailable: "Some reads and writes fail at this node.",
+    unknown: "The figures below are the last ones that the node sent.",
+  }[health];
+  return h(
+    "div.verdict",
+    h("svg.emblem", { class: tone, viewBox: "0 0 32 32", "aria-hidden": "true" }, h("path", { d: sign })),
+    h("div", h("h1", { tabindex: -1 }, title), h("p.muted", text)),
+    !isLost && nodes <= CHIPS_MAX && h("ul.chips", members(cluster).map(({ view }) => h("li", h("strong", view.id), nodeState(view)))),
+  );
+}
+
+function findings(cluster) {
+  const item = ({ health, text, advice, command }) => {
+    const tone = health === "unavailable" ? "bad" : "warn";
+    return h("li.notice", { class: tone }, state(tone, text), advice && h("p", sentence(advice)), command && copyable(command, "command"));
+  };
+  return cluster.findings.length > 0 && h("ul.findings", cluster.findings.map(item));
+}
+
+function figures(cluster) {
+  const now = cluster.traffic.at(-1);
+  const slowest = Math.max(now?.read_p99_ms ?? 0, now?.write_p99_ms ?? 0);
+  const figure = (name, value, ...notes) => h("div", h("dt", name), h("dd.figure", value), h("dd.hint", notes));
+  return h(
+    "dl.figures",
+    figure("Nodes up", `${running(cluster).length} of ${members(cluster).length}`, count(cluster.partitions, "partition")),
+    figure("Operations/s", number(now && now.reads + now.writes), slowest ? `p99 ${millis(slowest)}` : "idle"),
+    figure("Disk used", ...capacity(cluster)),
+  );
+}
+
+/** The free space is that of the fullest node: it stops writes first, and nodes may share a disk. */
+function capacity(cluster) {
+  const nodes = running(cluster);
+  const used = size(nodes.reduce((sum, node) => sum + node.view.disk, 0));
+  const [fullest] = nodes.filter((node) => node.free_bytes !== null).sort((a, b) => a.free_bytes - b.free_bytes);
+  if (!fullest) return [used];
+  const share = fullest.view.disk / (fullest.view.disk + fullest.free_bytes);
+  const text = `${size(fullest.free_bytes)} free${nodes.length > 1 ? " on the fullest node" : ""}`;
+  return [used, text, meter(share, share > 0.9 ? "bad" : "", `${fullest.view.id} is ${number(100 * share)}% full`)];
+}
+
+function addresses({ kv_url: kv, redis_url: redis }) {
+  const row = (name, address) => address && h("div", h("dt", name), h("dd", copyable(address, `address for ${name}`)));
+  return h(
+    "div.hero-side",
+    h("h2", "Connect"),
+    h("dl.addresses", row("Python and the shell", kv), row("Redis clients", redis), row("HTTP and JSON", new URL("v1/keyspaces", location).href)),
+  );
+}

@@ -1,0 +1,259 @@
+"""The page in headless Chromium, on real nodes. `tests/browser.sh` runs these tests."""
+
+import re
+from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from playwright.sync_api import expect
+
+from kvstore.client.sync.client import Client
+from kvstore.core.errors import SiblingsExceeded
+from kvstore.local.cluster import ProcessCluster
+from kvstore.local.cluster_files import Topology
+from tests.gateway.page.browser import DESKTOP, PHONE, Tab, chromium, fill_shop, load
+
+pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(300)]
+
+MARKUP = '<img src=x onerror="alert(1)"></td><script>alert(2)</script>'
+ODD_KEYS = [
+    MARKUP.encode(),
+    b".",
+    b"..",
+    b"a/b?c#d%41+ ",
+    b"evil\xe2\x80\xaetxt.exe",
+    b"two\nlines",
+    b"w" * 480,
+    b"\xff\0",
+]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with ProcessCluster.create(Topology.plain(3, name="shop"), folder=tmp_path_factory.mktemp("page")) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def db(cluster):
+    with Client(cluster.url, timeout=60) as db:
+        fill_shop(db)
+        yield db
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with chromium() as browser:
+        yield browser
+
+
+@pytest.fixture
+def new_tab(browser, cluster, db):
+    tabs = []
+    with ExitStack() as stack:
+
+        def new_tab(view="", *settings, of=cluster):
+            tabs.append(Tab(browser, of.node("n1").http, *settings))
+            stack.callback(tabs[-1].page.close)
+            return tabs[-1].open(view)
+
+        yield new_tab
+    assert [fault for tab in tabs for fault in tab.faults] == []
+
+
+def test_the_overview_is_live_on_all_screens(new_tab, cluster, db):
+    tab = new_tab()
+    tab.sees("All 3 nodes are up")
+    tab.sees("1 key in carts waits for a decision")
+    expect(tab.page.get_by_role("row", name="users")).to_contain_text("1,248")
+    tab.page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    tab.press("Copy the address for Python and the shell")
+    tab.sees("Copied the address")
+    with Client(tab.page.evaluate("navigator.clipboard.readText()")) as copied:
+        assert copied.get("hello") == b"world"
+    tab.page.get_by_role("link", name="users").focus()
+    with load(db):
+        expect(tab.page.locator(".chart path").first).to_have_attribute("d", re.compile("(L[^L]+){8}"))
+        expect(tab.page.get_by_role("link", name="users")).to_be_focused()
+        tab.sees(re.compile(r"p99 [\d.]+ ms"))
+        tab.look("desktop-light")
+        tab.press("Dark theme")
+        tab.look("desktop-dark")
+        phone = new_tab("", PHONE, "dark")
+        phone.sees("1,248")
+        phone.look("phone")
+
+
+def test_keys_are_added_edited_and_deleted_by_keyboard(new_tab, db):
+    tab, users = new_tab("keys/users"), db.keyspace("users")
+    keyboard = tab.page.keyboard
+    tab.sees("user:0025")
+    tab.look("keys")
+    tab.press("Next")
+    tab.sees("user:0026")
+    tab.fill("Prefix of the keys", "new:")
+    tab.sees("No such keys")
+    tab.page.get_by_role("button", name="Add a key").press("Enter")
+    for key in ("é", "Tab", "1", "Enter", "2", "Tab", "1", "h", "Enter"):
+        keyboard.type(key) if len(key) == 1 else keyboard.press(key)
+    tab.waits_for_close()
+    added = users.read("new:é")
+    assert added.value == b"1\n2" and added.expires > datetime.now(UTC) + timedelta(minutes=55)
+
+    tab.page.get_by_role("button", name="new:é").press("Enter")
+    tab.fill("Value", "edited")
+    tab.look("editor")
+    keyboard.press("Control+Enter")
+    tab.waits_for_close()
+    edited = users.read("new:é")
+    assert edited.value == b"edited" and abs(edited.expires - added.expires) < timedelta(seconds=30)
+
+    expect(tab.page.get_by_role("button", name="new:é")).to_be_focused()
+    keyboard.press("Enter")
+    tab.press("Delete")
+    tab.press("Delete it")
+    tab.sees("No such keys")
+    assert not users.exists("new:é")
+
+
+@pytest.mark.parametrize("settings", [{}, {"mode": "leaderless", "conflicts": "lww"}], ids=["leader", "lww"])
+def test_a_concurrent_change_is_not_overwritten(new_tab, db, settings):
+    name = db.create_keyspace(f"race-{len(settings)}", partitions=1, **settings).name
+    space = db.keyspace(name)
+    space.put("k", b"first")
+    tab = new_tab(f"keys/{name}")
+    tab.press("k")
+    tab.fill("Value", "mine")
+    space.put("k", b"theirs")
+    tab.press("Save")
+    tab.sees("The key has changed since you opened it")
+    tab.look("changed")
+    assert space.get("k") == b"theirs"
+    tab.press("Write mine anyway")
+    tab.waits_for_close()
+    assert space.get("k") == b"mine"
+
+    tab.press("Add a key")
+    tab.fill("Key", "k")
+    tab.press("Add")
+    tab.sees("This key exists already")
+    tab.press("Show the current value")
+    tab.press("Delete")
+    space.put("k", b"newer")
+    tab.press("Delete it")
+    tab.sees("The key has changed since you opened it")
+    assert space.get("k") == b"newer"
+    db.drop_keyspace(name)
+    tab.sees("There is no keyspace")
+
+
+def test_values_are_never_damaged(new_tab, db, tmp_path):
+    values = {"binary": bytes(range(256)), "crlf": b"a\r\nb\r", "bom": b"\xef\xbb\xbf\n x ", "large": b"x" * 900_000}
+    db.put_many({f"v:{name}": value for name, value in (values | {"empty": b""}).items()})
+    tab = new_tab("keys/default")
+    for name, value in (values | {"empty": b""}).items():
+        before = db.read(f"v:{name}").version
+        tab.press(f"v:{name}")
+        with tab.page.expect_download() as download:
+            tab.press("Download")
+        assert download.value.path().read_bytes() == value
+        if name == "binary":
+            tab.look("binary")
+        tab.press("Save")
+        tab.waits_for_close()
+        after = db.read(f"v:{name}")
+        assert after.value == value and after.version != before
+    (tmp_path / "file").write_bytes(values["binary"] * 1000)
+    tab.press("v:crlf")
+    tab.page.get_by_label("from a file").set_input_files(tmp_path / "file")
+    tab.press("Save")
+    tab.waits_for_close()
+    assert db.get("v:crlf") == values["binary"] * 1000
+    for name in values:
+        db.delete(f"v:{name}")
+
+
+@pytest.mark.parametrize("viewport", [DESKTOP, PHONE], ids=["desktop", "phone"])
+def test_any_key_is_shown_as_text_and_can_be_edited(new_tab, db, viewport):
+    db.create_keyspace("odd", partitions=1)
+    db.keyspace("odd").put_many(dict.fromkeys(ODD_KEYS, MARKUP.encode()))
+    tab = new_tab("keys/odd", viewport)
+    tab.sees("\\xe2\\x80\\xae")
+    expect(tab.page.get_by_role("cell", name=MARKUP, exact=True)).to_have_count(len(ODD_KEYS) + 1)
+    tab.look(f"odd-keys-{viewport['width']}")
+    for index, key in enumerate(sorted(ODD_KEYS)):
+        tab.page.locator("td.key button").nth(index).click()
+        tab.fill("Value", key.hex())
+        if len(key) == 480:
+            tab.look(f"long-key-{viewport['width']}")
+        tab.press("Save")
+        tab.waits_for_close()
+    assert dict(db.keyspace("odd").scan()) == {key: key.hex().encode() for key in ODD_KEYS}
+    db.drop_keyspace("odd")
+
+
+def test_a_conflict_is_decided(new_tab, db):
+    tab = new_tab("", DESKTOP, "dark")
+    tab.page.get_by_role("link", name="Decide the conflicts of carts").click()
+    tab.press("cart:42")
+    tab.sees("Value 2")
+    tab.look("conflict")
+    tab.dialog.locator(".version", has_text="tea").get_by_role("button", name="Keep this one").click()
+    tab.sees("No conflicts")
+    assert db.keyspace("carts").get("cart:42") == b'{"tea": 2}'
+
+
+def test_a_lost_value_is_restored(new_tab, db):
+    db.create_keyspace("crowded", mode="leaderless", partitions=1)
+    space = db.keyspace("crowded")
+    for number in range(100):
+        space.put("k", b"%d" % number)
+    with pytest.raises(SiblingsExceeded):
+        space.put("k", b"loser")
+    tab = new_tab("lost/crowded")
+    tab.press("k")
+    tab.look("lost-value")
+    tab.press("Restore")
+    tab.waits_for_close()
+    assert space.get("k") == b"loser"
+    db.drop_keyspace("crowded")
+
+
+def test_failures_are_explained_and_the_page_recovers(new_tab, cluster, db):
+    tab = new_tab()
+    tab.sees("All 3 nodes are up")
+    cluster.kill("n3")
+    tab.sees("Every keyspace is still available")
+    tab.sees("kvstore cluster replace n3 NEW")
+    tab.look("node-down")
+    cluster.kill("n2")
+    tab.sees("keyspaces not available: carts")
+    tab.sees("n2, n3 are down")
+    tab.look("majority-down")
+    cluster.pause("n1")
+    tab.sees("lost its connection to n1")
+    expect(tab.page.get_by_role("heading", level=1)).to_have_text("State unknown")
+    tab.look("connection-lost")
+    cluster.resume("n1")
+    cluster.start("n2", wait=False)
+    cluster.start("n3")
+    tab.sees("All 3 nodes are up")
+    expect(tab.page.get_by_text("lost its connection")).to_have_count(0)
+
+
+def test_moves_are_shown(new_tab, cluster, db):
+    db.create_keyspace("moving", replicas=1, partitions=1)
+    where = db.keyspace("moving").where("k")
+    target = "n3" if where.leader != "n3" else "n2"
+    tab = new_tab()
+    tab.sees("All 3 nodes are up")
+    cluster.pause(target)
+    try:
+        with Client(f"kv://{cluster.node('n1').client}", timeout=60) as direct:
+            direct.cluster.move(where.group, [where.leader, target])
+        tab.sees(f"→ {target}")
+        tab.sees(f"moves from {where.leader} to")
+        tab.look("moves")
+    finally:
+        cluster.resume(target)
+    tab.sees("has ended")

@@ -1,0 +1,131 @@
+"""The routes of the page, without a browser."""
+
+import asyncio
+import re
+from importlib.resources import files
+
+import pytest
+import pytest_asyncio
+
+from kvstore.gateway.page import key_counter, keyspaces, overview
+from kvstore.node.config import StorageConfig
+from kvstore.server.grpc_api.admin import AdminApi
+from tests.gateway.http.api_client import api_of
+from tests.server.real_nodes import TIMEOUT_S, running_cluster, until
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+
+@pytest.fixture(autouse=True)
+def nothing_is_kept(monkeypatch):
+    for module, name in [(overview, "FRESH_S"), (overview, "FRESH_S_PER_MB")]:
+        monkeypatch.setattr(module, name, 0)
+    for name in ("FRESH_S", "FRESH_FACTOR", "PAUSE_FACTOR"):
+        monkeypatch.setattr(key_counter, name, 0)
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def api(tmp_path_factory):
+    folder, storage = tmp_path_factory.mktemp("page"), StorageConfig(flush_interval_ms=100)
+    async with running_cluster(folder, 3, storage=storage) as cluster, api_of(cluster) as api:
+        await api.db.create_keyspace("carts", mode="leaderless", partitions=1)
+        await api.db.create_keyspace("users", partitions=2)
+        await api.db.keyspace("users").put_many({f"user:{number:03}": b"ab" for number in range(200)})
+        for value in (b"milk", b"tea"):
+            await api.db.keyspace("carts").put("cart", value)
+        yield api
+
+
+async def polled(api, path, holds, **more):
+    """Return the document as soon as the condition holds for it."""
+    async with asyncio.timeout(TIMEOUT_S):
+        while True:
+            answer = await api.get(path, **more)
+            assert answer.status == 200, answer
+            if holds(answer.json):
+                return answer.json
+            await asyncio.sleep(0.02)
+
+
+def is_counted(listed):
+    return all(row["count"] for row in listed["keyspaces"])
+
+
+async def test_browsers_get_the_page_and_all_its_files_under_a_strict_policy(api):
+    index = await api.get("/", headers={"Accept": "text/html"})
+    assert index.body.startswith(b"<!doctype html>") and (await api.get("/")).body.startswith(b"kvstore node n1")
+    policy = index.headers["Content-Security-Policy"]
+    assert "default-src 'none'" in policy and "trusted-types 'none'" in policy and "unsafe" not in policy
+    wanted, seen = set(re.findall(r'"page/static/(.+?)"', index.body.decode())), {"index.html"}
+    while wanted:
+        seen.add(name := wanted.pop())
+        file = await api.get(f"/page/static/{name}")
+        assert file.status == 200 and not re.search(rb"https?://(?!www.w3.org/2000/svg)", file.body), name
+        assert (await api.get(f"/page/static/{name}", headers={"If-None-Match": file.headers["ETag"]})).status == 304
+        wanted |= set(re.findall(r'from "\./(.+?)"', file.body.decode())) - seen
+    assert seen == {file.name for file in (files("kvstore.gateway.page") / "static").iterdir()}
+
+
+@pytest.mark.parametrize(
+    ("path", "status"),
+    [("static/..%2Froutes.py", 404), ("keyspaces/none", 404), ("keyspaces/%3Cb%3E", 400), ("keyspaces?offset=-1", 400)],
+)
+async def test_bad_requests_are_refused(api, path, status):
+    assert (await api.get(f"/page/{path}")).problem[0] == status
+
+
+async def test_the_overview_has_all_nodes_with_their_traffic_and_the_events(api):
+    async with asyncio.timeout(TIMEOUT_S):
+        while True:
+            await api.db.keyspace("users").put("user:000", b"ab")
+            found = (await api.get("/page/overview")).json
+            cluster = found["cluster"]
+            if cluster["health"] == "healthy" and all(row["traffic"] for row in cluster["nodes"]):
+                break
+    assert found["kv_url"] == "kv://" + ",".join(member.client for member in api.cluster.members)
+    assert [row["view"]["id"] for row in cluster["nodes"]] == ["n1", "n2", "n3"]
+    assert all(row["free_bytes"] > 0 for row in cluster["nodes"])
+    assert any(row["traffic"]["writes"] for row in cluster["nodes"])
+    assert cluster["traffic"][-1]["writes"] > 0 and cluster["traffic"][-1]["write_p99_ms"] > 0
+    assert [each["name"] for each in cluster["map"]] == ["carts", "default", "users"]
+    assert "keyspace created: users" in [text for _, _, text in cluster["events"]]
+
+
+async def test_open_pages_share_one_overview(api, monkeypatch):
+    calls, status = [], AdminApi.status
+    monkeypatch.setattr(AdminApi, "status", lambda *arguments: calls.append(1) or status(*arguments))
+    monkeypatch.setattr(overview, "FRESH_S", 0.5)
+    answers = await asyncio.gather(*(api.get("/page/overview") for _ in range(20)))
+    assert len(calls) == len({answer.body for answer in answers}) < 5
+
+
+async def test_keyspaces_are_counted_searched_and_paged(api, monkeypatch):
+    listed = await polled(api, "/page/keyspaces", is_counted)
+    counts = {row["name"]: (row["count"]["keys"], row["count"]["bytes"]) for row in listed["keyspaces"]}
+    assert counts == {"carts": (1, 11), "default": (0, 0), "users": (200, 2000)}
+    await api.db.put("new", b"")
+    await polled(api, "/page/keyspaces/default", lambda row: row["count"]["keys"] == 1)
+    monkeypatch.setattr(keyspaces, "PAGE_KEYSPACES", 1)
+    second = (await api.get("/page/keyspaces?search=R&offset=1")).json
+    assert ([row["name"] for row in second["keyspaces"]], second["total"]) == (["users"], 2)
+    assert [(row["name"], row["count"]["conflicts"]) for row in second["conflicts"]] == [("carts", 1)]
+
+
+async def test_a_large_keyspace_is_estimated(api, monkeypatch):
+    monkeypatch.setattr(key_counter, "SCANNED_KEYS_MAX", 20)
+    row = await polled(api, "/page/keyspaces/users", lambda row: row["count"] and row["count"]["precision"] == "about")
+    assert row["count"]["scanned"] == 20 < row["count"]["keys"] < 300
+
+
+async def test_the_overview_explains_a_lost_node_and_a_lost_majority(api, monkeypatch):
+    monkeypatch.setattr(overview, "ANSWER_MS_MAX", 300)
+    await api.cluster.stop("n3")
+    found = await polled(
+        api, "/page/overview", lambda found: found["cluster"]["findings"][0]["text"].startswith("n3 is down")
+    )
+    assert found["cluster"]["health"] == "degraded"
+    await api.cluster.stop("n2")
+    await until(lambda: not any(peer.up for peer in api.cluster.one.node.liveness.peers.values()), "peers stay up")
+    found = await polled(api, "/page/overview", lambda found: "3 keyspaces" in found["cluster"]["findings"][0]["text"])
+    assert found["cluster"]["health"] == "unavailable"
+    assert [row["is_available"] for row in (await api.get("/page/keyspaces")).json["keyspaces"]] == [False] * 3
