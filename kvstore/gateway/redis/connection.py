@@ -12,20 +12,20 @@ import asyncio
 import logging
 import socket
 from collections import deque
-from collections.abc import Callable
 from contextvars import Context
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from kvstore.core.errors import KvError
+from kvstore.core.errors import KvError, Overloaded
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import OPERATIONS_MAX
 from kvstore.gateway.redis import commands as commands  # fills the table
 from kvstore.gateway.redis.execution import run_command
-from kvstore.gateway.redis.replies import NO_AUTH, RedisError, Reply, encode, error_reply
+from kvstore.gateway.redis.replies import RedisError, Reply, encode, error_reply
 from kvstore.gateway.redis.requests import LIMITS, LIMITS_BEFORE_LOGIN, ProtocolError, RequestParser
 from kvstore.gateway.redis.session import OpenMulti, Session
 from kvstore.gateway.redis.table import Command, Flag, find_command
+from kvstore.server.access import limits
 
 if TYPE_CHECKING:
     from kvstore.gateway.redis.server import RedisServer
@@ -51,7 +51,18 @@ _HTTP_WORDS: Final = (b"POST", b"HOST:")
 class _Pending:
     """A command from its arrival until its reply is written."""
 
-    __slots__ = ("blockers", "command", "connection", "convert", "followers", "keys", "reply", "since", "task", "words")
+    __slots__ = (
+        "blockers",
+        "command",
+        "connection",
+        "followers",
+        "keys",
+        "reply",
+        "shortcut",
+        "since",
+        "task",
+        "words",
+    )
 
     def __init__(self, connection: "Connection", command: Command, words: list[bytes]) -> None:
         self.connection, self.command, self.words = connection, command, words
@@ -61,13 +72,12 @@ class _Pending:
         self.followers: list[_Pending] = []
         self.reply: bytes | None = None
         self.since = monotonic()
-        self.convert: Callable[[Any], Reply] | None = None
 
     def start(self, session: Session) -> None:
         shortcut, future = self.command.shortcut, None
         if shortcut is not None and session.database is not None:
-            future = shortcut[0](session.database, self.words)
-            self.convert = None if future is None else shortcut[1]
+            future = shortcut.start(session.database, self.words)
+        self.shortcut = None if future is None else shortcut
         self.task = future or session.server.runtime.loop.create_task(run_command(session, self.command, self.words))
         self.task.add_done_callback(self._on_done)
 
@@ -75,7 +85,9 @@ class _Pending:
         if task.cancelled():
             return
         try:
-            reply = task.result() if self.convert is None else self.convert(task.result())
+            reply, database = task.result(), self.connection.session.database
+            if self.shortcut is not None and database is not None:
+                reply = self.shortcut.finish(database, self.words, reply)
         except RedisError as error:
             reply = error
         except KvError as error:
@@ -100,6 +112,7 @@ class Connection(asyncio.Protocol):
 
     transport: asyncio.Transport
     session: Session
+    slot: limits.Connection
 
     def __init__(self, server: "RedisServer") -> None:
         self._server, self._loop = server, server.runtime.loop
@@ -115,7 +128,7 @@ class Connection(asyncio.Protocol):
         self._is_alone = False
         """Whether such a command waits or runs."""
         self._window = WINDOW_MIN
-        self._is_scheduled = self._is_output_full = self._is_input_paused = self._is_closing = False
+        self._is_scheduled = self._is_output_full = self._is_input_paused = self._is_closing = self._is_lost = False
         self.has_ended = False
         """Whether no further input is expected, so that no command should block."""
         self._stall_timer: asyncio.TimerHandle | None = None
@@ -126,7 +139,24 @@ class Connection(asyncio.Protocol):
         self.transport = cast(asyncio.Transport, transport)
         self.transport.set_write_buffer_limits(OUTPUT_BYTES)
         transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        self.session = Session(self._server, self, self._server.add(self))
+        self.session = Session(self._server, self, next(self._server.connection_ids))
+        try:
+            self.slot = self._server.runtime.gate.connections.open("redis")
+        except Overloaded:
+            self._refuse(RedisError("ERR max number of clients reached"))
+            return
+        self._server.connections.add(self)
+        if self.session.origin.certificate_name:
+            self._is_alone = True
+            self._login = self._loop.create_task(self._log_in_by_certificate())
+
+    async def _log_in_by_certificate(self) -> None:
+        try:
+            await self.session.log_in_by_certificate()
+        except KvError as error:
+            self._refuse(error_reply(error, "auth", writes=False))
+        self._is_alone = False
+        self._schedule()
 
     def data_received(self, data: bytes) -> None:
         if not self._is_closing:
@@ -148,7 +178,7 @@ class Connection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Commands that were accepted continue, so that a transaction is not left with its locks."""
-        self._is_closing = self.has_ended = True
+        self._is_closing = self.has_ended = self._is_lost = True
         if self._stall_timer is not None:
             self._stall_timer.cancel()
         self._serve()
@@ -156,6 +186,8 @@ class Connection(asyncio.Protocol):
     # ── for commands and the server ──
 
     def push(self, reply: Reply) -> None:
+        if self._is_closing:
+            return
         self._answer(reply)
         self._pushed_bytes += len(self._queue[-1].reply or b"")
         if self._pushed_bytes + self.transport.get_write_buffer_size() > PUSHED_BYTES_MAX:
@@ -166,6 +198,10 @@ class Connection(asyncio.Protocol):
         """Accept no further commands, and close after the replies to the accepted ones."""
         self._is_closing = self.has_ended = True
         self._schedule()
+
+    def _refuse(self, error: RedisError) -> None:
+        self._answer(error)
+        self.close()
 
     def _abort(self, reason: str) -> None:
         if not self.transport.is_closing():
@@ -196,7 +232,9 @@ class Connection(asyncio.Protocol):
         if self.has_ended and not queue and (is_starved or self._is_closing):
             self.transport.close()
             self.session.reset()
-            self._server.remove(self)
+            if self._is_lost and self in self._server.connections:
+                self._server.connections.remove(self)
+                self.slot.close()
 
     def _accept_commands(self) -> bool:
         """Return whether all complete commands were accepted."""
@@ -208,8 +246,7 @@ class Connection(asyncio.Protocol):
             try:
                 words = self._parser.next_command(LIMITS if is_admitted else LIMITS_BEFORE_LOGIN)
             except ProtocolError as error:
-                self._answer(RedisError(f"ERR Protocol error: {error}"))
-                self.close()
+                self._refuse(RedisError(f"ERR Protocol error: {error}"))
                 return False
             if words is None:
                 return True
@@ -234,7 +271,7 @@ class Connection(asyncio.Protocol):
                 return self._abort("it sent an HTTP request; the HTTP API has another port")
             raise
         if not is_admitted and Flag.BEFORE_LOGIN not in command.flags:
-            raise RedisError(NO_AUTH)
+            raise session.refusal()
         if session.subscriptions and session.protocol == 2 and Flag.WHILE_SUBSCRIBED not in command.flags:
             raise RedisError(
                 f"ERR Can't execute '{command.name}': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT / RESET are "
@@ -307,6 +344,8 @@ class Connection(asyncio.Protocol):
         if replies and not self.transport.is_closing():
             data = b"".join(replies)
             self.transport.write(data)
+            if self.transport.get_write_buffer_size() > LIMITS_BEFORE_LOGIN.bytes and not self.session.is_admitted:
+                self._abort("it has not logged in, and reads no replies")
             fitting = WINDOW_BYTES * len(replies) // (len(data) + 1)
             self._window = max(WINDOW_MIN, min(fitting, self._window + len(replies) - 1, WINDOW_MAX))
 

@@ -9,7 +9,7 @@ from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.deadlines import timeout
 from kvstore.core.commands import StoredValue
 from kvstore.core.errors import KvError, TransactionConflict, TransactionExpired, WrongType
-from kvstore.gateway.redis.keys import Keys, TransactionKeys
+from kvstore.gateway.redis.keys import Keys, NoKeys, TransactionKeys
 from kvstore.gateway.redis.replies import WRONG_TYPE, RedisError, Reply
 from kvstore.gateway.redis.session import Session
 from kvstore.gateway.redis.table import Call, Command, Flag, find_command
@@ -49,6 +49,8 @@ class KeyTurns:
 async def run_command(session: Session, command: Command, words: list[bytes]) -> Reply:
     """Run a command of a connection. Raises RedisError or KvError."""
     arguments, keys, flags = words[command.name_words :], words[command.keys], command.flags
+    if Flag.BEFORE_LOGIN in flags:
+        return await command.run(Call(session, NoKeys()), *arguments)
     if Flag.TRANSACTION in flags or (Flag.MANY_KEYS in flags and len(keys) > 1):
         return await run_in_transaction(session, lambda call: command.run(call, *arguments), keys, Flag.WRITE in flags)
     return await command.run(Call(session, Keys(await session.open_database())), *arguments)
@@ -63,23 +65,26 @@ async def run_in_transaction(
     """
     database = await session.open_database()
     await database.require_leader()
-    is_committing = False
+    written: dict[int, bytes] | None = None
+    """Set while the attempt commits."""
 
     async def attempt(transaction: AsyncTransaction[bytes]) -> Reply:
-        nonlocal is_committing
-        is_committing = False
-        reply = await work(Call(session, TransactionKeys(database, transaction, writes)))
-        is_committing = True
+        nonlocal written
+        written, access = None, TransactionKeys(database, transaction, writes)
+        reply = await work(Call(session, access))
+        written = access.written
         return reply
 
     async with session.server.turns.turn((session.caller, database.name, key) for key in keys if writes):
         try:
             with timeout(TRANSACTION_S_MAX):
-                return await database.run_transaction(attempt, retries=RETRIES, timeout=TRANSACTION_S_MAX)
+                reply = await database.run_transaction(attempt, retries=RETRIES, timeout=TRANSACTION_S_MAX)
         except KvError as error:
-            if isinstance(error, TransactionExpired) or not (error.definite or is_committing):
+            if isinstance(error, TransactionExpired) or (written is None and not error.definite):
                 raise TransactionConflict(f"the transaction did not reach its commit: {error}") from error
             raise
+    database.written.update(written or {})
+    return reply
 
 
 async def run_nested(call: Call, words: list[bytes]) -> Reply:

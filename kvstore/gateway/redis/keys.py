@@ -7,6 +7,7 @@ import re
 from asyncio import Future, sleep
 from collections.abc import AsyncIterator
 from datetime import timedelta
+from itertools import count
 from typing import Any, Final
 
 from kvstore.client import codecs
@@ -52,27 +53,23 @@ class _ShortPages(ScanCursor):
 class Database(AsyncSpace[bytes]):
     """A keyspace as one connection uses it. Values are in their stored form."""
 
-    def __init__(self, client: AsyncClient, name: str) -> None:
+    def __init__(self, client: AsyncClient, name: str, written: dict[int, bytes]) -> None:
         super().__init__(client._runtime, name, b"", codecs.stored, client._options)
         self._client, self.name = client, name
-        self.written: dict[int, bytes] = {}
-        """A key of each partition that the connection has written to, for WAIT."""
-        self.was_cleared = False
-        """Whether it has written to unknown partitions."""
+        self.written = written
+        """A key of each partition in which a write of the connection was acknowledged, for WAIT."""
 
     async def route(self) -> Route:
         return await self._route(self._deadline(None))
 
-    async def require_leader(self) -> None:
-        """Raise WrongMode unless the keyspace has a leader."""
+    async def require_leader(self) -> Route:
+        """Return the route. Raises WrongMode unless the keyspace has a leader."""
         route = await self.route()
         if route.is_causal:
             raise WrongMode(
                 f"it needs a keyspace with a leader, and {self.name!r} is {route.info.mode}; nothing was done"
             )
-
-    def note_write(self, route: Route, key: bytes) -> None:
-        self.written[route.partition_of(key)] = key
+        return route
 
     def start_get(self, key: bytes) -> Future[Any] | None:
         """Start the read of a StoredValue without a coroutine, if nothing has to be awaited or refused."""
@@ -92,7 +89,6 @@ class Database(AsyncSpace[bytes]):
         fits = 0 < len(key) <= KEY_BYTES_MAX and len(stored) <= batcher.value_bytes_max
         if not fits or not runtime.in_flight_limit.try_acquire(1, len(key) + len(stored) + OPERATION_BYTES):
             return None
-        self.note_write(batcher.route, key)
         return batcher.add(_PUT, key, stored, 0, 0, runtime.clock() + self._options.timeout_s)
 
     async def _route(self, deadline: float) -> Route:
@@ -134,40 +130,52 @@ class Keys:
 
     async def put(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
         """Replace whatever the key holds by a string."""
-        route = await self._before_write(key)
+        route = await self.database.route()
         seen = await self.database.read(key) if route.is_causal else None
         await self.database.put(key, escape(value), context=seen, ttl=timedelta(milliseconds=ttl_ms) or None)
+        self._note_write(route, key)
 
     async def delete(self, key: bytes) -> bool:
         """Delete a key, and return whether it existed."""
-        await self._before_write(key)
-        return await self.database.delete(key)
+        route, existed = await self.database.route(), await self.database.delete(key)
+        self._note_write(route, key)
+        return existed
 
     async def edit(self, key: bytes, edit: Edit) -> EditResult:
         """Change a value or its expiry atomically; see `kvstore.core.edits`."""
-        await self.database.require_leader()
-        await self._before_write(key)
-        return await self.database.edit(key, edit)
+        route, result = await self.database.require_leader(), await self.database.edit(key, edit)
+        self._note_write(route, key)
+        return result
 
     async def clear(self) -> None:
         """Delete all keys, in several steps."""
-        await self.database.require_leader()
-        self.database.was_cleared = True
+        route = await self.database.require_leader()
         try:
             await self.database.delete_range(everything=True)
         except KvError as error:
             if error.facts.get("deleted") or error.facts.get("versions"):
                 raise OutcomeUnknown(f"a part of the keys was deleted: {error}") from error
             raise
+        keys: dict[int, bytes] = {}
+        numbers = count()
+        while len(keys) < len(route.groups):
+            key = b"%d" % next(numbers)
+            keys[route.group_of(key)] = key
+        self.database.written.update(keys)
 
     def scan_keys(self, start: bytes = b"", end: bytes = b"", limit: int | None = None) -> AsyncIterator[bytes]:
         """Return the keys from `start` to before `end`, in order."""
         return self.database.scan(start=start, end=end, limit=limit, keys_only=True)
 
-    async def _before_write(self, key: bytes) -> Route:
-        route = await self.database.route()
-        self.database.note_write(route, key)
-        return route
+    def _note_write(self, route: Route, key: bytes) -> None:
+        self.database.written[route.group_of(key)] = key
+
+
+class NoKeys(Keys):
+    """For commands that are allowed before a login, when there is no database."""
+
+    def __init__(self) -> None:
+        pass
 
 
 class TransactionKeys(Keys):
@@ -178,6 +186,8 @@ class TransactionKeys(Keys):
         self.transaction, self._writes = transaction, writes
         self._rows: dict[bytes, StoredValue | None] = {}
         """Keys that were read and not written since."""
+        self.written: dict[int, bytes] = {}
+        """Added to `Database.written` after the commit."""
         self._calls = self._bytes_read = 0
 
     def within(self, database: Database) -> "TransactionKeys":
@@ -219,10 +229,10 @@ class TransactionKeys(Keys):
     def scan_keys(self, start: bytes = b"", end: bytes = b"", limit: int | None = None) -> AsyncIterator[bytes]:
         return self.transaction.scan(start=start, end=end, limit=limit, keys_only=True)
 
-    async def _before_write(self, key: bytes) -> Route:
+    async def _before_write(self, key: bytes) -> None:
         self._rows.pop(key, None)
+        self.written[(await self.database.route()).group_of(key)] = key
         await self._count(None)
-        return await super()._before_write(key)
 
     async def _count(self, value: bytes | None) -> None:
         """Bound the size of the reply, and let the node run between calls that need no request."""

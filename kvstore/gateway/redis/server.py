@@ -6,7 +6,7 @@ from itertools import count
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
-from prometheus_client import Counter, Gauge
+from prometheus_client import Counter
 
 from kvstore.core.errors import ConfigError
 from kvstore.gateway.redis.replies import ERROR_WORDS
@@ -35,7 +35,7 @@ class RedisServer:
         self.connections: set[Connection] = set()
         self.started = monotonic()
         self.cursors: CursorCache = {}
-        self._numbers = count(1)
+        self.connection_ids = count(1)
         self._listener: asyncio.Server | TlsListener | None = None
         registry = runtime.metrics.registry
         self.command_seconds = Durations(
@@ -44,8 +44,7 @@ class RedisServer:
         self._errors = Counter("kvstore_redis_errors", "Error replies, by first word.", ["code"], registry=registry)
         for word in ERROR_WORDS:
             self._errors.labels(word)
-        connections = Gauge("kvstore_redis_connections", "Open connections of Redis clients.", registry=registry)
-        connections.set_function(lambda: len(self.connections))
+        runtime.gate.watch(self._close_lost_logins)
 
     @cached_property
     def turns(self) -> "KeyTurns":
@@ -75,13 +74,10 @@ class RedisServer:
 
         return Connection(self)
 
-    def add(self, connection: "Connection") -> int:
-        """Register a connection, and return its id."""
-        self.connections.add(connection)
-        return next(self._numbers)
-
-    def remove(self, connection: "Connection") -> None:
-        self.connections.discard(connection)
+    def _close_lost_logins(self) -> None:
+        for connection in self.connections:
+            if connection.session.has_lost_login:
+                connection.close()
 
     def count_error(self, text: str) -> None:
         word = text.partition(" ")[0]
@@ -89,6 +85,7 @@ class RedisServer:
 
     async def close(self) -> None:
         """Stop listening, answer the commands that are running, and close all connections."""
+        self.runtime.gate.unwatch(self._close_lost_logins)
         if self._listener is not None:
             self._listener.close()
         for connection in self.connections:

@@ -4,9 +4,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvstore.client.aio.client import AsyncClient
+from kvstore.core.rights import NO_RIGHTS
 from kvstore.gateway.redis.keys import Database
-from kvstore.gateway.redis.replies import Reply
+from kvstore.gateway.redis.replies import NO_AUTH, RedisError, Reply
+from kvstore.server.access.authentication import Credentials
 from kvstore.server.access.caller import Caller
+from kvstore.server.tls.origin import origin_of
 
 if TYPE_CHECKING:
     from kvstore.gateway.redis.connection import Connection
@@ -36,6 +39,7 @@ class Session:
 
     def __init__(self, server: "RedisServer", connection: "Connection", number: int) -> None:
         self.server, self.connection, self.id = server, connection, number
+        self.origin = origin_of(connection.transport)
         self.caller = server.runtime.gate.anonymous
         self.protocol = 2
         self.labels: dict[str, bytes] = {"name": b"", "lib-name": b"", "lib-ver": b""}
@@ -43,18 +47,24 @@ class Session:
         self.database: Database | None = None
         """The selected database, once it was used."""
         self.databases: dict[str, Database] = {}
-        """All that were used."""
+        """All that were used since the login."""
+        self.written: dict[str, dict[int, bytes]] = {}
+        """`Database.written` of each keyspace."""
         self.multi: OpenMulti | None = None
         self.watched: dict[tuple[str, bytes], WatchedKey] = {}
         """By keyspace and key."""
         self.subscriptions = 0
         self.on_reset: list[Callable[[], None]] = []
-        """Called once, at RESET or when the connection closes."""
+        """Called once, at RESET, at a login as another user, or when the connection closes."""
 
     @property
     def is_admitted(self) -> bool:
         """Whether the connection has logged in, or need not."""
-        return self.server.runtime.gate is not None
+        return self.caller.rights is not NO_RIGHTS
+
+    def refusal(self) -> RedisError:
+        """Return the error for a connection that is not admitted."""
+        return RedisError(NO_AUTH if self.caller.is_refused else "LOADING the node does not know its cluster yet")
 
     async def client(self) -> AsyncClient:
         """Return the client with the rights of this connection."""
@@ -68,15 +78,34 @@ class Session:
 
     async def database_named(self, keyspace: str) -> Database:
         client = await self.client()
-        return self.databases.get(keyspace) or self.databases.setdefault(keyspace, Database(client, keyspace))
+        if keyspace not in self.databases:
+            self.databases[keyspace] = Database(client, keyspace, self.written.setdefault(keyspace, {}))
+        return self.databases[keyspace]
 
     def select(self, keyspace: str) -> None:
         self.keyspace, self.database = keyspace, None
 
-    def log_in(self, caller: Caller) -> None:
-        """Continue as this caller. Raises Overloaded if the user has too many connections."""
-        if caller != self.caller:
+    async def log_in(self, credentials: Credentials) -> None:
+        """Continue as the user of these credentials. Raises Unauthenticated, Overloaded or NotReady."""
+        self._continue_as(await self.server.runtime.gate.authenticate(credentials, self.origin.address))
+
+    async def log_in_by_certificate(self) -> None:
+        """Continue as the user that the client's certificate names, or else without a login. Raises Overloaded."""
+        gate, name = self.server.runtime.gate, self.origin.certificate_name
+        self._continue_as(gate.anonymous)
+        if (access := gate.authenticator.access) is not None and name in access.users:
+            await self.log_in(Credentials(certificate_name=name))
+
+    def _continue_as(self, caller: Caller) -> None:
+        if caller is not self.caller:
+            self.connection.slot.assign(caller)
+            self._end_subscriptions()
             self.caller, self.database, self.databases = caller, None, {}
+
+    @property
+    def has_lost_login(self) -> bool:
+        """Whether the login has ended, or has become necessary after the connection has used data."""
+        return self.caller.is_refused and bool(self.caller.name or self.databases or self.subscriptions)
 
     def push(self, reply: Reply) -> None:
         """Send a message that answers no command, after the replies that are due."""
@@ -85,5 +114,8 @@ class Session:
     def reset(self) -> None:
         """End MULTI, watches and subscriptions."""
         self.multi, self.watched = None, {}
+        self._end_subscriptions()
+
+    def _end_subscriptions(self) -> None:
         while self.on_reset:
             self.on_reset.pop()()

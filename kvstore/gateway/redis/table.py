@@ -60,11 +60,16 @@ class Call(NamedTuple):
 
 
 Handler = Callable[..., Awaitable[Reply]]
-Shortcut = tuple[Callable[["Database", list[bytes]], Future[Any] | None], Callable[[Any], Reply]]
-"""A function that starts the usual form of a command without a task, or returns None; and one that turns the result of
-its future into the reply.
-"""
 H = TypeVar("H", bound=Handler)
+
+
+class Shortcut(NamedTuple):
+    """Runs the usual form of a frequent command without a task."""
+
+    start: Callable[["Database", list[bytes]], Future[Any] | None]
+    """Gets the words, and returns None if the command has to run as usual."""
+    finish: Callable[["Database", list[bytes], Any], Reply]
+    """Gets the words and the result of the future."""
 
 
 @dataclass(slots=True)

@@ -71,15 +71,18 @@ def test_a_pipeline_shares_log_entries_and_reads_its_own_writes(nodes, redis):
     assert redis.pipeline([*(f"SET new{i} 1" for i in range(10)), "DBSIZE", "SET last 1"])[10] == 1910
 
 
-def test_a_client_that_reads_no_replies_holds_back_only_itself(nodes, redis):
+def test_a_client_that_reads_no_replies_holds_back_only_itself(nodes, monkeypatch):
+    monkeypatch.setattr(connection, "OUTPUT_BYTES", 1 << 20)
+    monkeypatch.setattr(connection, "WINDOW_BYTES", 1 << 20)
+    redis = nodes.connect()
     value, number = b"x" * 100_000, redis("CLIENT ID")
     redis("SET", "large", value)
-    redis.send(packed("GET", "large") * 400 + packed("SET", "end", "1"))
+    redis.send(packed("GET", "large") * 150 + packed("SET", "end", "1"))
     (slow,) = (each for each in list(server_of(nodes).connections) if each.session.id == number)
     wait_until(lambda: slow.transport.get_write_buffer_size() > connection.OUTPUT_BYTES)
     assert nodes.connect()("GET end") is None
     assert slow.transport.get_write_buffer_size() < connection.OUTPUT_BYTES + 2 * connection.WINDOW_BYTES
-    assert all(redis.reply() == value for _ in range(400)) and redis.reply() == b"OK"
+    assert all(redis.reply() == value for _ in range(150)) and redis.reply() == b"OK"
 
 
 def test_a_client_that_only_sends_is_disconnected(nodes, redis, monkeypatch):

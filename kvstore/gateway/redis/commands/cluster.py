@@ -17,7 +17,6 @@ from kvstore.client.options import Acks
 from kvstore.client.rpc.routing import Route
 from kvstore.core.errors import DeadlineExceeded, PreconditionFailed, Unavailable
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import GroupId
 from kvstore.core.versions import Version
 from kvstore.gateway.redis.keys import Database
 from kvstore.gateway.redis.replies import OK, RedisError, Reply
@@ -169,12 +168,12 @@ async def _reaches_all(database: Database, route: Route, seconds: float) -> bool
     Each log gets a delete whose condition cannot hold. It is answered when all replicas have it, and thus all before.
     """
 
-    async def confirm(partition: int, key: bytes) -> None:
-        impossible = Version(route.timeline, GroupId(route.group_of(key)), Stamp(1))
+    async def confirm(group: int, key: bytes) -> None:
+        impossible = Version(route.timeline, route.group_of(key), Stamp(1))
         try:
             await database.erase(key, if_version=impossible, acks="all", timeout=seconds)
         except PreconditionFailed:
-            del database.written[partition]
+            del database.written[group]
 
     pending = [confirm(*each) for each in database.written.items()]
     for error in await asyncio.gather(*pending, return_exceptions=True):
@@ -187,7 +186,7 @@ async def _disks_of(call: Call, database: Database, wanted: int, deadline: float
     """Return a number of disks that have all acknowledged writes of the connection to this database."""
     route = await database.route()
     known = _disks_at_reply(route)
-    if known >= wanted or route.is_causal or database.was_cleared:
+    if known >= wanted or route.is_causal:
         return known
     while (left_s := min(deadline - monotonic(), ROUND_S_MAX)) > 0 and not call.session.connection.has_ended:
         began = monotonic()
@@ -203,7 +202,7 @@ async def wait(call: Call, replicas: bytes, timeout: bytes) -> Reply:
     if timeout_ms < 0:
         raise RedisError("ERR timeout is negative")
     deadline = monotonic() + timeout_ms / 1000 if timeout_ms else inf
-    databases = [each for each in call.session.databases.values() if each.written or each.was_cleared]
+    databases = [await call.session.database_named(name) for name, keys in call.session.written.items() if keys]
     return min([await _disks_of(call, each, wanted + 1, deadline) for each in databases or [call.keys.database]]) - 1
 
 

@@ -5,7 +5,7 @@ from typing import Final
 
 from kvstore.core.errors import Unauthenticated
 from kvstore.gateway.redis.keys import NUMBERED
-from kvstore.gateway.redis.replies import NO_AUTH, OK, RedisError, Reply, shown
+from kvstore.gateway.redis.replies import OK, RedisError, Reply, shown
 from kvstore.gateway.redis.session import Session
 from kvstore.gateway.redis.table import Call, Flag, command, integer_of
 from kvstore.server.access.authentication import Credentials
@@ -40,7 +40,7 @@ async def reset(call: Call) -> Reply:
     session.reset()
     session.protocol, session.labels["name"] = 2, b""
     session.select("redis-0")
-    session.log_in(session.server.runtime.gate.anonymous)
+    await session.log_in_by_certificate()
     return "RESET"
 
 
@@ -49,9 +49,7 @@ async def _log_in(session: Session, user: bytes, secret: bytes) -> None:
     try:
         name, text = user.decode(), secret.decode()
         is_token = text.startswith("kvt_") and name in ("", "default")
-        credentials = Credentials(token=text) if is_token else Credentials(name or "default", text)
-        address = session.connection.transport.get_extra_info("peername")[0]
-        session.log_in(await session.server.runtime.gate.authenticate(credentials, address))
+        await session.log_in(Credentials(token=text) if is_token else Credentials(name or "default", text))
     except (Unauthenticated, UnicodeDecodeError):
         raise RedisError("WRONGPASS invalid username-password pair or user is disabled.") from None
 
@@ -80,7 +78,7 @@ async def hello(call: Call, version: bytes | None = None, *options: bytes) -> Re
     if login is not None:
         await _log_in(session, *login)
     if not session.is_admitted:
-        raise RedisError(f"{NO_AUTH} Use AUTH first, or HELLO <proto> AUTH <user> <pass>")
+        raise session.refusal()
     session.protocol, session.labels["name"] = protocol, name
     return {
         b"server": b"redis",
@@ -129,8 +127,7 @@ async def client_info(call: Call) -> Reply:
     numbered = NUMBERED.fullmatch(session.keyspace)
     facts = {
         "id": session.id,
-        "addr": "{}:{}".format(*session.connection.transport.get_extra_info("peername")),
-        "laddr": "{}:{}".format(*session.connection.transport.get_extra_info("sockname")),
+        "addr": session.origin.address,
         **{name: label.decode() for name, label in session.labels.items()},
         "db": numbered[1] if numbered else -1,
         "keyspace": session.keyspace,

@@ -20,8 +20,8 @@ CURSOR_BITS: Final = 53
 CURSORS_KEPT: Final = 4096
 COUNT_MAX: Final = 2_000
 KEYS_MAX: Final = 100_000
-CursorCache = dict[tuple[str, int], bytes]
-"""The key of a cursor in a keyspace, oldest first."""
+CursorCache = dict[tuple[str, str, int], bytes]
+"""The key of each cursor, by user and keyspace, oldest first."""
 
 
 def cursor_of(key: bytes) -> int:
@@ -30,7 +30,7 @@ def cursor_of(key: bytes) -> int:
 
 async def _find_cursor(call: Call, cursor: int, prefix: bytes) -> tuple[bytes, int]:
     """Return the key at which a scan continues, and the number of keys that were read to find it."""
-    known = call.session.server.cursors.get((call.keys.database.name, cursor))
+    known = call.session.server.cursors.get((call.session.caller.name, call.keys.database.name, cursor))
     if known is not None and known.startswith(prefix):
         return known, 0
     passed = 0
@@ -45,7 +45,7 @@ def _keep_cursor(call: Call, key: bytes) -> int:
     cursors = call.session.server.cursors
     if len(cursors) >= CURSORS_KEPT:
         del cursors[next(iter(cursors))]
-    cursors[call.keys.database.name, cursor_of(key)] = key
+    cursors[call.session.caller.name, call.keys.database.name, cursor_of(key)] = key
     return cursor_of(key)
 
 

@@ -8,11 +8,12 @@ from kvstore.core.commands import StoredValue
 from kvstore.core.edits import Append, Assign, Expire, Increment, IncrementFloat, Take
 from kvstore.core.errors import NotANumber, NumberOutOfRange, WrongType
 from kvstore.core.typed_values import escape, string_of
+from kvstore.core.versions import Version
 from kvstore.gateway.redis.commands.expiry import UNITS_MS, Expiry, expiry_of
 from kvstore.gateway.redis.execution import read_all
 from kvstore.gateway.redis.keys import Database
 from kvstore.gateway.redis.replies import NOT_AN_INTEGER, OK, SYNTAX, RedisError, Reply
-from kvstore.gateway.redis.table import ALL_KEYS, Call, Flag, arity_error, command, integer_of
+from kvstore.gateway.redis.table import ALL_KEYS, Call, Flag, Shortcut, arity_error, command, integer_of
 
 # ── reads ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -21,7 +22,10 @@ def _string_in(row: StoredValue | None) -> bytes | None:
     return None if row is None else string_of(row.value)
 
 
-@command("GET", Flag.READ, shortcut=(lambda database, words: database.start_get(words[1]), _string_in))
+_GET = Shortcut(lambda database, words: database.start_get(words[1]), lambda database, words, row: _string_in(row))
+
+
+@command("GET", Flag.READ, shortcut=_GET)
 async def get(call: Call, key: bytes) -> Reply:
     return _string_in(await call.keys.read(key))
 
@@ -59,6 +63,11 @@ def _start_set(database: Database, words: list[bytes]) -> Future[Any] | None:
     return database.start_put(words[1], escape(words[2])) if len(words) == 3 else None
 
 
+def _finish_set(database: Database, words: list[bytes], version: Version) -> Reply:
+    database.written[version.group] = words[1]
+    return OK
+
+
 def _parse_options(
     call: Call, name: str, words: Sequence[bytes], switches: Collection[bytes]
 ) -> tuple[set[bytes], Expiry]:
@@ -75,7 +84,7 @@ def _parse_options(
     return given, expiry_of(call, name, unit, time) if unit else Expiry()
 
 
-@command("SET", Flag.WRITE, shortcut=(_start_set, lambda version: OK))
+@command("SET", Flag.WRITE, shortcut=Shortcut(_start_set, _finish_set))
 async def set_(call: Call, key: bytes, value: bytes, *options: bytes) -> Reply:
     given, expiry = _parse_options(call, "set", options, (b"NX", b"XX", b"GET", b"KEEPTTL"))
     if given <= {b"EX", b"PX"}:
