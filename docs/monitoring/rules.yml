@@ -110,6 +110,19 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from its peers by {{ $value | humanizeDuration }}"
           action: Check the time synchronization of this machine.
+      - alert: KvstoreCertificateExpires
+        expr: kvstore_tls_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days"
+          action: Renew it with `kvstore cert --renew`, or replace the CA.
+      - alert: KvstoreCertificateNotLoaded
+        expr: kvstore_tls_reload_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its certificate files, and would not start with them"
+          action: Run `kvstore status`, which shows the cause.
       - alert: KvstoreFileDescriptorsNearlyUsed
         expr: process_open_fds{job="kvstore"} / process_max_fds{job="kvstore"} > 0.8
         for: 5m

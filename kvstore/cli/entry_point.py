@@ -29,6 +29,7 @@ from kvstore.cli.terminal import Terminal
 from kvstore.cli.verbs import (
     alter,
     backup,
+    cert,
     conflicts,
     crdt,
     data,
@@ -71,6 +72,7 @@ COMMANDS = (
     *keyspaces.COMMANDS,
     *alter.COMMANDS,
     *nodes.COMMANDS,
+    *cert.COMMANDS,
     *local.COMMANDS,
     *backslash.COMMANDS,
     *meta.COMMANDS,

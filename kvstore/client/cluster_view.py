@@ -123,6 +123,8 @@ class ClusterView:
     offline_leaders: tuple[OfflineLeaderView, ...] = ()
     problems: tuple[tuple[str, str], ...] = field(default=())
     """(reporting node, problem), without duplicates."""
+    node_warnings: tuple[str, ...] = ()
+    """What nodes report about their certificates and listeners, each with its node."""
     keyspaces: int = 0
     moves: tuple[Mapping[str, Any], ...] = ()
     """The changes of replicas in progress, as in a node's report."""
@@ -143,6 +145,7 @@ class ClusterView:
         return (
             [TWO_NODES] * (self.members == 2)
             + [lacking] * bool(self.lacking_replicas)
+            + list(self.node_warnings)
             + [
                 f"{name} uses {used / quota:.0%} of its quota" + ": only deletes are accepted" * (used >= quota)
                 for name, used, quota in self.quotas
@@ -204,6 +207,7 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
         timeline=int(newest.get("timeline", 0)),
         offline_leaders=tuple(_offline_leaders(answered)),
         problems=tuple(_problems(reports)),
+        node_warnings=tuple(f"{each['node']}: {text}" for each in answered for text in each.get("warnings", ())),
         keyspaces=newest.get("keyspaces")
         or len({each.keyspace for each in partitions if each.group != METADATA_GROUP}),
     )

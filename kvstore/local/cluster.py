@@ -116,6 +116,8 @@ class ProcessCluster:
             _assign_redis_addresses(nodes, topology.ports.redis if ports == "base" else 0)
         record = ClusterRecord(topology.name, time.time(), keep, register, list(command), nodes)
         try:
+            if topology.tls:
+                cluster_files.write_certificates(home, record)
             write_node_files(home, record, topology.settings)
         except ConfigError:
             _remove(home, record)
@@ -214,7 +216,7 @@ class ProcessCluster:
             [_find(record, n) for n in nodes] if nodes is not None else [n for n in record.nodes if not n.put_down]
         )
         allowance = AwakeTimeout(seconds)
-        while waiting := [node for node in waiting if not (_is_alive(node) and is_ready(node.http))]:
+        while waiting := [node for node in waiting if not (_is_alive(node) and is_ready(node.http, ca=node.ca))]:
             for node in waiting:
                 if not _is_alive(node) and self.node(node.id).is_removed:
                     return self.wait_ready([other.id for other in waiting if other is not node], seconds)
@@ -222,7 +224,7 @@ class ProcessCluster:
                     raise NotReady(self._error_text(node, "ended before it was ready"), node=node.id)
             if allowance.is_exceeded:
                 node = waiting[0]
-                problem = f"was not ready after {seconds:g} s ({readiness_problem(node.http)})"
+                problem = f"was not ready after {seconds:g} s ({readiness_problem(node.http, ca=node.ca)})"
                 raise NotReady(self._error_text(node, problem), node=node.id)
             time.sleep(READY_POLL_S)
         if record.registered:
@@ -231,7 +233,7 @@ class ProcessCluster:
     def _register_timeline(self) -> None:
         """Store the timeline, so that clients detect another cluster of the same name on the same ports."""
         for node in self.record.nodes:
-            if node.listens and (status := status_of(node.http)) and status.get("timeline"):
+            if node.listens and (status := status_of(node.http, ca=node.ca)) and status.get("timeline"):
                 with self._locked_record() as record:
                     record.timeline = status["timeline"]
                 return
@@ -453,7 +455,9 @@ class ProcessCluster:
 
         fault_store.on_process_start(self.folder, node.id)
         command = [*node.enter, *(node.command or record.command), str(config_file(self.folder, node.id))]
-        start(command, log_file(self.folder, node.id), environment(), write_down)
+        # not in the file, which older versions would refuse
+        insecure = {} if node.client.startswith(f"{HOST}:") else {"KVSTORE_NODE_INSECURE": "true"}
+        start(command, log_file(self.folder, node.id), environment() | insecure, write_down)
 
 
 def environment() -> dict[str, str]:

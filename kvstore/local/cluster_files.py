@@ -13,6 +13,7 @@ The other files are written here:
 
     FOLDER/cluster.json                     ClusterRecord; changed under a lock on FOLDER/cluster.lock
     FOLDER/faults.json                      the injected faults; each node also has its part in its folder
+    FOLDER/certs/                           with TLS: the CA, and one certificate for all nodes
     FOLDER/n1/node.toml, node.log, data/    one folder per node
     RUNTIME/NAME.json                       registration until `down`, read by clients and `kvstore local`
     STATE/NAME.json                         registration of a cluster whose data is kept, running or not
@@ -35,6 +36,7 @@ from errno import EDQUOT, ENOSPC
 from itertools import count
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, get_type_hints
+from urllib.parse import quote
 
 import msgspec
 from msgspec import Meta
@@ -59,6 +61,7 @@ from kvstore.server.config_file import read_text
 
 FORMAT = 1
 STATE, LOCK, FAULTS, WATCHDOG_LOG = "cluster.json", "cluster.lock", "faults.json", "warden.log"
+CERTIFICATES, CERTIFICATE_DAYS = "certs", 3_650
 
 
 class NodeRecord(msgspec.Struct):
@@ -82,6 +85,8 @@ class NodeRecord(msgspec.Struct):
     """The addresses at which it joined; empty for a founder."""
     is_removed: bool = False
     """Whether the cluster has removed it."""
+    ca: str = ""
+    """The file of its CA; empty without TLS."""
     redis: str = ""
     """The address for Redis clients; empty if the node has none."""
 
@@ -112,12 +117,14 @@ class ClusterRecord(msgspec.Struct):
 
     @property
     def url(self) -> str:
-        return "kv://" + ",".join(node.client for node in self.nodes if not node.is_removed)
+        addresses, ca = ",".join(node.client for node in self.nodes if not node.is_removed), self.nodes[0].ca
+        return f"kvs://{addresses}/?ca={quote(ca)}" if ca else f"kv://{addresses}"
 
     @property
     def redis_url(self) -> str:
         """The URL of the first member for Redis clients; empty if there is none."""
-        return next((f"redis://{node.redis}" for node in self.nodes if node.redis and not node.is_removed), "")
+        scheme = "rediss" if self.nodes[0].ca else "redis"
+        return next((f"{scheme}://{node.redis}" for node in self.nodes if node.redis and not node.is_removed), "")
 
     @property
     def alive(self) -> list[Process]:
@@ -280,6 +287,16 @@ def data_folder(folder: Path, node: str) -> Path:
     return folder / node / "data"
 
 
+def write_certificates(folder: Path, record: ClusterRecord) -> None:
+    """Make a CA and a certificate that all nodes share, and give it to them."""
+    from kvstore.tls.certificate_folder import make_certificates
+
+    hosts = [node.client.rpartition(":")[0] for node in record.nodes]
+    make_certificates(folder / CERTIFICATES, {"local": hosts}, (), CERTIFICATE_DAYS)
+    for node in record.nodes:
+        node.ca = str(folder / CERTIFICATES / "ca.pem")
+
+
 def write_node_files(folder: Path, record: ClusterRecord, settings: Mapping[str, Mapping[str, Any]]) -> None:
     """Write a folder and a configuration file for every node. Raises ConfigError if the settings are inconsistent."""
     for node in record.nodes:
@@ -318,6 +335,7 @@ def add_node(folder: Path, record: ClusterRecord, name: str | None, zone: str | 
     seeds = [node.client for node in sorted(members, key=lambda node: not node.listens)]
     added = NodeRecord(name, zone or min(zones, key=zones.__getitem__), client, http, peer, join=seeds)
     added.redis = redis if record.redis_url else ""
+    added.ca = record.nodes[0].ca
     tables = tomllib.loads(read_text(config_file(folder, names[0])))
     _write_node_file(folder, record, added, {section: tables[section] for section in SETTINGS if section in tables})
     record.nodes.append(added)
@@ -335,6 +353,9 @@ def _node_toml(record: ClusterRecord, node: NodeRecord, settings: Mapping[str, M
     }  # needed by fault_injector.py
     listen = {"listen": {"redis": node.redis}} if node.redis else {}
     tables = {"node": {"id": node.id, "zone": node.zone, "data": "./data"}, **listen, **settings}
+    if node.ca:
+        files = {"ca": "ca.pem", "cert": "node-local.pem", "key": "node-local.key"}
+        tables["tls"] = {key: f"../{CERTIFICATES}/{name}" for key, name in files.items()}
     head = f"# Node {node.id} of the local cluster {record.name}, written by `kvstore local`.\n"
     cluster = ["[cluster]", f"id = {_value(record.name)}", "nodes = [", *(f"  {line}," for line in members), "]\n"]
     if node.join:
@@ -361,6 +382,7 @@ def created_files(folder: Path, nodes: Sequence[str]) -> list[Path]:
     return [
         *(folder / node for node in nodes),
         *unfinished,
+        *([folder / CERTIFICATES] if (folder / CERTIFICATES / "node-local.pem").exists() else []),
         *(folder / name for name in (WATCHDOG_LOG, FAULTS, STATE, LOCK)),
     ]
 
@@ -456,6 +478,7 @@ class Topology:
     ports: BasePorts = field(default_factory=BasePorts)
     settings: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     """Tables for every node's configuration, by section."""
+    tls: bool = False
 
     def __post_init__(self) -> None:
         """Check the fields. Raises ConfigError."""

@@ -43,13 +43,14 @@ def up(
     port: int | None = None,
     settings: Mapping[str, Mapping[str, Any]] | None = None,
     command: Sequence[str] = NODE_COMMAND,
+    tls: bool = False,
 ) -> ProcessCluster:
     """Start a cluster that outlives this process, and return it when every node is ready.
 
     `file` is a cluster file and replaces `n`; `name` replaces the name in the file. With `dir`, or with `keep`, the
     data is kept after `down`, in that folder or in one in the user's state folder; the same `name` or `dir` starts the
     cluster again. Otherwise `down` removes the data. `port` is the first node's port for clients; the other ports
-    follow from it. Without it, other ports are used if the usual ones are taken.
+    follow from it. Without it, other ports are used if the usual ones are taken. With `tls` the cluster gets a CA.
 
     Raises ConfigError, InvalidRequest if the name is taken (also by a cluster whose nodes have all ended) or a port is,
     and NotReady if a node does not start.
@@ -60,6 +61,8 @@ def up(
     _check_name(topology.name, kept)
     if kept is not None and port is not None:
         raise InvalidRequest(f"the data in {kept} belongs to a cluster that has its ports: start it without --port")
+    if kept is not None and tls and not ProcessCluster(kept).record.nodes[0].ca:
+        raise InvalidRequest(f"the data in {kept} belongs to a cluster without TLS: choose another name")
     if kept is not None:
         return _restart(kept, topology if file is not None else None)
     if port is not None:
@@ -67,7 +70,7 @@ def up(
         _check_free(topology)
     folder = Path(dir) if dir is not None else cluster_files.state_folder() / topology.name if keep else None
     return ProcessCluster.create(
-        topology,
+        replace(topology, tls=tls),
         folder=folder,
         keep=folder is not None,
         ports="free" if _has_port_conflict(topology) else "base",
@@ -301,10 +304,10 @@ def status(cluster: ProcessCluster, timeout_s: float = PROBE_S_MAX) -> LocalClus
 
 def _status_of_node(node: NodeRecord, timeout_s: float) -> LocalNodeStatus:
     state = state_of(node)
-    document = status_of(node.http, timeout_s) if state == "up" else None
+    document = status_of(node.http, timeout_s, node.ca) if state == "up" else None
     if state == "up" and document is None:
         state = "mute"
-    elif state == "up" and not is_ready(node.http, timeout_s):
+    elif state == "up" and not is_ready(node.http, timeout_s, node.ca):
         state = "starting"
     pid = node.process.pid if node.process is not None and node.process.is_alive else 0
     return LocalNodeStatus(node.id, node.zone, state, node.since, node.client, node.http, pid, document, node.redis)

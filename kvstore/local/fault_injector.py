@@ -33,7 +33,7 @@ from kvstore.core.ids import GroupId
 from kvstore.local import member_changes
 from kvstore.local.cluster_files import NodeRecord
 from kvstore.local.injected_faults import InjectedFaults
-from kvstore.local.member_changes import CHANNEL_OPTIONS
+from kvstore.local.member_changes import channel_to
 from kvstore.placement.cluster_plan import Leave, Replace
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE, locked
 from kvstore.sim import faults as sim_faults
@@ -59,12 +59,7 @@ def set_faults(
     have received their faults.
     """
     with ExitStack() as stack:
-        stubs = {
-            node.id: testing_pb2_grpc.TestingStub(
-                stack.enter_context(grpc.insecure_channel(node.client, CHANNEL_OPTIONS))
-            )
-            for node in nodes
-        }
+        stubs = {node.id: testing_pb2_grpc.TestingStub(stack.enter_context(channel_to(node))) for node in nodes}
 
         def call(node: NodeRecord) -> "grpc.Future[pb.FaultsSet]":
             set_faults: Any = stubs[node.id].SetFaults
@@ -113,7 +108,7 @@ def transfer_leader(nodes: Sequence[NodeRecord], group: GroupId, to: str) -> Non
     request = admin_pb2.TransferLeaderRequest(group=group, to=to)
     refusals = []
     for node in nodes:
-        with grpc.insecure_channel(node.client, CHANNEL_OPTIONS) as channel:
+        with channel_to(node) as channel:
             try:
                 admin_pb2_grpc.AdminStub(channel).TransferLeader(request, timeout=_ATTEMPT_S_MAX)
                 return

@@ -9,12 +9,20 @@ import msgspec
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.local.cluster_files import NodeRecord
 from kvstore.placement.cluster_plan import ClusterPlan, Leave, Replace
+from kvstore.tls.certificates import TlsFiles
+from kvstore.tls.channels import credentials_of
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1.admin_pb2_grpc import AdminStub
 
 TIMEOUT_S = 1.0
 CHANNEL_OPTIONS = [("grpc.enable_http_proxy", 0)]
 """Without this option gRPC sends even loopback calls through the proxy that `http_proxy` names."""
+
+
+def channel_to(node: NodeRecord) -> grpc.Channel:
+    if node.ca:
+        return grpc.secure_channel(node.client, credentials_of(TlsFiles(node.ca).load()), CHANNEL_OPTIONS)
+    return grpc.insecure_channel(node.client, CHANNEL_OPTIONS)
 
 
 def move_replicas(nodes: Sequence[NodeRecord], group: GroupId, replicas: Sequence[NodeId]) -> None:
@@ -52,6 +60,6 @@ def _at_any_node(nodes: Sequence[NodeRecord], calls: Callable[[AdminStub], objec
     """Make the calls at one running node after the other, until all of them succeed."""
     for node in nodes:
         if node.listens:
-            with grpc.insecure_channel(node.client, CHANNEL_OPTIONS) as channel, suppress(grpc.RpcError):
+            with channel_to(node) as channel, suppress(grpc.RpcError):
                 calls(AdminStub(channel))
                 return

@@ -11,14 +11,15 @@ import signal
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from http.client import HTTPConnection, HTTPException, HTTPResponse
+from http.client import HTTPException, HTTPResponse
 from pathlib import Path
 from subprocess import STDOUT, Popen
 from typing import Any
 
 import msgspec
 
-from kvstore.node.config_schema import split_address
+from kvstore.tls.certificates import TlsFiles
+from kvstore.tls.https import http_connection
 
 POLL_S = 0.005
 SUSPENDED_S_MIN = 30.0
@@ -174,33 +175,33 @@ class AwakeTimeout:
 PROBE_S_MAX = 2.0
 
 
-def is_ready(address: str, timeout_s: float = PROBE_S_MAX) -> bool:
+def is_ready(address: str, timeout_s: float = PROBE_S_MAX, ca: str = "") -> bool:
     """Return whether the node can serve; False if it does not answer."""
-    return readiness_problem(address, timeout_s) is None
+    return readiness_problem(address, timeout_s, ca) is None
 
 
-def readiness_problem(address: str, timeout_s: float = PROBE_S_MAX) -> str | None:
+def readiness_problem(address: str, timeout_s: float = PROBE_S_MAX, ca: str = "") -> str | None:
     """Return the reason why the node cannot serve, as reported by it, or None if it can."""
     try:
-        with _get(address, "/readyz", timeout_s) as reply:
+        with _get(address, "/readyz", timeout_s, ca) as reply:
             return None if reply.status == 200 else reply.read().decode(errors="replace").strip()
     except (OSError, HTTPException) as error:
         return f"no answer on http port: {error}"
 
 
-def status_of(address: str, timeout_s: float = PROBE_S_MAX) -> dict[str, Any] | None:
+def status_of(address: str, timeout_s: float = PROBE_S_MAX, ca: str = "") -> dict[str, Any] | None:
     """Return the node's /api/v1/status, or None if there is no valid answer."""
     try:
-        with _get(address, "/api/v1/status", timeout_s) as reply:
+        with _get(address, "/api/v1/status", timeout_s, ca) as reply:
             return msgspec.json.decode(reply.read(), type=dict[str, Any]) if reply.status == 200 else None
     except (OSError, HTTPException, msgspec.MsgspecError):
         return None
 
 
 @contextmanager
-def _get(address: str, path: str, timeout_s: float) -> Iterator[HTTPResponse]:
-    host, port = split_address(address)
-    with closing(HTTPConnection(host, port, timeout=timeout_s)) as connection:
+def _get(address: str, path: str, timeout_s: float, ca: str) -> Iterator[HTTPResponse]:
+    """`ca` is the file of the node's CA; empty if it has no TLS."""
+    with closing(http_connection(address, TlsFiles(ca) if ca else None, timeout_s)) as connection:
         connection.request("GET", path)
         with connection.getresponse() as reply:
             yield reply

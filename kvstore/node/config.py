@@ -399,6 +399,8 @@ class NodeConfig:
     Raises ConfigError if the sections contradict each other.
     """
 
+    insecure: bool = False
+    """Allow listeners beyond loopback without TLS or users."""
     node: SelfConfig
     cluster: ClusterConfig
     listen: ListenConfig | None = None
@@ -418,6 +420,7 @@ class NodeConfig:
 
     def __post_init__(self) -> None:
         """Check the sections against each other. Raises ConfigError."""
+        check_value("insecure", self.insecure, bool)
         member = self.cluster.member(self.node.id)
         if member is None and (self.cluster.nodes or self.listen is not None):
             known = ", ".join(m.id for m in self.cluster.nodes) or "none"
@@ -471,6 +474,9 @@ def config_from(tables: Mapping[str, Any], name: str) -> NodeConfig:
 def _config_from(tables: Mapping[str, Any]) -> NodeConfig:
     kinds = get_type_hints(NodeConfig)
     check_known("", tables, [part.name for part in fields(NodeConfig)])
+    for name, table in tables.items():
+        if isinstance(table, Mapping) and "insecure" in table:
+            raise ConfigError(f"{name}.insecure: expected `insecure` before the first table of the file")
     cluster = _cluster_from(table_at(tables, "cluster"))
     own = dict(table_at(tables, "node"))
     member = cluster.member(own["id"]) if isinstance(own.get("id"), str) else None
@@ -481,9 +487,10 @@ def _config_from(tables: Mapping[str, Any]) -> NodeConfig:
     parts = {
         part: build(kind, table_at(tables, part), part)
         for part, kind in kinds.items()
-        if part in tables and part not in ("node", "cluster", "listen")
+        if part in tables and part not in ("insecure", "node", "cluster", "listen")
     }
     return NodeConfig(
+        insecure=tables.get("insecure", False),
         node=build(SelfConfig, own, "node"),
         cluster=cluster,
         listen=build(ListenConfig, listen, "listen"),

@@ -21,6 +21,7 @@ from kvstore.core.ids import ClusterId, Millis, NodeId
 from kvstore.node.config import ListenConfig, NodeConfig
 from kvstore.node.config_schema import split_address
 from kvstore.server.access.root_password import start_setting_root
+from kvstore.server.exposure import check_new_node
 from kvstore.server.grpc_api.admin import AdminApi, AdminService
 from kvstore.server.grpc_api.admission import AdmissionInterceptor, current_call
 from kvstore.server.grpc_api.draining import RunningCalls, close_connections
@@ -159,10 +160,12 @@ async def _serve_once(
 ) -> int | None:
     """Run the node once. Return the exit status, or None if it must be started again as a new incarnation."""
     folder = Path(config.node.data)
-    is_new = bool(config.cluster.join) and is_unused(folder)
+    if is_new := is_unused(folder):
+        check_new_node(config)
     runtime = open_runtime(config)
     listeners = Listeners(runtime, listen, frontend)
     try:
+        runtime.exposure.check(is_new=is_new)
         await listeners.open()
         log.info("node %s of %s: clients %s, http %s", config.node.id, config.cluster.id, listen.client, listen.http)
         stopping, joining = asyncio.ensure_future(stop.wait()), asyncio.ensure_future(join_cluster(runtime))
@@ -182,8 +185,8 @@ async def _serve_once(
     finally:
         await listeners.close()
         await runtime.close()
-        if is_new and not runtime.identity.founded and not stop.is_set():  # its configuration has to be corrected
-            make_unused(folder)
+        if is_new and config.cluster.join and not runtime.identity.founded and not stop.is_set():
+            make_unused(folder)  # its configuration has to be corrected
 
 
 def _handle_signals(stop: asyncio.Event) -> None:

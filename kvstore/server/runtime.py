@@ -41,6 +41,7 @@ from kvstore.server.access.gate import Gate
 from kvstore.server.clock import Clock
 from kvstore.server.cpu_load import CpuMeter
 from kvstore.server.event_log import ClusterEventLog
+from kvstore.server.exposure import Exposure
 from kvstore.server.metrics import Metrics
 from kvstore.server.offline_sync import SyncStreams
 from kvstore.server.peer_connections import PeerConnections
@@ -132,6 +133,7 @@ class NodeRuntime:
         self.event_log = ClusterEventLog()
         self._cpu_meter = CpuMeter()
         self.gate = Gate(self)
+        self.exposure = Exposure(self)
         self.submit(TimePassed())
         self._run_periodic_work()
         self.tls.start(self._update_warnings)
@@ -360,7 +362,7 @@ class NodeRuntime:
 
     def _update_warnings(self) -> None:
         """Put the present warnings into the status, and log the new ones."""
-        known, self.node.warnings = self.node.warnings, list(self.tls.warnings())
+        known, self.node.warnings = self.node.warnings, [*self.tls.warnings(), *self.exposure.warnings()]
         for warning in self.node.warnings:
             if warning not in known:
                 log.warning("%s", warning)

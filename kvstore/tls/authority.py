@@ -1,7 +1,9 @@
 """Makes a certificate authority, and the certificates of nodes and clients. Keys are ECDSA P-256."""
 
+import re
 import secrets
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
@@ -18,6 +20,7 @@ from kvstore.tls.certificates import NODE_UNIT, TlsFiles
 AUTHORITY_DAYS: Final = 3_650
 CLOCK_SKEW: Final = timedelta(hours=1)
 """A certificate is valid since this time before it was made, for machines whose clocks are behind."""
+_DNS_NAME: Final = re.compile(r"(\*\.)?[\w-]+(\.[\w-]+)*")
 
 Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 
@@ -37,6 +40,16 @@ class KeyPair:
         if not isinstance(private, Key):
             raise ConfigError(f"{key}: expected an ECDSA or RSA key")
         return cls(x509.load_pem_x509_certificate(found.chain.encode()), private)
+
+    @property
+    def expires_ms(self) -> int:
+        return int(self.certificate.not_valid_after_utc.timestamp() * 1000)
+
+    @property
+    def hosts(self) -> list[str]:
+        """The host names and IP addresses for which the certificate is valid."""
+        values = [each.value for each in self.certificate.extensions]
+        return [str(name.value) for each in values if isinstance(each, x509.SubjectAlternativeName) for name in each]
 
     @property
     def certificate_pem(self) -> bytes:
@@ -75,13 +88,20 @@ def _common_name(name: str) -> "x509.NameAttribute[str]":
 
 
 def _host_name(host: str) -> x509.GeneralName:
-    try:
+    with suppress(ValueError):
         return x509.IPAddress(ip_address(host.strip("[]").partition("%")[0]))
-    except ValueError:
-        labels = host.removeprefix("*.").removesuffix(".").split(".")
-    if not all(0 < len(label) < 64 and label.replace("-", "a").replace("_", "a").isalnum() for label in labels):
-        raise ConfigError(f"{host!r}: expected a host name or an IP address, without a port")
-    return x509.DNSName(host.removesuffix(".").encode("idna").decode().lower())
+    with suppress(UnicodeError):
+        if _DNS_NAME.fullmatch(name := host.removesuffix(".").encode("idna").decode().lower()):
+            return x509.DNSName(name)
+    raise ConfigError(f"{host!r}: expected a host name or an IP address, without a port")
+
+
+def _identifier_of(issuer: KeyPair) -> x509.AuthorityKeyIdentifier:
+    """Return the identifier that the issuer's certificate has for its key; other tools compute it differently."""
+    for extension in issuer.certificate.extensions:
+        if isinstance(extension.value, x509.SubjectKeyIdentifier):
+            return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(extension.value)
+    return x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer.key.public_key())
 
 
 def _make(
@@ -90,7 +110,11 @@ def _make(
     key, is_authority = ec.generate_private_key(ec.SECP256R1()), issuer is None
     now = datetime.now(UTC)
     end = now + timedelta(days=days)
-    signer = key if issuer is None else issuer.key
+    if issuer is not None:
+        if issuer.certificate.not_valid_after_utc < now:
+            raise ConfigError("the CA has expired: make a new one in another directory")
+        end = min(end, issuer.certificate.not_valid_after_utc)
+        extensions = [*extensions, _identifier_of(issuer)]
     usage = x509.KeyUsage(
         digital_signature=True,
         key_cert_sign=is_authority,
@@ -113,8 +137,7 @@ def _make(
         .add_extension(x509.BasicConstraints(is_authority, 0 if is_authority else None), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
     )
     for extension in extensions:
         builder = builder.add_extension(extension, critical=False)
-    return KeyPair(builder.sign(signer, hashes.SHA256()), key)
+    return KeyPair(builder.sign(key if issuer is None else issuer.key, hashes.SHA256()), key)

@@ -94,7 +94,7 @@ def test_every_section_of_a_file_counts(section: str, key: str, value: Any) -> N
 
 def test_no_section_is_left_out_above() -> None:
     sections = {field.name for field in fields(NodeConfig)}
-    assert sections == {name for name, _, _ in SECTIONS} | {"node", "cluster", "listen"}
+    assert sections == {name for name, _, _ in SECTIONS} | {"insecure", "node", "cluster", "listen"}
 
 
 def test_zone_and_addresses_come_from_the_list_of_nodes() -> None:

@@ -14,6 +14,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.real_nodes import running_cluster, until
+from tests.tls.certificate_files import Authority
 
 FOLDER = Path(__file__).parents[2] / "docs" / "monitoring"
 RELEASED_NAME = "kvstore_clock_ahead_ms metric names should not contain abbreviated units"
@@ -25,7 +26,8 @@ def scrape(tmp_path_factory):
     """The metrics of a node that has served two puts in each mode, and was blocked once."""
 
     async def run():
-        async with running_cluster(tmp_path_factory.mktemp("node"), 1) as cluster:
+        tls = Authority(tmp_path_factory.mktemp("certificates")).config(transitional=True)
+        async with running_cluster(tmp_path_factory.mktemp("node"), 1, tls=tls) as cluster:
             for mode in ("leader", "leaderless", "multileader"):
                 await cluster.admin().CreateKeyspace(
                     admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=2)

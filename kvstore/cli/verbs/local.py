@@ -69,6 +69,7 @@ def up(context: Context, parsed: Parsed) -> CliResult:
             dir=parsed.text("dir"),
             keep=parsed.flag("keep"),
             port=parsed.number("port"),
+            tls=parsed.flag("tls"),
         )
     except KvError:  # NotReady is an OSError, too
         raise
@@ -402,6 +403,7 @@ COMMANDS = (
                    help="port of the first node for clients (default 7401)"),
             Option("keep", kind=ArgumentType.FLAG,
                    help="keep the data when the cluster is stopped; the next up uses it again"),
+            Option("tls", kind=ArgumentType.FLAG, help="make a CA and certificates, and accept only TLS"),
         ),
         examples=(
             Example("local up", "a cluster called demo with three nodes, on ports 7401 to 7403"),

@@ -4,7 +4,7 @@ import os
 from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -14,6 +14,9 @@ from kvstore.cli.formats import format_count, size
 from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, StyledLine, TableResult
 from kvstore.gateway import run_node
+
+if TYPE_CHECKING:
+    from kvstore.node.config import NodeConfig
 
 DAMAGED = 1
 INLINE_COLUMNS_MAX = 100
@@ -40,7 +43,7 @@ def run(context: Context, parsed: Parsed) -> CliResult:
     file = parsed.text("config")
     if file is None:
         raise CommandRefused("node run needs --config FILE", "kvstore node show-config prints an example")
-    config, join, count = read_config(file), parsed.text("join"), parsed.number("nodes")
+    config, join, count = _with_environment(read_config(file)), parsed.text("join"), parsed.number("nodes")
     if join is not None:
         config = replace(config, cluster=replace(config.cluster, join=tuple(join.rpartition("://")[2].split(","))))
     if count is not None:
@@ -50,11 +53,22 @@ def run(context: Context, parsed: Parsed) -> CliResult:
     return CliResult(exit_code=run_node(config))
 
 
+def _with_environment(config: "NodeConfig") -> "NodeConfig":
+    return replace(config, insecure=True) if os.environ.get("KVSTORE_NODE_INSECURE") == "true" else config
+
+
 def check_config(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.server.config_file import read_config
+    from kvstore.server.exposure import check_new_node
+    from kvstore.server.storage.data_directory import is_unused
+    from kvstore.server.tls.node_certificates import NodeCertificates
 
     file = str(parsed.word("file"))
-    config = read_config(file)
+    config = _with_environment(read_config(file))
+    if is_unused(Path(config.node.data)):
+        check_new_node(config)
+    if config.tls.is_enabled:
+        NodeCertificates.load(config)
     whole = f"cluster {config.cluster.id} of {format_count(len(config.cluster.nodes), 'node')}"
     message = f"{file} is valid: node {config.node.id} in {whole}"
     return DoneResult(
@@ -93,7 +107,8 @@ def _plain(part: Any) -> Any:
 def _tables(document: Mapping[str, Any]) -> Iterator[str]:
     """Yield the document as TOML, with one table for each part."""
     for name, part in document.items():
-        if part is None:
+        if not isinstance(part, Mapping):
+            yield from [] if part is None else [f"{name} = {_toml(part)}"]
             continue
         yield f"\n[{name}]"
         for key, value in part.items():

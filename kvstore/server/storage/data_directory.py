@@ -3,6 +3,7 @@
     DIR/lock                 locked with flock while a process has the directory open; contains its process id
     DIR/manifest.json        which node the data belongs to; replaced whole, never edited
     DIR/manifest.json.new    the next manifest while it is being written; ignored, and removed at the next start
+    DIR/protected            empty; with it the node needs TLS and users beyond loopback (see server/exposure.py)
     DIR/data/                the LMDB environment and its files
     DIR/data/journal         rows that are durable but not yet in the environment (see storage/journal.py)
 
@@ -133,6 +134,7 @@ def _corrupt(where: str, what: str) -> Corruption:
 MANIFEST_FILE = "manifest.json"
 NEW_MANIFEST_FILE = "manifest.json.new"
 LOCK_FILE = "lock"
+PROTECTED_FILE = "protected"
 ENGINE_FOLDER = "data"
 JOURNAL_FILE = "journal"
 
@@ -187,6 +189,17 @@ class DataDirectory:
             level = max(manifest.format, GROUPS_LEVEL)
             manifest = msgspec.structs.replace(manifest, format=level, member_list=member_list)
         self._replace_manifest(manifest)
+
+    @property
+    def is_protected(self) -> bool:
+        return (self.path / PROTECTED_FILE).exists()
+
+    def mark_protected(self) -> None:
+        """Create the mark, unless it exists. It is durable on return. Raises StorageFull."""
+        if not self.is_protected:
+            with _translate_errors(self.path):
+                (self.path / PROTECTED_FILE).touch(0o600)
+                _fsync(self.path)
 
     def record_level(self, level: int) -> None:
         """Store the format level of the cluster, unless the manifest has it. It is durable on return. Raises
@@ -265,6 +278,7 @@ def make_unused(path: Path) -> None:
     with locked(path), _translate_errors(path):
         shutil.rmtree(path / ENGINE_FOLDER)
         (path / MANIFEST_FILE).unlink()
+        (path / PROTECTED_FILE).unlink(missing_ok=True)
 
 
 def accept_older_data(path: Path) -> list[GroupId]:

@@ -1,4 +1,5 @@
-"""TLS of a node. `NodeTls` in `node_tls.py` has the certificates, and opens listeners (`listener.py`).
+"""TLS of a node. `NodeTls` in `node_tls.py` reloads the certificates, and opens listeners (`listener.py`).
 
-`origin.py` describes the other end of a connection, and `grpc_relay.py` puts TLS in front of the gRPC server.
+`node_certificates.py` checks the certificates, `origin.py` describes the other end of a connection, and `grpc_relay.py`
+puts TLS in front of the gRPC server.
 """

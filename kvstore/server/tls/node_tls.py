@@ -14,12 +14,11 @@ from prometheus_client import Counter, Gauge
 
 from kvstore.core.errors import ConfigError
 from kvstore.node.config import NodeConfig
-from kvstore.node.config_schema import split_address
 from kvstore.server.metrics import Metrics
 from kvstore.server.tls.listener import ProtocolFactory, TlsListener, bind_all
+from kvstore.server.tls.node_certificates import NodeCertificates
 from kvstore.server.tls.origin import Origin, origin_of
-from kvstore.tls.certificates import NODE_UNIT, Certificates, Description, TlsFiles, is_node_certificate
-from kvstore.tls.failures import explain
+from kvstore.tls.certificates import NODE_UNIT
 
 if TYPE_CHECKING:
     from kvstore.server.grpc_api.errors import Context
@@ -33,33 +32,11 @@ LOG_INTERVAL_S: Final = 10.0
 DAY_S: Final = 86_400
 
 
-class NodeCertificates(Certificates):
-    """Certificates that other nodes with the same CA file accept. Raises ConfigError for any others."""
-
-    def __init__(self, config: NodeConfig, files: TlsFiles, content: tuple[bytes, ...]) -> None:
-        super().__init__(files, content)
-        member = config.cluster.member(config.node.id)
-        assert member is not None, "a node with TLS has listeners"
-        try:
-            own = self.verify_own()
-            if not is_node_certificate(own):
-                raise ConfigError(f"{files.cert}: expected the certificate of a node, whose subject has OU={NODE_UNIT}")
-            self.verify_own(split_address(member.peer)[0])
-        except ssl.SSLError as error:
-            raise ConfigError(f"{files.cert}: {explain(error, 'the certificate', 'the certificate')}") from None
-        authorities: list[Description] = [*self.client_context().get_ca_certs()]
-        issuers = [each for each in authorities if each["subject"] == own["issuer"]]
-        ends = [ssl.cert_time_to_seconds(str(each["notAfter"])) for each in issuers or authorities or [own]]
-        self.expiry = {"node": ssl.cert_time_to_seconds(own["notAfter"]), "ca": max(ends) if issuers else min(ends)}
-        """When the certificate and its CA expire, in seconds since 1970."""
-
-
 class NodeTls:
     """TLS of one node. Without `[tls]` its listeners are plain. Raises ConfigError if the files cannot be used."""
 
     def __init__(self, config: NodeConfig, metrics: Metrics) -> None:
         self._node_config, self.config = config, config.tls
-        self._files = TlsFiles(self.config.ca, self.config.cert, self.config.key)
         self.certificates: NodeCertificates | None = None
         self.relayed: dict[str, Origin] = {}
         """The origins of the connections that pass the relay, by their peer in gRPC."""
@@ -68,7 +45,7 @@ class NodeTls:
         self._logged_at: dict[str, float] = {}
         self._task: asyncio.Task[None] | None = None
         if self.config.is_enabled:
-            self.certificates = NodeCertificates(config, self._files, self._files.read())
+            self.certificates = NodeCertificates.load(config)
             self._export(metrics)
 
     @property
@@ -161,11 +138,11 @@ class NodeTls:
 
     def _reload(self) -> None:
         try:
-            seen, self._seen = self._seen, self._files.read()
+            seen, self._seen = self._seen, self._present.files.read()
             if self._seen != self._present.content:
                 if self._seen != seen:
                     return
-                self.certificates = NodeCertificates(self._node_config, self._files, seen)
+                self.certificates = NodeCertificates(self._node_config, self._present.files, seen)
                 log.info("loaded new certificates; that of the node expires on %s", _date(self._present.expiry["node"]))
             self._reload_error = ""
         except (ConfigError, OSError) as error:

@@ -1,0 +1,120 @@
+"""Listeners beyond loopback need TLS and users. No test here opens a listener."""
+
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from kvstore.core.access.actions import AddUser, SetEnabled
+from kvstore.core.errors import ConfigError
+from kvstore.node.cluster_requests import AccessRequest
+from kvstore.node.config import AuthConfig, ListenConfig, config_from
+from kvstore.server.access.passwords import hash_password
+from kvstore.server.exposure import check_new_node, is_loopback
+from kvstore.server.main import open_runtime
+from kvstore.server.storage.data_directory import PROTECTED_FILE, is_unused
+from tests.node.test_config import tables
+from tests.server.real_nodes import config_of, members_on, until
+from tests.tls.certificate_files import Authority
+
+MEMBERS = members_on([7401, 7601, 7501])
+ROOT = AuthConfig(root_password_file="root-password")
+
+
+@pytest.fixture
+def authority(tmp_path):
+    return Authority(tmp_path / "certificates")
+
+
+@pytest.fixture
+def local(tmp_path):
+    return config_of(MEMBERS[0], MEMBERS, tmp_path / "data")
+
+
+@pytest.fixture
+def exposed(local):
+    return replace(local, listen=replace(local.listen, client="0.0.0.0:7401"))
+
+
+@asynccontextmanager
+async def started(config):
+    is_new = is_unused(Path(config.node.data))
+    runtime = open_runtime(config)
+    try:
+        runtime.exposure.check(is_new=is_new)
+        await until(lambda: runtime.node.is_ready, "not ready")
+        yield runtime
+    finally:
+        await runtime.close()
+
+
+def test_loopback():
+    assert all(map(is_loopback, ["127.0.0.1", "127.3.2.1", "::1", "localhost"]))
+    assert not any(map(is_loopback, ["0.0.0.0", "0", "::", "10.0.0.1", "::ffff:10.0.0.1"]))
+
+
+@pytest.mark.parametrize("listener", ListenConfig.__slots__)
+def test_every_listener_counts(local, listener):
+    check_new_node(local)
+    with pytest.raises(ConfigError, match=f"listen.{listener} = .* no TLS and no users: .*`insecure = true`"):
+        check_new_node(replace(local, listen=replace(local.listen, **{listener: "[::]:9000"})))
+
+
+def test_a_new_node_needs_both_or_insecure(exposed, authority):
+    joining = replace(exposed.cluster, join=("127.0.0.1:7402",))
+    check_new_node(replace(exposed, insecure=True))
+    check_new_node(replace(exposed, tls=authority.config(), auth=ROOT))
+    check_new_node(replace(exposed, tls=authority.config(), cluster=joining))
+    for parts, missing in (
+        ({"tls": authority.config()}, "has no users:"),
+        ({"auth": ROOT}, "has no TLS:"),
+        ({"cluster": joining}, "has no TLS:"),
+        ({"auth": ROOT, "tls": authority.config(transitional=True)}, "has no TLS:"),
+    ):
+        with pytest.raises(ConfigError, match=missing):
+            check_new_node(replace(exposed, **parts))
+
+
+async def test_a_cluster_that_began_on_loopback_is_checked_when_it_leaves_it(local, exposed, authority):
+    async with started(local) as runtime:
+        assert not runtime.node.warnings
+    with pytest.raises(ConfigError, match="no TLS and no users"):
+        async with started(exposed):
+            pass
+    with pytest.raises(ConfigError, match="has no users:"):
+        async with started(replace(exposed, tls=authority.config())):
+            pass
+    async with started(replace(exposed, insecure=True)) as runtime:
+        assert not list(runtime.exposure.warnings())
+
+
+async def test_older_data_starts_with_a_warning_until_it_is_locked(local, exposed, authority):
+    async with started(local) as runtime:
+        (runtime.directory.path / PROTECTED_FILE).unlink()
+    async with started(exposed) as runtime:
+        assert "without TLS and users" in next(runtime.exposure.warnings())
+    async with started(replace(exposed, tls=authority.config())) as runtime:
+        assert "without users" in next(runtime.exposure.warnings()) and not runtime.directory.is_protected
+        await lock(runtime)
+        assert not list(runtime.exposure.warnings())
+        await until(lambda: runtime.node.groups.metadata_group.state.on_disk.access.enabled, "not flushed")
+    async with started(replace(exposed, tls=authority.config())):
+        pass
+    with pytest.raises(ConfigError, match="has no TLS:"):
+        async with started(exposed):
+            pass
+
+
+async def lock(runtime):
+    for action in (AddUser("root", hash_password("secret", n=2), ("root",)), SetEnabled(True)):
+        await runtime.request(AccessRequest(action), 30_000)
+    await until(lambda: runtime.gate.authenticator.access.enabled, "not locked")
+
+
+def test_the_setting():
+    assert config_from({"insecure": True, **tables()}, "n1.toml").insecure
+    with pytest.raises(ConfigError, match='insecure: expected true or false, got "false"'):
+        config_from({"insecure": "false", **tables()}, "n1.toml")
+    with pytest.raises(ConfigError, match="before the first table"):
+        config_from({**tables(), "log": {"insecure": True}}, "n1.toml")
