@@ -39,6 +39,7 @@ _HEAD_END: Final = re.compile(rb"\n\r?\n")
 _API_REQUEST: Final = re.compile(rb"[A-Z]+ /v1/")
 _ORIGIN_IN_TARGET: Final = re.compile(r"\Ahttps?://[^/?]*")
 _WITHOUT_BODY: Final = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
+_REQUEST_ENDED: Final = (h11.DONE, h11.MIGHT_SWITCH_PROTOCOL)  # the offer of another protocol is ignored
 
 
 @dataclass(slots=True, kw_only=True)
@@ -195,7 +196,7 @@ class HttpConnection:
             headers["Content-Type"] = response.content_type
             if isinstance(response.body, bytes):
                 headers["Content-Length"] = str(len(response.body))
-        if self._parser.their_state is not h11.DONE or not isinstance(response.body, bytes):
+        if self._parser.their_state not in _REQUEST_ENDED or not isinstance(response.body, bytes):
             headers["Connection"] = "close"  # the next request would begin after input that is not parsed
         return h11.Response(status_code=response.status, headers=list(headers.items()), reason=response.status.phrase)
 

@@ -1,6 +1,5 @@
 """Single keys: GET, PUT and DELETE, with the conditions of HTTP. The entity tag of a key is its version."""
 
-import re
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from http import HTTPStatus
@@ -33,14 +32,21 @@ from kvstore.gateway.http.schema import (
     space_of,
     token_of,
 )
-from kvstore.server.http_messages import JSON, HttpError, Request, Response
+from kvstore.server.http_messages import JSON, Request, Response
 
 T = TypeVar("T")
 RAW: Final = "application/octet-stream"
 JSON_FORM: Final = "application/vnd.kvstore+json"
 """A body of the type `application/json` is a value like any other, so the JSON form has a type of its own."""
 ANY: Final = "*"
-_TAG: Final = re.compile(r'(?:W/)?"[^",]*"')
+_TAG: Final = r'(W/)?"[!#-+.-~-]*"'
+Tags = Annotated[
+    str,
+    Meta(
+        pattern=rf"^(\*|{_TAG}( *, *{_TAG})*)$",
+        description='It takes versions in quotes, as in the header ETag: "VERSION"; or * for any version.',
+    ),
+]
 
 
 class GetQuery(ReadOptions):
@@ -91,7 +97,6 @@ class Conditions(NamedTuple):
 
     @classmethod
     def of(cls, request: Request) -> "Conditions":
-        """Raises HttpError."""
         none_match = tuple(tag.removeprefix("W/") for tag in _tags_of(request, "if-none-match"))
         return cls(_tags_of(request, "if-match"), none_match)
 
@@ -104,12 +109,7 @@ class Conditions(NamedTuple):
 
 
 def _tags_of(request: Request, name: str) -> tuple[str, ...]:
-    if name not in request.headers:
-        return ()
-    tags = tuple(tag.strip() for tag in request.headers[name].split(","))
-    if tags != (ANY,) and not all(map(_TAG.fullmatch, tags)):
-        raise HttpError(HTTPStatus.BAD_REQUEST, f'{name.title()} must be * or versions in quotes: "VERSION"')
-    return tags
+    return tuple(tag.strip() for tag in request.headers[name].split(",")) if name in request.headers else ()
 
 
 def _is_among(record: records.Record[bytes], tags: tuple[str, ...]) -> bool:
@@ -253,10 +253,7 @@ _KEY: Final = Route(
     "DELETE",
     KEYSPACE_PATH + "/keys/{key}",
     delete_key,
-    headers={
-        "If-Match": "With a leader: versions in quotes, one of which the key must have; or * if it must exist.",
-        "If-None-Match": "With a leader: versions in quotes that the key must not have; or * if it must not exist.",
-    },
+    headers={"If-Match": Tags, "If-None-Match": Tags},
 )
 ROUTES: Final = (
     replace(

@@ -9,10 +9,10 @@ from msgspec import Meta
 from kvstore.client.records import KeyspaceInfo
 from kvstore.core.limits import PARTITIONS_MAX, VALUE_BYTES_MAX
 from kvstore.gateway.http.routing import Call, Route
-from kvstore.gateway.http.schema import KEYSPACE_PATH, Input, KeyspaceName, Output, Ttl
-from kvstore.placement.keyspaces import HISTORY_SECONDS_MAX, HISTORY_VERSIONS_MAX, QUOTA_BYTES_MAX, REPLICAS_MAX
+from kvstore.gateway.http.schema import INTEGER_MAX, KEYSPACE_PATH, Input, Integer, KeyspaceName, Output, Ttl
+from kvstore.placement.keyspaces import HISTORY_SECONDS_MAX, HISTORY_VERSIONS_MAX, REPLICAS_MAX
 
-ReplicaCount = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
+ReplicaCount = Annotated[Integer, Meta(ge=1, le=REPLICAS_MAX)]
 
 
 class Settings(Input):
@@ -20,10 +20,10 @@ class Settings(Input):
 
     mode: Literal["leader", "multileader", "leaderless"] | None = None
     replicas: ReplicaCount | None = None
-    partitions: Annotated[int, Meta(ge=1, le=PARTITIONS_MAX, description="A power of two.")] | None = None
-    value_bytes_max: Annotated[int, Meta(ge=1, le=VALUE_BYTES_MAX)] | None = None
-    history_versions: Annotated[int, Meta(ge=0, le=HISTORY_VERSIONS_MAX)] | None = None
-    history_seconds: Annotated[int, Meta(ge=0, le=HISTORY_SECONDS_MAX)] | None = None
+    partitions: Annotated[Integer, Meta(ge=1, le=PARTITIONS_MAX, description="A power of two.")] | None = None
+    value_bytes_max: Annotated[Integer, Meta(ge=1, le=VALUE_BYTES_MAX)] | None = None
+    history_versions: Annotated[Integer, Meta(ge=0, le=HISTORY_VERSIONS_MAX)] | None = None
+    history_seconds: Annotated[Integer, Meta(ge=0, le=HISTORY_SECONDS_MAX)] | None = None
     acks: Literal["leader", "majority", "all"] | None = None
     read_quorum: ReplicaCount | None = None
     write_quorum: ReplicaCount | None = None
@@ -33,7 +33,7 @@ class Settings(Input):
     hub: str | None = None
     transactions: Literal["optimistic", "pessimistic"] | None = None
     ttl: Ttl | None = None
-    quota_bytes: Annotated[int, Meta(ge=0, le=QUOTA_BYTES_MAX)] | None = None
+    quota_bytes: Annotated[Integer, Meta(ge=0, le=INTEGER_MAX)] | None = None
 
 
 class Keyspaces(Output):
@@ -55,7 +55,8 @@ async def get_keyspace(call: Call, keyspace: KeyspaceName) -> KeyspaceInfo:
 async def create_keyspace(call: Call, keyspace: KeyspaceName, body: Settings) -> KeyspaceInfo:
     """Create a keyspace."""
     given = {name: value for name, value in msgspec.structs.asdict(body).items() if value is not None}
-    return await call.client.create_keyspace(keyspace, **given)
+    counts = {name: int(value) for name, value in given.items() if isinstance(value, float) and name != "ttl"}
+    return await call.client.create_keyspace(keyspace, **given | counts)
 
 
 async def drop_keyspace(call: Call, keyspace: KeyspaceName) -> None:

@@ -81,6 +81,4 @@ def _parameters(route: Route, schemas: _Schemas) -> list[dict[str, Any]]:
         schema = schemas.of(field.type)
         schema = schema["anyOf"][0] if field.default is None else schema | {"default": field.default}  # no null in URLs
         found.append({"name": field.name, "in": "query", "schema": schema})
-    for name, description in route.headers.items():
-        found.append({"name": name, "in": "header", "description": description, "schema": {"type": "string"}})
-    return found
+    return found + [{"name": name, "in": "header", "schema": schemas.of(kind)} for name, kind in route.headers.items()]

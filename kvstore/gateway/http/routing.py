@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from http import HTTPStatus
-from typing import Any, NamedTuple, get_type_hints
+from typing import Any, NamedTuple, get_args, get_type_hints
 from urllib.parse import parse_qsl, unquote
 
 import msgspec
@@ -52,8 +52,8 @@ class Route:
     """Whether it is served without authentication."""
     only_reads: bool = False
     """Whether it changes nothing although its method is not GET."""
-    headers: Mapping[str, str] = field(default_factory=dict)
-    """Descriptions of the request headers that it reads."""
+    headers: Mapping[str, Any] = field(default_factory=dict)
+    """The types of the request headers that it reads."""
     takes: Content | None = None
     returns: Mapping[HTTPStatus, Content] = field(default_factory=dict)
 
@@ -73,12 +73,15 @@ class Route:
 
     async def arguments(self, request: Request, parts: Mapping[str, str]) -> dict[str, Any]:
         """Return the arguments of the function. Raises HttpError, and the errors of `Request.read_body`."""
+        for name, kind in self.headers.items():
+            if name.lower() in request.headers:
+                _check_header(name, request.headers[name.lower()], kind)
         found = {
             name: _convert(unquote(text, errors="surrogateescape"), self.types[name], f"{name} in the path")
             for name, text in parts.items()
         }
         if "query" in self.types:
-            found["query"] = _convert(_parameters(request.query), self.types["query"], "the query")
+            found["query"] = _parse_query(request.query, self.types["query"])
         elif request.query and not self.public:
             raise HttpError(HTTPStatus.BAD_REQUEST, "this route takes no query parameters")
         if "body" in self.types:
@@ -108,14 +111,25 @@ def decode_json(body: bytes, kind: Any) -> Any:
         raise HttpError(HTTPStatus.BAD_REQUEST, f"the body is not valid: {error}") from None
 
 
-def _parameters(query: str) -> dict[str, str]:
-    """Split a query. Bytes that are not UTF-8 become surrogates, from which `schema.bytes_of` restores them."""
+def _check_header(name: str, text: str, kind: Any) -> None:
+    try:
+        msgspec.convert(text, kind)
+    except msgspec.ValidationError:
+        raise HttpError(HTTPStatus.BAD_REQUEST, f"{name} is not valid. {get_args(kind)[1].description}") from None
+
+
+def _parse_query(query: str, kind: Any) -> Any:
+    """Convert a query. Bytes that are not UTF-8 become surrogates, from which `schema.bytes_of` restores them."""
     found: dict[str, str] = {}
     for name, text in parse_qsl(query, keep_blank_values=True, errors="surrogateescape"):
         if name in found:
             raise HttpError(HTTPStatus.BAD_REQUEST, f"the query has the parameter {name!r} more than once")
         found[name] = text
-    return found
+    parsed = _convert(found, kind, "the query")
+    for name in found:
+        if getattr(parsed, name) is None:  # msgspec reads the text "null" so
+            raise HttpError(HTTPStatus.BAD_REQUEST, f"the parameter {name} cannot be null: leave it out")
+    return parsed
 
 
 def _convert(value: object, kind: Any, where: str) -> Any:

@@ -24,6 +24,8 @@ ITEMS_MAX: Final = 1_000
 PAGE_BYTES: Final = 4 << 20
 """A page ends with the record that reaches this size."""
 TIMEOUT_S_MAX: Final = 60.0
+INTEGER_MAX: Final = (1 << 53) - 1
+_BASE64: Final = "^([A-Za-z0-9+/]{4})*([A-Za-z0-9+/][AQgw]==|[A-Za-z0-9+/]{2}[AEIMQUYcgkosw048]=)?$"
 
 KeyspaceName = Annotated[str, Meta(pattern=f"^{NAME.pattern}$", examples=["default"])]
 KeyInUrl = Annotated[
@@ -37,6 +39,8 @@ Duration = Annotated[
     str, Meta(pattern=r"^([0-9]+(\.[0-9]+)?(ms|s|m|h|d|w)?)$", description="Seconds, or a time such as 500ms or 7d.")
 ]
 Ttl = Duration | Annotated[float, Meta(gt=0)]
+Integer = Annotated[float, Meta(multiple_of=1, extra_json_schema={"type": "integer"})]
+"""In JSON Schema 2.0 is an integer, which the type `int` would refuse."""
 Limit = Annotated[int, Meta(ge=1, le=ITEMS_MAX)]
 Replicas = Annotated[str, Meta(pattern="^(one|quorum|all|[1-9])$", description="Without a leader: how many replicas.")]
 
@@ -55,7 +59,7 @@ class Output(Struct, kw_only=True, omit_defaults=True):
 class Binary(Input):
     """Bytes in base64. Responses use this form for keys and values that are not UTF-8."""
 
-    b64: bytes
+    b64: Annotated[bytes, Meta(extra_json_schema={"pattern": _BASE64})]
 
 
 Data = str | Binary

@@ -11,10 +11,12 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.versions import Version
 from kvstore.gateway.http.routing import Call, Route
 from kvstore.gateway.http.schema import (
+    INTEGER_MAX,
     ITEMS_MAX,
     KEYSPACE_PATH,
     Data,
     Input,
+    Integer,
     KeyspaceName,
     Output,
     Record,
@@ -59,7 +61,7 @@ class Delete(_OfKey, tag_field="op", tag="delete"):
 class Add(_OfKey, tag_field="op", tag="add"):
     """Adds to a counter."""
 
-    amount: Annotated[int, Meta(ge=-(1 << 53), le=1 << 53)] = 1
+    amount: Annotated[Integer, Meta(ge=-INTEGER_MAX, le=INTEGER_MAX)] = 1
 
 
 Operation = Get | Put | Delete | Add
@@ -114,7 +116,7 @@ async def _execute(tx: AsyncTransaction[bytes], call: Call, body: Transaction) -
             case Delete():
                 await space.delete(key)
             case Add():
-                await space.counter(key).add(operation.amount)
+                await space.counter(key).add(int(operation.amount))
     return TransactionResult(succeeded=succeeded, records=records)
 
 

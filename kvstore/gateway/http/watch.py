@@ -3,9 +3,10 @@
 from collections.abc import AsyncGenerator
 from http import HTTPStatus
 from time import monotonic
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
+from msgspec import Meta
 
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.results import Event, EventKind
@@ -31,6 +32,7 @@ CHECK_S: Final = 0.5
 KEEP_ALIVE_S: Final = 15.0
 """Seconds without an event after which `progress` is sent, so that proxies keep the connection."""
 PIECE_BYTES: Final = 64 << 10
+LastEventId = Annotated[str, Meta(description="The id of the last event that was received. It counts before `since`.")]
 
 
 class WatchQuery(Input):
@@ -101,7 +103,7 @@ ROUTES: Final = (
         "GET",
         KEYSPACE_PATH + "/watch",
         watch_keys,
-        headers={"Last-Event-ID": "The id of the last event that was received. It counts before `since`."},
+        headers={"Last-Event-ID": LastEventId},
         returns={HTTPStatus.OK: Content("Events, without an end.", {EVENT_STREAM: str})},
     ),
 )

@@ -116,6 +116,7 @@ async def test_the_outcome_of_a_write_is_found(api):
         ("PUT", "default/keys/bad?ttl=", {}, (400, "BadRequest")),
         ("PUT", "default/keys/bad?ttl=%FF&%FF=1", {}, (400, "BadRequest")),
         ("PUT", "default/keys/bad?ttl=1&ttl=2", {}, (400, "BadRequest")),
+        ("PUT", "default/keys/bad?acks=null", {}, (400, "BadRequest")),
         ("PUT", "default/keys/bad?ttl=0", {}, (422, "InvalidRequest")),
         ("PUT", "default/keys/bad?timeout=1h", {}, (422, "InvalidRequest")),
         ("PUT", "default/keys/bad?write=all", {}, (422, "ConsistencyNotSupported")),

@@ -1,0 +1,175 @@
+"""The HTTP port below its routes: bodies, limits, timeouts, errors, and the rules against foreign web pages."""
+
+import asyncio
+import json
+import logging
+
+import pytest
+
+from kvstore.client.aio.space import AsyncSpace
+from kvstore.core import errors
+from kvstore.server import http_connection
+from tests.gateway.http.api_client import ALLOWED_ORIGIN
+from tests.server.real_nodes import until
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+PUT = b"PUT /v1/keyspaces/default/keys/%s HTTP/1.1\r\nHost: localhost\r\n"
+LAST = b"GET /healthz HTTP/1.1\r\nConnection: close\r\n\r\n"
+
+
+async def test_pipelined_requests_with_chunks_and_an_ignored_upgrade(api):
+    answers = await api.raw(
+        PUT % b"chunks" + b"Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1;x=y\r\nc\r\n0\r\nTrailer: t\r\n\r\n"
+        + PUT % b"upgrade" + b"Connection: Upgrade\r\nUpgrade: h2c\r\nContent-Length: 1\r\n\r\nd\r\n"
+        + b"GET http://localhost/v1/keyspaces/default/keys/chunks HTTP/1.1\r\n\r\n" + LAST
+    )  # fmt: skip
+    assert answers.count(b"HTTP/1.1 200 OK") == 4 and b"\r\n\r\nabcHTTP" in answers
+    assert await api.db.get("upgrade") == b"d"
+
+
+async def test_the_node_asks_for_a_body_only_if_it_can_take_it(api):
+    head = PUT % b"expected" + b"Expect: 100-continue\r\nContent-Length: %d\r\n\r\n"
+    async with api.socket() as (reader, writer):
+        writer.write(head % 2)
+        assert await reader.readuntil(b"\r\n\r\n") == b"HTTP/1.1 100 Continue\r\n\r\n"
+        writer.write(b"ok" + LAST)
+        assert (await reader.read()).count(b"200 OK") == 2
+    assert (await api.raw(head % (17 << 20))).startswith(b"HTTP/1.1 413")
+    assert await api.db.get("expected") == b"ok"
+
+
+@pytest.mark.parametrize(
+    ("rest", "status"),
+    [
+        (b"Content-Length: 5\r\n\r\nabc", 400),
+        (b"Content-Length: -1\r\n\r\n", 400),
+        (b"Content-Length: 1\r\nContent-Length: 2\r\n\r\nab", 400),
+        (b"Content-Length: 3\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", 400),
+        (b"Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n", 400),
+        (b"Transfer-Encoding: chunked\r\n\r\n1\r\naXX0\r\n\r\n", 400),
+        (b"Authorization Bearer secret\r\n\r\n", 400),
+        (b"Long: " + b"a" * 50_000 + b"\r\n\r\n", 431),
+    ],
+    ids=range(8),
+)
+async def test_a_damaged_request_writes_nothing(api, rest, status):
+    async with api.socket() as (reader, writer):
+        writer.write(PUT % b"damaged" + rest)
+        writer.write_eof()
+        answer = await reader.read()
+    assert json.loads(answer.partition(b"\r\n\r\n")[2])["status"] == status and b"secret" not in answer
+    assert not await api.db.exists("damaged")
+
+
+async def test_slow_clients_are_disconnected(api, monkeypatch):
+    monkeypatch.setattr(http_connection, "WAIT_S_MAX", 0.05)
+    assert await api.raw(b"GET /healthz HTTP/1.1\r\n") == b""
+    assert (await api.raw(PUT % b"slow" + b"Content-Length: 2\r\n\r\na")).startswith(b"HTTP/1.1 408")
+
+
+async def test_bodies_share_a_limited_memory(api, monkeypatch):
+    limits, large = api.cluster.listeners["n1"]._http._limits, bytes(200_000)
+    await api.db.put("large", large)
+    monkeypatch.setattr(limits, "free_bytes", 300_000)
+    async with api.socket() as (_, writer):
+        writer.write(PUT % b"first" + b"Content-Length: 400000\r\n\r\n" + large)
+        await until(lambda: limits.free_bytes == 100_000, "the body was not read")
+        for refused in (await api.put("default/keys/second", large), await api.get("default/keys/large")):
+            assert (refused.problem, refused.headers["Retry-After"]) == ((429, "Overloaded"), "1")
+        assert (await api.put("default/keys/small", b"v")).status == 200
+    await until(lambda: limits.free_bytes == 300_000, "the memory was not released")
+    assert (await api.get("default/keys/large")).body == large
+
+
+async def test_a_body_of_unknown_length_ends_at_the_limit(api, monkeypatch):
+    monkeypatch.setattr(api.cluster.listeners["n1"]._http._limits, "request_bytes_max", 5)
+    answer = await api.raw(PUT % b"endless" + b"Transfer-Encoding: chunked\r\n\r\n" + b"3\r\nabc\r\n" * 2)
+    assert answer.startswith(b"HTTP/1.1 413")
+
+
+@pytest.mark.parametrize(
+    ("error", "status", "maybe_applied", "retry_after"),
+    [
+        (errors.DeadlineExceeded(operation="a-1"), 504, True, "1"),
+        (errors.QuorumNotMet(operation="a-1"), 504, True, "1"),
+        (errors.NoLeader(operation="a-1"), 503, False, "1"),
+        (errors.Overloaded(retry_after_ms=2500), 429, False, "3"),
+        (errors.StorageFull(), 507, False, "1"),
+        (errors.PermissionDenied(), 403, False, None),
+    ],
+)
+async def test_problems_say_whether_a_write_may_have_happened(
+    api, monkeypatch, error, status, maybe_applied, retry_after
+):
+    async def fail(*arguments, **named):
+        raise error
+
+    monkeypatch.setattr(AsyncSpace, "put", fail)
+    monkeypatch.setattr(AsyncSpace, "read", fail)
+    written, read = await api.put("default/keys/k"), await api.get("default/keys/k")
+    assert written.problem == read.problem == (status, error.code)
+    assert (written.json["maybe_applied"], read.json["maybe_applied"]) == (maybe_applied, False)
+    assert written.json.get("operation") == ("a-1" if maybe_applied else None)
+    assert written.headers.get("Retry-After") == retry_after
+
+
+async def test_a_bug_is_logged_and_its_write_is_indefinite(api, monkeypatch, caplog):
+    monkeypatch.setattr(logging.getLogger("kvstore"), "propagate", True)
+    monkeypatch.setattr(AsyncSpace, "put", lambda *arguments, **named: 1 / 0)
+    answer = await api.put("default/keys/k")
+    assert (answer.status, answer.json["maybe_applied"]) == (500, True)
+    assert "ZeroDivisionError" in caplog.text
+    assert b'kvstore_http_request_seconds_count{method="PUT",status="500"} 1.0' in (await api.get("/metrics")).body
+
+
+# ── browsers ──
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        ({"Origin": "https://foreign.example.org"}, 403),
+        ({"Origin": "http://127.0.0.1:1"}, 403),
+        ({"Origin": "null"}, 403),
+        ({"Origin": ALLOWED_ORIGIN + ".example.com"}, 403),
+        ({"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Dest": "script"}, 403),
+        ({"Host": "foreign.example.org:7501", "Origin": "http://foreign.example.org:7501"}, 403),
+        ({"Host": "127.0.0.1.example.org"}, 403),
+        ({"Host": "localhost.example.org"}, 403),
+        ({"Host": "foreign.example.org", "Authorization": "Bearer anything"}, 403),
+        ({"Host": "localhost:7501", "Origin": "http://localhost:7501"}, 200),
+        ({"Host": "[::1]:7501"}, 200),
+        ({"Host": "KV.example.org:80"}, 200),
+        ({"Origin": ALLOWED_ORIGIN, "Sec-Fetch-Site": "cross-site"}, 200),
+    ],
+)
+async def test_foreign_pages_can_neither_read_nor_write(api, headers, status):
+    await api.db.put("page", b"before")
+    body = json.dumps({"writes": [{"op": "put", "key": "page", "value": "after"}]})
+    read, written = await asyncio.gather(
+        api.get("default/keys/page", headers=headers), api.post("default/batch", body, headers=headers)
+    )
+    assert (read.status, written.status) == (status, status)
+    assert await api.db.get("page") == (b"after" if status == 200 else b"before")
+    is_allowed = headers.get("Origin") == ALLOWED_ORIGIN
+    assert read.headers.get("Access-Control-Allow-Origin") == (ALLOWED_ORIGIN if is_allowed else None)
+
+
+async def test_only_allowed_origins_pass_a_preflight(api):
+    for origin, status in ((ALLOWED_ORIGIN, 204), ("https://foreign.example.org", 403)):
+        headers = {"Origin": origin, "Access-Control-Request-Method": "PUT"}
+        answer = await api.send("OPTIONS", "default/keys/k", headers=headers)
+        assert (answer.status, "Access-Control-Allow-Methods" in answer.headers) == (status, status == 204)
+
+
+@pytest.mark.parametrize("path", ["/metrics", "/api/v1/status"])
+async def test_monitoring_tools_may_use_any_host_name_but_browsers_may_not(api, path):
+    for agent, status in (("Prometheus/3.0", 200), ("Mozilla/5.0", 403)):
+        assert (await api.get(path, headers={"Host": "other.example.org", "User-Agent": agent})).status == status
+
+
+async def test_a_browser_never_runs_a_stored_value(api):
+    await api.put("default/keys/x.html", b"<script>alert(1)</script>", headers={"Content-Type": "text/html"})
+    headers = (await api.get("default/keys/x.html", headers={"Accept": "text/html"})).headers
+    assert (headers["Content-Type"], headers["X-Content-Type-Options"]) == ("application/octet-stream", "nosniff")
+    assert headers["Content-Security-Policy"].startswith("sandbox;")
