@@ -125,6 +125,8 @@ _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _STAMPS_FROM: Final = 1 << 48
 _SECONDS_MAX: Final = 1 << 37
 """About 4,000 years. A larger number is probably in milliseconds by mistake."""
+_STALENESS_MS_MAX: Final = (1 << 32) - 1
+"""The field of a request has 32 bits: 49 days."""
 _AS_OF_HINT: Final = "use a version, a time with a time zone, seconds since 1970, or an age like 5m"
 SLOPPY = {None: pb.SLOPPY_UNSPECIFIED, True: pb.SLOPPY_YES, False: pb.SLOPPY_NO}
 LEADER_READS = "consistency=" + "|".join(Consistency)
@@ -200,7 +202,8 @@ def ttl_ms_of(ttl: Ttl | None) -> int:
     """
     if ttl is None:
         return 0
-    ttl_ms = max(1, round(seconds_of(ttl.total_seconds() if isinstance(ttl, timedelta) else ttl, "ttl") * 1000))
+    seconds = seconds_of(ttl.total_seconds() if isinstance(ttl, timedelta) else ttl, "ttl")
+    ttl_ms = max(1, round(min(seconds * 1000, TTL_MS_MAX + 1)))
     if ttl_ms > TTL_MS_MAX:
         raise InvalidRequest(f"ttl is at most ten years, got {ttl}; without one the value never expires")
     return ttl_ms
@@ -261,7 +264,7 @@ def _age_of(text: str) -> float | None:
 
 
 def _snapshot_at_age(duration: float) -> SnapshotTime:
-    return _snapshot_at(round((clocks.get().wall() - seconds_of(duration, "as_of")) * 1000))
+    return _snapshot_at(round(max(0.0, clocks.get().wall() - seconds_of(duration, "as_of")) * 1000))
 
 
 def _millis_of(moment: datetime) -> int:
@@ -347,7 +350,7 @@ class Options:
                 raise InvalidRequest(
                     f"max_staleness is for consistency='follower', not {options.consistency or 'linearizable'!s}"
                 )
-            bound_ms = max(1, round(seconds_of(max_staleness, "max_staleness") * 1000))
+            bound_ms = max(1, round(min(seconds_of(max_staleness, "max_staleness") * 1000, _STALENESS_MS_MAX)))
             options = replace(options, max_staleness_ms=bound_ms)
         return options
 
