@@ -5,8 +5,8 @@ h11 parses and formats the messages. A web framework would take a seventh of an 
 
 import asyncio
 import re
-from collections.abc import AsyncGenerator, Awaitable, Callable
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass
 from email.utils import formatdate
 from http import HTTPStatus
@@ -15,7 +15,9 @@ from typing import Final
 import h11
 
 from kvstore.core.errors import Overloaded, RequestTooLarge
-from kvstore.server.http_messages import HttpError, Request, Response, error_response
+from kvstore.server.access.caller import Caller
+from kvstore.server.access.limits import Connection, Connections
+from kvstore.server.http_messages import Handler, HttpError, Request, Response, error_response
 from kvstore.server.tls.origin import origin_of
 
 HEAD_BYTES_MAX: Final = 48 << 10
@@ -27,6 +29,8 @@ WAIT_S_MAX: Final = 120.0
 """Seconds for which the node waits for the head of a request, for its body, and for the client to read."""
 LINGER_S: Final = 5.0
 """Seconds for which input is discarded after the last response: closing with unread bytes could discard it."""
+OVER_LIMIT_S: Final = 2.0
+"""Seconds for which a connection beyond the limit of the node stays open."""
 DEFAULT_HEADERS: Final = {
     "Server": "kvstore",
     "Cache-Control": "no-store",
@@ -55,6 +59,8 @@ class HttpConnection:
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, limits: BodyLimits) -> None:
         self._reader, self._writer, self._limits = reader, writer, limits
+        self._slot: Connection | Overloaded = Overloaded()
+        """Its place among the connections of the node, or the reason why it has none."""
         self._unparsed = b""
         self._parser = h11.Connection(h11.SERVER)
         """A new one for each request."""
@@ -64,8 +70,27 @@ class HttpConnection:
         """Whether a response is due that is not a stream."""
         writer.transport.set_write_buffer_limits(1)  # so that `drain` waits for the last bytes
 
-    async def serve(self, respond: Callable[[Request], Awaitable[Response]]) -> None:
-        """Serve until the connection ends. The caller closes the socket."""
+    async def serve(self, respond: Handler, connections: Connections) -> None:
+        """Serve until the connection ends. The caller closes the socket.
+
+        Beyond the limit of the node one quick request is answered, so that health checks pass during a flood.
+        """
+        try:
+            self._slot = connections.open("http")
+        except Overloaded as error:
+            self._slot = error
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._serve(respond), OVER_LIMIT_S)
+            return
+        with closing(self._slot):
+            await self._serve(respond)
+
+    def _count_for(self, caller: Caller) -> None:
+        if isinstance(self._slot, Overloaded):
+            raise self._slot
+        self._slot.assign(caller)
+
+    async def _serve(self, respond: Handler) -> None:
         with suppress(OSError):  # lost, or too slow
             while await self._serve_request(respond):  # noqa: ASYNC110
                 await asyncio.sleep(0)  # pipelined requests must not block the node
@@ -77,7 +102,7 @@ class HttpConnection:
                 while await self._reader.read(READ_BYTES):
                     pass
 
-    async def _serve_request(self, respond: Callable[[Request], Awaitable[Response]]) -> bool:
+    async def _serve_request(self, respond: Handler) -> bool:
         """Answer the next request. Return whether the connection stays open."""
         self._parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         try:
@@ -125,6 +150,7 @@ class HttpConnection:
             certificate_name=self._origin.certificate_name,
             read_body=lambda: self._read_body(length),
             reserve=self._reserve,
+            count_for=self._count_for,
         )
 
     async def _receive_head(self) -> bool:
@@ -196,8 +222,9 @@ class HttpConnection:
             headers["Content-Type"] = response.content_type
             if isinstance(response.body, bytes):
                 headers["Content-Length"] = str(len(response.body))
-        if self._parser.their_state not in _REQUEST_ENDED or not isinstance(response.body, bytes):
-            headers["Connection"] = "close"  # the next request would begin after input that is not parsed
+        leaves_input = self._parser.their_state not in _REQUEST_ENDED or not isinstance(response.body, bytes)
+        if leaves_input or isinstance(self._slot, Overloaded):
+            headers["Connection"] = "close"
         return h11.Response(status_code=response.status, headers=list(headers.items()), reason=response.status.phrase)
 
     async def _stream(self, body: AsyncGenerator[bytes, None]) -> None:

@@ -10,6 +10,7 @@ import msgspec
 from msgspec import Meta
 
 from kvstore.core import errors
+from kvstore.server.access.caller import Caller
 
 JSON: Final = "application/json"
 PROBLEM_JSON: Final = "application/problem+json"
@@ -35,6 +36,8 @@ class Request:
     """Raises HttpError, RequestTooLarge or Overloaded."""
     reserve: Callable[[int], None]
     """Counts bytes of memory until the response is sent. Raises Overloaded if all requests together have too many."""
+    count_for: Callable[[Caller], None]
+    """Counts the connection as one of this caller. Raises Overloaded if the user or the node has too many."""
 
     def accepts(self, media_type: str) -> bool:
         """Return whether the header `Accept` names this type. Wildcards do not count."""
@@ -60,6 +63,9 @@ class Response(NamedTuple):
 
     def with_headers(self, headers: Mapping[str, str]) -> "Response":
         return self._replace(headers={**self.headers, **headers})
+
+
+Handler = Callable[[Request], Awaitable[Response]]
 
 
 class HttpError(Exception):

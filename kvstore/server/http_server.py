@@ -5,7 +5,6 @@ gateway, which has the API and the page.
 import asyncio
 import logging
 import time
-from collections.abc import Awaitable, Callable
 from http import HTTPStatus
 from typing import Final
 from urllib.parse import parse_qs
@@ -21,6 +20,7 @@ from kvstore.server.http_access import BrowserRules, challenge_of, credentials_o
 from kvstore.server.http_connection import BodyLimits, HttpConnection
 from kvstore.server.http_messages import (
     JSON,
+    Handler,
     HttpError,
     Request,
     Response,
@@ -35,13 +35,14 @@ log = logging.getLogger("kvstore.server.http")
 
 CLOSE_GRACE_S: Final = 1.0
 """Seconds for running requests to be answered when the node stops."""
+OVER_LIMIT_CONNECTIONS: Final = 64
+"""Connections beyond `limits.connections_max` that get an answer. Further ones are closed at once."""
 GATEWAY_PATHS: Final = ("/v1/", "/page/")
 _METHODS: Final = ("GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS")
 _NEEDS_TLS: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
     b"this port accepts only TLS: use https://\n"
 )
-Handler = Callable[[Request], Awaitable[Response]]
 
 
 class HttpServer:
@@ -69,7 +70,6 @@ class HttpServer:
 
     async def open(self) -> None:
         """Open the port. Raises OSError if it is taken."""
-        self._runtime.metrics.http_connections.set_function(lambda: len(self._connections))
         self._server = await self._runtime.tls.listen(
             lambda: asyncio.StreamReaderProtocol(asyncio.StreamReader(), self._accept),
             self._host,
@@ -88,13 +88,18 @@ class HttpServer:
         await asyncio.gather(*self._connections.values(), return_exceptions=True)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if len(self._connections) >= self._runtime.config.limits.connections_max + OVER_LIMIT_CONNECTIONS:
+            writer.transport.abort()
+            return
         connection = HttpConnection(reader, writer, self._limits)
 
         def on_done(_: object) -> None:
             del self._connections[connection]
             writer.transport.abort()
 
-        self._connections[connection] = asyncio.create_task(connection.serve(self._respond))
+        self._connections[connection] = asyncio.create_task(
+            connection.serve(self._respond, self._runtime.gate.connections)
+        )
         self._connections[connection].add_done_callback(on_done)
 
     async def _respond(self, request: Request) -> Response:

@@ -331,7 +331,6 @@ class Metrics:
         self.http_seconds = Durations(
             "kvstore_http_request_seconds", "Time until an HTTP response begins.", self.registry, ["method", "status"]
         )
-        self.http_connections = Gauge("kvstore_http_connections", "Open HTTP connections.", registry=self.registry)
         self.journal_bytes = Gauge(
             "kvstore_journal_bytes", "Rows in the journal that the data file does not have yet.", registry=self.registry
         )

@@ -56,12 +56,9 @@ class HttpApi:
     async def respond(self, request: Request) -> Response:
         """Raises HttpError or KvError if the request is refused before its route runs."""
         route, parts = find_route(ROUTES, request)
-        caller = self._runtime.gate.anonymous if route.public else await self._server.authenticate(request)
-        if self._runtime.draining:
-            raise NotReady
+        call = await self._admit(route, request)
         if route.writes:
             _check_headers(route, request)
-        call = Call(request, self._runtime, caller, await self._clients.of(caller))
         arguments = await route.arguments(request, parts)
         try:
             result = await route.handler(call, **arguments)
@@ -72,6 +69,16 @@ class HttpApi:
         if not route.writes and isinstance(result.body, bytes):
             request.reserve(len(result.body))
         return result
+
+    async def _admit(self, route: Route, request: Request) -> Call:
+        if route.public:
+            return Call(request, self._runtime, self._runtime.gate.anonymous, None)
+        caller = await self._server.authenticate(request)
+        caller.check()
+        request.count_for(caller)
+        if self._runtime.draining:
+            raise NotReady
+        return Call(request, self._runtime, caller, await self._clients.of(caller))
 
 
 def _check_headers(route: Route, request: Request) -> None:

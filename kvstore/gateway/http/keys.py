@@ -1,5 +1,6 @@
 """Single keys: GET, PUT and DELETE, with the conditions of HTTP. The entity tag of a key is its version."""
 
+import re
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from http import HTTPStatus
@@ -39,11 +40,12 @@ RAW: Final = "application/octet-stream"
 JSON_FORM: Final = "application/vnd.kvstore+json"
 """A body of the type `application/json` is a value like any other, so the JSON form has a type of its own."""
 ANY: Final = "*"
-_TAG: Final = r'(W/)?"[!#-+.-~-]*"'
+_TAG: Final = r'(?:W/)?"[!#-~]*"'
 Tags = Annotated[
     str,
     Meta(
-        pattern=rf"^(\*|{_TAG}( *, *{_TAG})*)$",
+        pattern=f"^([*]|{_TAG}( *, *{_TAG})*)$",
+        examples=[ANY],
         description='It takes versions in quotes, as in the header ETag: "VERSION"; or * for any version.',
     ),
 ]
@@ -109,7 +111,8 @@ class Conditions(NamedTuple):
 
 
 def _tags_of(request: Request, name: str) -> tuple[str, ...]:
-    return tuple(tag.strip() for tag in request.headers[name].split(",")) if name in request.headers else ()
+    text = request.headers.get(name, "")
+    return (ANY,) if text == ANY else tuple(re.findall(_TAG, text))
 
 
 def _is_among(record: records.Record[bytes], tags: tuple[str, ...]) -> bool:

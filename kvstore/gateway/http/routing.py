@@ -23,8 +23,13 @@ class Call:
     request: Request
     runtime: NodeRuntime
     caller: Caller
-    client: AsyncClient
-    """The only way to data. It has the rights of the caller."""
+    _client: AsyncClient | None
+
+    @property
+    def client(self) -> AsyncClient:
+        """The only way to data. It has the rights of the caller."""
+        assert self._client is not None, "public routes reach no data"
+        return self._client
 
 
 class Content(NamedTuple):
@@ -49,7 +54,7 @@ class Route:
     handler: Callable[..., Awaitable[Any]]
     status: HTTPStatus = HTTPStatus.OK
     public: bool = False
-    """Whether it is served without authentication."""
+    """Whether it is served without authentication, and so without a client."""
     only_reads: bool = False
     """Whether it changes nothing although its method is not GET."""
     headers: Mapping[str, Any] = field(default_factory=dict)

@@ -34,9 +34,9 @@ class Answer(NamedTuple):
 class Api:
     """Paths are below /v1/keyspaces/ unless they begin with a slash, and are sent as they are."""
 
-    def __init__(self, session, address, cluster=None, db=None):
+    def __init__(self, session, address, cluster=None, db=None, scheme="http"):
         self.session, self.address, self.cluster, self.db = session, address, cluster, db
-        self.scheme = "http"
+        self.scheme = scheme
 
     def url(self, path):
         path = path if path.startswith("/") else f"/v1/keyspaces/{path}"

@@ -103,6 +103,13 @@ async def test_conditional_and_old_reads(api):
     assert (await api.get("second/history/k?limit=2")).json["more"]
 
 
+async def test_huge_durations_are_handled(api):
+    huge = "9" * 308
+    assert (await api.put(f"default/keys/huge?ttl={huge}")).problem == (422, "InvalidRequest")
+    assert (await api.get(f"default/keys/huge?consistency=follower&max_staleness={huge}")).problem == (404, "NotFound")
+    assert (await api.get(f"default/keys/huge?as_of={huge[:305]}s")).status in (404, 410)
+
+
 async def test_the_outcome_of_a_write_is_found(api):
     written = await api.db.write("outcome", b"v")
     found = (await api.get(f"default/operations/{written.operation}?key=outcome")).json
