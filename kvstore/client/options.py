@@ -250,7 +250,8 @@ def snapshot_time_of(as_of: AsOf) -> SnapshotTime:
 
 def _snapshot_at(wall: int) -> SnapshotTime:
     if wall > clocks.get().wall() * 1000 + AHEAD_MS_MAX:
-        raise InvalidRequest(f"as_of {datetime.fromtimestamp(wall / 1000, UTC)} is in the future by the local clock")
+        shown = datetime.fromtimestamp(min(wall / 1000, _SECONDS_MAX), UTC)  # a time zone may lead past the year 9999
+        raise InvalidRequest(f"as_of {shown} is in the future by the local clock")
     return SnapshotTime(last_stamp_at(Millis(max(0, wall))))
 
 

@@ -71,9 +71,9 @@ Handler = Callable[[Request], Awaitable[Response]]
 class HttpError(Exception):
     """A request is refused for a reason of HTTP itself, before anything was done."""
 
-    def __init__(self, status: HTTPStatus, detail: str, headers: Mapping[str, str] | None = None) -> None:
+    def __init__(self, status: HTTPStatus, detail: str, headers: Mapping[str, str] = {}, code: str = "") -> None:
         super().__init__(detail)
-        self.status, self.headers = status, headers or {}
+        self.status, self.headers, self.code = status, headers, code or status.phrase.replace(" ", "")
 
 
 class Problem(msgspec.Struct, kw_only=True, omit_defaults=True):
@@ -127,9 +127,10 @@ def problem_of(error: errors.KvError | HttpError, *, writes: bool = False) -> Pr
     """Describe an error. `writes`: whether the request could change anything."""
     detail = str(error)[:DETAIL_CHARACTERS_MAX].encode(errors="backslashreplace").decode()
     if isinstance(error, HttpError):
-        status, code = error.status, error.status.phrase.replace(" ", "")
-        return Problem(title=status.phrase, status=status, code=code, detail=detail, maybe_applied=False,
-                       retryable=status == HTTPStatus.REQUEST_TIMEOUT)  # fmt: skip
+        status, is_late = error.status, error.status == HTTPStatus.REQUEST_TIMEOUT
+        return Problem(
+            title=status.phrase, status=status, code=error.code, detail=detail, maybe_applied=False, retryable=is_late
+        )
     status = next(_STATUS[kind] for kind in type(error).__mro__ if kind in _STATUS)
     maybe_applied = writes and error.maybe_applied
     return Problem(

@@ -179,7 +179,7 @@ async def get_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: GetQ
     if not record.exists:
         raise NotFound
     conditions.check_match(record)
-    headers = _version_headers(record.version) | {"Cache-Control": "private, no-cache", "Vary": "Accept, Origin"}
+    headers = _version_headers(record.version)
     if record.expires is not None:
         headers["Kvstore-Expires"] = msgspec.to_builtins(record.expires)
     if conditions.is_excluded(record):

@@ -5,15 +5,19 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from http import HTTPStatus
-from typing import Any, NamedTuple, get_args, get_type_hints
+from typing import Any, Final, NamedTuple, get_args, get_type_hints
 from urllib.parse import parse_qsl, unquote
 
 import msgspec
 
 from kvstore.client.aio.client import AsyncClient
+from kvstore.core.errors import RequestTooLarge
 from kvstore.server.access.caller import Caller
 from kvstore.server.http_messages import HttpError, Request
 from kvstore.server.runtime import NodeRuntime
+
+QUOTES_MAX: Final = 200_000
+"""More than a valid body has. msgspec checks the length of a list after decoding it, which would block the node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +102,9 @@ def find_route(routes: Sequence[Route], request: Request) -> tuple[Route, Mappin
     """Return the route of a request, and the parts of its path. Raises HttpError."""
     found = {route.method: (route, match) for route in routes if (match := route.pattern.fullmatch(request.path))}
     if not found:
-        raise HttpError(HTTPStatus.NOT_FOUND, "there is no such route: /v1/openapi.json lists them")
+        raise HttpError(
+            HTTPStatus.NOT_FOUND, "there is no such route: /v1/openapi.json lists them", code="UnknownRoute"
+        )
     if "GET" in found:
         found["HEAD"] = found["GET"]
     if request.method not in found:
@@ -109,7 +115,9 @@ def find_route(routes: Sequence[Route], request: Request) -> tuple[Route, Mappin
 
 
 def decode_json(body: bytes, kind: Any) -> Any:
-    """Decode and validate a body; an empty one is an empty object. Raises HttpError."""
+    """Decode and validate a body; an empty one is an empty object. Raises HttpError or RequestTooLarge."""
+    if body.count(b'"') - body.count(b'\\"') > QUOTES_MAX:
+        raise RequestTooLarge("the body has too many keys or operations: send fewer at once")
     try:
         return msgspec.json.decode(body or b"{}", type=kind)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:

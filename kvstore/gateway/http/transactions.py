@@ -1,10 +1,14 @@
 """Transactions in one request: conditions, and operations for each of their two results."""
 
-from typing import Annotated, Final
+import asyncio
+from collections.abc import AsyncIterator, Sequence
+from itertools import groupby
+from typing import Annotated, Final, TypeVar
 
 import msgspec
 from msgspec import Meta
 
+from kvstore.client import records
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.aio.view import time_limit_of
 from kvstore.core.errors import InvalidRequest
@@ -27,7 +31,11 @@ from kvstore.gateway.http.schema import (
     check_result_size,
     size_of,
     space_of,
+    token_of,
 )
+
+CONCURRENT_READS: Final = 16
+K = TypeVar("K", bound="_OfKey")
 
 
 class _OfKey(Input):
@@ -100,36 +108,49 @@ async def run_transaction(call: Call, keyspace: KeyspaceName, query: Timed, body
 
 
 async def _execute(tx: AsyncTransaction[bytes], call: Call, body: Transaction) -> TransactionResult:
-    succeeded = await _all_hold(tx, body.conditions)
-    records, size = [], 0
-    for operation in body.then if succeeded else body.otherwise:
-        space, key = _space_in(tx, operation), bytes_of(operation.key)
-        match operation:
-            case Get():
-                record = await space.read(key)
-                size += size_of(record)
-                check_result_size(size)  # before the commit, so that the refusal is definite
-                call.request.reserve(size_of(record))
-                records.append(Record.of(record))
-            case Put():
-                await space.put(key, bytes_of(operation.value), ttl=operation.ttl)
-            case Delete():
-                await space.delete(key)
-            case Add():
-                await space.counter(key).add(int(operation.amount))
-    return TransactionResult(succeeded=succeeded, records=records)
+    succeeded = all([_holds(condition, record) async for condition, record in _read_all(tx, body.conditions)])
+    found, size = [], 0
+    for is_read, run in groupby(body.then if succeeded else body.otherwise, lambda each: isinstance(each, Get)):
+        if not is_read:
+            for operation in run:
+                await _write(_space_in(tx, operation), operation)
+            continue
+        async for _, record in _read_all(tx, list(run)):
+            size += size_of(record)
+            check_result_size(size)  # before the commit, so that the refusal is definite
+            call.request.reserve(size_of(record))
+            found.append(Record.of(record))
+    return TransactionResult(succeeded=succeeded, records=found)
 
 
-async def _all_hold(tx: AsyncTransaction[bytes], conditions: tuple[Condition, ...]) -> bool:
-    for condition in conditions:
-        record = await _space_in(tx, condition).read(bytes_of(condition.key))
-        if (
-            condition.exists not in (None, record.exists)
-            or (condition.version is not None and condition.version != str(record.version))
-            or (condition.value is not None and bytes_of(condition.value) != record.value)
-        ):
-            return False
-    return True
+async def _read_all(tx: AsyncTransaction[bytes], items: Sequence[K]) -> AsyncIterator[tuple[K, records.Record[bytes]]]:
+    """Read the keys of the items, several at once so that they share requests."""
+    for first in range(0, len(items), CONCURRENT_READS):
+        some = items[first : first + CONCURRENT_READS]
+        reads = (_space_in(tx, item).read(bytes_of(item.key)) for item in some)
+        for item, record in zip(some, await asyncio.gather(*reads, return_exceptions=True), strict=True):
+            if isinstance(record, BaseException):
+                raise record
+            yield item, record
+
+
+def _holds(condition: Condition, record: records.Record[bytes]) -> bool:
+    return (
+        condition.exists in (None, record.exists)
+        and (condition.version is None or condition.version == token_of(record.version))
+        and (condition.value is None or bytes_of(condition.value) == record.value)
+    )
+
+
+async def _write(space: AsyncTransactionSpace[bytes], operation: Operation) -> None:
+    key = bytes_of(operation.key)
+    match operation:
+        case Put():
+            await space.put(key, bytes_of(operation.value), ttl=operation.ttl)
+        case Delete():
+            await space.delete(key)
+        case Add():
+            await space.counter(key).add(int(operation.amount))
 
 
 def _space_in(tx: AsyncTransaction[bytes], item: _OfKey) -> AsyncTransactionSpace[bytes]:

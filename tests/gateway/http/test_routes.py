@@ -1,7 +1,9 @@
 """The routes of the HTTP API, against a real node and its Python client."""
 
 import asyncio
+import json
 from datetime import UTC, datetime
+from io import BytesIO
 
 import pytest
 
@@ -135,12 +137,13 @@ async def test_the_outcome_of_a_write_is_found(api):
         ("PUT", "missing/keys/bad", {}, (404, "UnknownKeyspace")),
         ("DELETE", "second", {"If-Match": '"x"'}, (400, "BadRequest")),
         ("DELETE", "second?prefix=a", {}, (400, "BadRequest")),
-        ("DELETE", "default/keys/", {}, (404, "NotFound")),
+        ("DELETE", "default/keys/", {}, (404, "UnknownRoute")),
         ("POST", "default/keys/bad", {}, (405, "MethodNotAllowed")),
         ("GET", "default/keys?limit=1001", {}, (400, "BadRequest")),
         ("GET", "default/keys?prefix=a&end=b", {}, (422, "InvalidRequest")),
         ("GET", "default/keys?page=A", {}, (422, "InvalidRequest")),
         ("GET", "default/keys/bad?as_of=%FF", {}, (422, "InvalidRequest")),
+        ("GET", "default/keys/bad?as_of=9999-12-31T23:59:59-23:00", {}, (422, "InvalidRequest")),
         ("GET", "default/watch", {"Last-Event-ID": "nonsense"}, (422, "InvalidRequest")),
         ("GET", "missing/watch", {}, (404, "UnknownKeyspace")),
     ],
@@ -259,6 +262,12 @@ async def test_a_small_request_cannot_ask_for_a_huge_response(api):
     assert (await api.post("default/transaction", json={"then": operations})).problem == (413, "RequestTooLarge")
     assert not await api.db.exists("not-written")
     await api.db.delete("large")
+
+
+async def test_a_huge_list_is_refused_before_it_is_decoded(api):
+    body = BytesIO(json.dumps({"keys": ["\\"] * 300_000}).encode())
+    assert (await api.post("default/read", body)).problem == (413, "RequestTooLarge")
+    assert (await api.post("default/batch", json={"writes": [put("quotes", '"' * 300_000)]})).status == 200
 
 
 async def test_a_transaction_takes_one_branch_over_two_keyspaces(api):
