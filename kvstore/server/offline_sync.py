@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import grpc
 
 from kvstore.core.errors import (
+    InvalidRequest,
     KvError,
     MalformedFrame,
     NotReady,
@@ -99,6 +100,9 @@ class SyncService(sync_pb2_grpc.SyncServicer):
             )
         now = runtime.now().wall
         runtime.node.clock.check(now, Stamp(hello.stamp))
+        known = _known_leader(ring, hello)
+        if known is not None and known.prefix != hello.prefix:  # the rights were checked for that of the hello
+            raise InvalidRequest(f"the offline leader {hello.name} has joined with another prefix: choose another name")
         if self._is_current(ring, hello):
             return
         leader = OfflineLeader(NodeId(hello.name), hello.session, hello.prefix, joined_ms=now, seen_ms=now)
@@ -147,14 +151,13 @@ class SyncService(sync_pb2_grpc.SyncServicer):
     @staticmethod
     def _is_current(ring: Ring, hello: pb.SyncHello) -> bool:
         """Return whether the session is the last one that the cluster accepted for this leader, with this prefix."""
-        leaders = [
-            leader
-            for keyspace in ring.keyspaces
-            if keyspace.name == hello.keyspace
-            for leader in keyspace.offline_leaders
-        ]
-        named = (hello.name, hello.session, hello.prefix)
-        return any((leader.name, leader.session, leader.prefix) == named for leader in leaders)
+        known = _known_leader(ring, hello)
+        return known is not None and (known.session, known.prefix) == (hello.session, hello.prefix)
+
+
+def _known_leader(ring: Ring, hello: pb.SyncHello) -> OfflineLeader | None:
+    keyspace = ring.keyspaces.get(hello.keyspace)
+    return next((each for each in keyspace.offline_leaders if each.name == hello.name), None) if keyspace else None
 
 
 # ── message streams ───────────────────────────────────────────────────────────────────────────────────────────────────

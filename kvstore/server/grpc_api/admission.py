@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from enum import Enum
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import grpc
@@ -52,6 +53,7 @@ METHODS: Final = {
     "/kvstore.v1.Admin/Join": Needs.NODE_OR_LOGIN,
     "/kvstore.v1.Testing/SetFaults": Needs.CLUSTER_ADMIN,
 }
+_HANDLER_KINDS: Final = ("unary_unary", "unary_stream", "stream_unary", "stream_stream")
 
 
 class AdmittedCall(NamedTuple):
@@ -76,6 +78,8 @@ class _Channel:
     connection: Connection
     share: Share
     calls: int = 0
+    sessions: int = 0
+    """The calls with a stream of requests."""
 
 
 class AdmissionInterceptor(grpc.aio.ServerInterceptor):
@@ -83,7 +87,7 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
 
     def __init__(self, runtime: NodeRuntime) -> None:
         self._gate, self._tls = runtime.gate, runtime.tls
-        self._channels: dict[tuple[str, Caller], _Channel] = {}
+        self._channels: dict[object, _Channel] = {}
 
     async def intercept_service(
         self,
@@ -94,45 +98,47 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
         needs = METHODS.get(handler_call_details.method)
         if handler is None or needs is Needs.NOTHING:
             return handler  # type: ignore[no-any-return]
-        if handler.unary_stream is not None:
-            return handler._replace(unary_stream=self._wrap_stream(handler.unary_stream, needs))  # type: ignore[no-any-return]
-        kind = next(kind for kind in ("unary_unary", "stream_stream", "stream_unary") if getattr(handler, kind))
-        return handler._replace(**{kind: self._wrap(getattr(handler, kind), needs)})  # type: ignore[no-any-return]
+        kind = next(kind for kind in _HANDLER_KINDS if getattr(handler, kind) is not None)
+        serve, admit = getattr(handler, kind), partial(self._admit, needs, handler.request_streaming)
 
-    def _wrap(self, serve: Callable[[Any, Context], Awaitable[Any]], needs: Needs | None) -> Callable[..., Any]:
-        async def admitted(request: Any, context: Context) -> Any:
-            async with self._admit(context, needs):
+        async def serve_call(request: Any, context: Context) -> Any:
+            async with admit(context):
                 return await serve(request, context)
 
-        return admitted
-
-    def _wrap_stream(self, serve: Callable[[Any, Context], Any], needs: Needs | None) -> Callable[..., Any]:
-        async def admitted(request: Any, context: Context) -> AsyncIterator[Any]:
-            async with self._admit(context, needs):
+        async def serve_stream(request: Any, context: Context) -> AsyncIterator[Any]:
+            async with admit(context):
                 async for reply in serve(request, context):
                     yield reply
 
-        return admitted
+        return handler._replace(**{kind: serve_stream if kind == "unary_stream" else serve_call})  # type: ignore[no-any-return]
 
     @asynccontextmanager
-    async def _admit(self, context: Context, needs: Needs | None) -> AsyncIterator[None]:
+    async def _admit(self, needs: Needs | None, is_session: bool, context: Context) -> AsyncIterator[None]:
         async with handle_errors(context):
             origin = self._tls.origin_of_call(context)
-            address, is_node = origin.address, origin.is_node and needs is Needs.NODE_OR_LOGIN
+            is_node = origin.is_node and needs is Needs.NODE_OR_LOGIN
             caller = self._gate.anonymous if is_node else await self._authenticate(context, origin, needs)
-            channel = self._channels.get((address, caller))
-            if channel is None:
-                share = Share(self._gate.scheduler, caller.name or host_of(address))
-                channel = self._channels[address, caller] = _Channel(self._gate.connections.open("grpc", caller), share)
+            key, channel = self._channel_of(origin.address, caller, is_session)
         channel.calls += 1
-        _CALL.set(AdmittedCall(caller, address, channel.share, is_node))
+        channel.sessions += is_session
+        _CALL.set(AdmittedCall(caller, origin.address, channel.share, is_node))
         try:
             yield
         finally:
             channel.calls -= 1
+            channel.sessions -= is_session
             if not channel.calls:
-                del self._channels[address, caller]
-                channel.connection.close()
+                self._channels.pop(key).connection.close()
+
+    def _channel_of(self, address: str, caller: Caller, is_session: bool) -> tuple[object, _Channel]:
+        """Find or open a channel. A further session on a connection counts as another one. Raises Overloaded."""
+        key: object = (address, caller)
+        if is_session and key in self._channels and self._channels[key].sessions:
+            key = object()
+        if key not in self._channels:
+            share = Share(self._gate.scheduler, caller.name or host_of(address))
+            self._channels[key] = _Channel(self._gate.connections.open("grpc", caller), share)
+        return key, self._channels[key]
 
     async def _authenticate(self, context: Context, origin: Origin, needs: Needs | None) -> Caller:
         if needs is None:

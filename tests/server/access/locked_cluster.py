@@ -14,9 +14,9 @@ from kvstore.core.commands import encode
 from kvstore.core.errors import PermissionDenied
 from kvstore.core.rights import Grant, Right
 from kvstore.node.cluster_requests import AccessRequest
-from kvstore.node.requests import Failure
 from kvstore.server.access.authentication import Credentials
 from kvstore.server.access.passwords import hash_password
+from kvstore.server.grpc_api.retry import commit_change
 from kvstore.v1 import admin_pb2_grpc, kv_pb2_grpc, sync_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_failure
@@ -96,9 +96,7 @@ def denied():
 async def change(cluster, *actions):
     """Change users or roles, and wait until all nodes have the change."""
     for action in actions:
-        answer = await cluster.one.request(AccessRequest(action), DEADLINE_MS)
-        if isinstance(answer, Failure):
-            raise answer.error()
+        await commit_change(cluster.one, AccessRequest(action), DEADLINE_MS)
     await until(lambda: len({each.node.ring.epoch for each in cluster.runtimes.values()}) == 1, "a node lags")
 
 

@@ -1,0 +1,215 @@
+"""Every gRPC method has a rule; administration, status and offline leaders obey the rights."""
+
+import asyncio
+import json
+
+import grpc
+import pytest
+from google.protobuf import descriptor_pool
+from google.protobuf.message_factory import GetMessageClass
+from grpc_health.v1 import health_pb2, health_pb2_grpc
+
+from kvstore.core.access.actions import AlterRole
+from kvstore.core.causality import Sibling
+from kvstore.core.commands import PutBatch
+from kvstore.core.errors import PermissionDenied, Unauthenticated
+from kvstore.node.status import NodeStatus
+from kvstore.replication.multileader.change_sets import Change, Commit, encode_commit
+from kvstore.server.access import admin_rules, views
+from kvstore.server.grpc_api import admission
+from kvstore.server.main import _SERVICES
+from kvstore.v1 import admin_pb2 as pb
+from kvstore.v1 import coordination_pb2, kv_pb2, peer_pb2, sync_pb2, testing_pb2
+from kvstore.wire.client_messages import decode_failure
+from tests.server.access.locked_cluster import SECRET, User, add_user, change, denied, may, shares_the_loop
+from tests.server.real_nodes import refused, until
+
+pytestmark = shares_the_loop
+OWN_SERVICES = [
+    service
+    for module in (kv_pb2, pb, sync_pb2, coordination_pb2, testing_pb2)
+    for service in module.DESCRIPTOR.services_by_name.values()
+]
+FOR_ANY_USER = {"GetRing", "Status"}
+
+
+def path_of(method):
+    return f"/{method.containing_service.full_name}/{method.name}"
+
+
+async def test_every_method_has_a_rule_and_only_health_and_reflection_are_open():
+    services = {*OWN_SERVICES, *map(descriptor_pool.Default().FindServiceByName, _SERVICES)}
+    assert set(admission.METHODS) == {path_of(method) for service in services for method in service.methods}
+    open_paths = {path for path, needs in admission.METHODS.items() if needs is admission.Needs.NOTHING}
+    assert all(path.startswith("/grpc.") for path in open_paths)
+
+
+async def test_a_stranger_is_refused_at_every_method(cluster):
+    channel = cluster.channel()
+    for method in (method for service in OWN_SERVICES for method in service.methods):
+        kind = "_".join("stream" if each else "unary" for each in (method.client_streaming, method.server_streaming))
+        call = getattr(channel, kind)(path_of(method))(None if method.client_streaming else b"")
+        async with refused(Unauthenticated, grpc.StatusCode.UNAUTHENTICATED):
+            await (call.read() if method.server_streaming else call)
+    health = health_pb2_grpc.HealthStub(channel)
+    assert (await health.Check(health_pb2.HealthCheckRequest())).status == health_pb2.HealthCheckResponse.SERVING
+    assert SECRET not in str(await health.List(health_pb2.HealthListRequest()))
+
+
+async def test_a_call_without_a_rule_is_refused_even_for_root(cluster, monkeypatch):
+    monkeypatch.delitem(admin_rules.RULES, "Status")
+    monkeypatch.delitem(admission.METHODS, "/kvstore.v1.Kv/Get")
+    root = User(cluster, "root")
+    for call in (root.admin.Status(pb.StatusRequest()), root.kv.Get(kv_pb2.GetRequest(key=b"k"))):
+        async with denied():
+            await call
+
+
+async def test_an_administrator_of_one_keyspace_can_do_nothing_elsewhere(cluster):
+    user, group = await add_user(cluster, *may("a")), cluster.group_of(b"k", SECRET)
+    for method in pb.DESCRIPTOR.services_by_name["Admin"].methods:
+        fields = {"name": SECRET, "keyspace": SECRET, "group": group, "if_absent": True}
+        named = {name: value for name, value in fields.items() if name in method.input_type.fields_by_name}
+        if method.name not in FOR_ANY_USER:
+            async with denied():
+                await getattr(user.admin, method.name)(GetMessageClass(method.input_type)(**named))
+    for call in (
+        user.admin.BackupPage(pb.BackupPageRequest(group=0)),  # the metadata, with the hashes of passwords
+        user.admin.BackupLog(pb.BackupLogRequest(group=0)),
+        user.admin.Repair(pb.RepairRequest()),
+        user.admin.AlterKeyspace(pb.AlterKeyspaceRequest(name="leader", quota_bytes=0)),
+    ):
+        async with denied():
+            await call
+
+
+async def test_reading_the_cluster_and_writing_a_keyspace_is_no_administration(cluster):
+    admin, group = (await add_user(cluster, *may("r", ""), *may("w"))).admin, cluster.group_of(b"k", "leader")
+    assert (await admin.Plan(pb.PlanRequest())).plan_json
+    assert (await admin.CreateKeyspace(pb.CreateKeyspaceRequest(name="leader", if_absent=True))).name == "leader"
+    for call in (
+        admin.Plan(pb.PlanRequest(paused=False)),
+        admin.DropKeyspace(pb.DropKeyspaceRequest(name="leader")),
+        admin.CreateKeyspace(pb.CreateKeyspaceRequest(name="new", if_absent=True)),
+        admin.RestorePage(pb.RestorePageRequest(group=group)),
+    ):
+        async with denied():
+            await call
+
+
+async def test_a_backup_of_one_keyspace_contains_nothing_of_another_in_its_group(cluster, tmp_path):
+    user, group = await add_user(cluster, *may("a")), cluster.group_of(b"k", "leader")
+    client, mark = await user.client(), await user.admin.BackupMark(pb.BackupMarkRequest(group=group))
+    await asyncio.gather(*(cluster.root.keyspace(SECRET).put(f"salary{number}", b"") for number in range(8)))
+    assert b"salary" not in (await user.admin.BackupLog(pb.BackupLogRequest(group=group, after=mark.position))).data
+    with pytest.raises(PermissionDenied, match="name the keyspaces"):
+        await client.backup(tmp_path)
+    await client.backup(tmp_path, keyspaces=["leader"], share=1)
+    stored = b"".join(file.read_bytes() for file in tmp_path.rglob("*.*") if file.is_file())
+    assert b'"leader"' in stored and SECRET.encode() not in stored
+
+
+async def test_the_ring_the_status_and_the_metrics_name_only_keyspaces_with_rights(cluster):
+    user = await add_user(cluster, *may("w", prefix=b"mine:"))
+    session = await user.session()
+    await session.receive()
+    for ring in (session.rings[0], await user.admin.GetRing(pb.GetRingRequest(compact=True))):
+        assert [keyspace.name for keyspace in ring.keyspaces] == ["leader"]
+    cluster.one.node.damage.append(f"a row of {SECRET} is damaged")
+    try:
+        texts = [*(await user.admin.Status(pb.StatusRequest(whole_cluster=True))).nodes_json]
+        texts.append(views.metrics_for(await user.caller(), cluster.one.metrics))
+        assert any(SECRET in str(report["problems"]) for report in (await cluster.root.status()).nodes)
+    finally:
+        cluster.one.node.damage.pop()
+    assert SECRET.encode() in cluster.one.metrics.text()
+    assert all(b'"leader"' in text and SECRET.encode() not in text for text in texts)
+    report = json.loads(texts[0])
+    assert not report["healthy"] and set(report) == set(NodeStatus.__struct_fields__)
+
+
+async def test_the_conflict_ledger_shows_only_allowed_keys(cluster):
+    keys = [b"theirs:lost"] * 101 + [b"mine:lost"] * 101  # one sibling too many for each
+    await User(cluster, "root").write(cluster.group_of(b"k", "multileader"), PutBatch(1, 0, 1, keys, keys))
+    lost = {value.key: str(value.id) for value in await cluster.root.keyspace("multileader").conflicts.list()}
+    admin, space = (await add_user(cluster, *may("r", "multileader", b"mine:"))).admin, {"keyspace": "multileader"}
+    for key, operation in lost.items():
+        found = await admin.ListConflicts(pb.ListConflictsRequest(operation=operation, **space))
+        assert [value.key for value in found.values] == ([key] if key == b"mine:lost" else [])
+    assert len(lost) == len((await admin.ListConflicts(pb.ListConflictsRequest(prefix=b"mine:", **space))).values) + 1
+    for call in (
+        admin.ListConflicts(pb.ListConflictsRequest(**space)),
+        admin.CountConflicts(pb.CountConflictsRequest(prefix=b"theirs:", **space)),
+        admin.WhyNotGc(pb.WhyNotGcRequest(key=b"theirs:lost", **space)),
+    ):
+        async with denied():
+            await call
+
+
+# ── offline leaders ──
+
+
+async def lead(user, prefix, *messages):
+    """Return the stream of an offline leader that has sent these messages."""
+    timeline, stream = user.cluster.one.node.ring.timeline, user.sync.Lead()
+    names = {"cluster": "stage", "keyspace": "multileader", "name": f"of-{user.name}"}
+    await stream.write(
+        sync_pb2.SyncMessage(hello=sync_pb2.SyncHello(timeline=timeline, prefix=prefix, session=7, **names))
+    )
+    for message in messages:
+        await stream.write(sync_pb2.SyncMessage(messages=[peer_pb2.Addressed(**message)]))
+    return stream
+
+
+async def refusal_of(stream):
+    while (message := await stream.read()) is not grpc.aio.EOF:
+        if message.HasField("refused"):
+            return decode_failure(message.refused).error()
+    return None
+
+
+def commit(key, origin=99, left_out=0):
+    change = Change(key, Sibling(origin, 1, 1, b"offline"))
+    return {
+        "commits": peer_pb2.Commits(
+            id=1, commits=[encode_commit(Commit(origin, 1, 1 + left_out, {}, [change], left_out))]
+        )
+    }
+
+
+async def test_an_offline_leader_exchanges_only_the_keys_of_its_prefix(cluster):
+    user, root = await add_user(cluster, *may("rw", "multileader", b"mine:")), cluster.root.keyspace("multileader")
+    fetch = {"fetch_state": peer_pb2.FetchState(id=1, limit=100, bytes_max=1 << 20)}
+    stream = await lead(user, b"mine:", commit(b"mine:note"), fetch)
+    pages = (
+        each.state_fetched async for message in stream for each in message.messages if each.HasField("state_fetched")
+    )
+    assert set((await anext(pages)).keys) - {b"mine:lost"} == {b"mine:note"}
+    stream.cancel()
+    actor = cluster.one.node.groups.multileader_partition(cluster.group_of(b"k", "multileader")).replica.actor
+    for message in (
+        commit(b"theirs:key", 101),
+        commit(b"mine:note", actor),
+        commit(b"mine:note", 103, left_out=5),
+        {"fetch_tree": peer_pb2.FetchTree(id=1)},
+        {"state_fetched": peer_pb2.StateFetched(id=1, vector=b"\x90")},
+    ):
+        assert isinstance(await refusal_of(await lead(user, b"mine:", message)), PermissionDenied), message
+    assert await root.get("theirs:key") == b"secret"
+
+
+@pytest.mark.parametrize(("rights", "prefix"), [("rw", b""), ("r", b"mine:"), ("w", b"mine:")])
+async def test_an_offline_leader_needs_both_rights_on_its_whole_prefix(cluster, rights, prefix):
+    user = await add_user(cluster, *may(rights, "multileader", b"mine:"))
+    assert isinstance(await refusal_of(await lead(user, prefix)), PermissionDenied)
+    assert f"of-{user.name}" not in str(cluster.one.node.ring.keyspace("multileader").offline_leaders)
+
+
+async def test_an_offline_leader_cannot_keep_a_wider_prefix_by_naming_a_narrow_one(cluster):
+    user = await add_user(cluster, *may("rw", "multileader"))
+    stream = await lead(user, b"")
+    assert (await stream.read()).welcome
+    narrow = AlterRole(user.name, grant=may("rw", "multileader", b"mine:"), revoke=may("rw", "multileader"))
+    await change(cluster, narrow)
+    await until(lambda: f"of-{user.name}" not in cluster.one.sync_streams, "the stream goes on")
+    assert "another prefix" in str(await refusal_of(await lead(user, b"mine:")))

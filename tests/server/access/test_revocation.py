@@ -1,0 +1,132 @@
+"""Streams and waiting reads end when their right is taken away, also at another node than the one that was asked."""
+
+import asyncio
+from unittest.mock import AsyncMock, Mock
+
+import grpc
+import pytest
+
+from kvstore.core.access.actions import AddToken, AlterRole, AlterUser, DeleteUser
+from kvstore.core.access.state import Token
+from kvstore.core.errors import PermissionDenied, Unauthenticated
+from kvstore.server.access.fairness import Share
+from kvstore.server.access.passwords import hash_password, hash_token, new_token, token_id
+from kvstore.server.grpc_api import admission, record_encoding
+from kvstore.server.grpc_api.kv_service import KvService
+from kvstore.v1 import kv_pb2 as pb
+from tests.server.access.locked_cluster import (
+    SECRET,
+    User,
+    add_user,
+    change,
+    denied,
+    is_denied,
+    lock,
+    may,
+    shares_the_loop,
+)
+from tests.server.real_nodes import RawFramedSession, RawSession, refused, running_cluster, until
+
+pytestmark = shares_the_loop
+WAIT_MS = 300_000
+"""Longer than a test waits: a poll that ends was ended."""
+
+
+async def watching(user, keyspace="leader"):
+    watch = user.kv.Watch(pb.WatchRequest(keyspace=keyspace, prefix=b"mine:"))
+    await watch.read()
+    return watch
+
+
+def unauthenticated():
+    return refused(Unauthenticated, grpc.StatusCode.UNAUTHENTICATED)
+
+
+async def test_a_revoked_right_ends_watches_and_polls_and_leaves_the_others(cluster):
+    lost, kept = may("r", prefix=b"mine:"), may("r", prefix=b"kept:")
+    user, group = await add_user(cluster, *lost, *kept, node="n2"), cluster.group_of(b"kept:key", "leader")
+    after, session = (await user.call(group, feed=pb.Feed(prefix=b"kept:"))).feed.position, await user.session()
+    feeds = [pb.Feed(after=after, prefix=prefix, wait_ms=WAIT_MS) for prefix in (b"mine:", b"kept:")]
+    await session.send(
+        calls=[pb.Call(id=n, group=group, deadline_ms=WAIT_MS, feed=each) for n, each in enumerate(feeds)]
+    )
+    watch = await watching(user)
+    async with (await user.client()).keyspace("leader").watch(prefix="mine:") as events:
+        await change(cluster, AlterRole(user.name, revoke=lost))
+        async with asyncio.timeout(10):  # polls of these watches wait for 30 s
+            with pytest.raises(PermissionDenied):
+                await anext(events)
+            async with denied():
+                await watch.read()
+    assert is_denied((await session.answers(0))[0])
+    await cluster.root.keyspace("leader").put("kept:key", b"")
+    assert b"kept:key" in (await session.answers(1))[0].feed.feed
+
+
+async def test_a_scan_does_not_send_the_rest_of_a_page_to_a_slow_reader(cluster, monkeypatch):
+    user = await add_user(cluster, *may("r", "multileader"))
+    await cluster.root.keyspace("multileader").put_many({"scan:1": b"", "scan:2": b""})
+    monkeypatch.setattr(record_encoding, "PART_BYTES", 1)
+    admission._CALL.set(admission.AdmittedCall(await user.caller(), "", Share(cluster.one.gate.scheduler, ""), False))
+    context = Mock(time_remaining=lambda: None, abort=AsyncMock())
+    replies = KvService(cluster.one, None).Scan(pb.ScanRequest(keyspace="multileader"), context)
+    await anext(replies)
+    await change(cluster, AlterRole(user.name, revoke=may("r", "multileader")))
+    assert not [reply async for reply in replies]
+    assert context.abort.call_args.args[0] is grpc.StatusCode.PERMISSION_DENIED
+
+
+@pytest.mark.parametrize(
+    ("kind", "action"),
+    [(RawSession, DeleteUser), (RawFramedSession, lambda name: AlterUser(name, hash_password("another", n=2)))],
+    ids=["deleted", "new password"],
+)
+async def test_the_end_of_a_login_ends_its_sessions_and_streams(cluster, kind, action):
+    user = await add_user(cluster, *may("r"), node="n2")
+    session, watch, caller = await user.session(kind), await watching(user), await user.caller()
+    client = await user.client()
+    await client.keyspace("leader").get("k")
+    await change(cluster, action(user.name))
+    while await session.receive():
+        pass
+    assert isinstance(session.refused, Unauthenticated)
+    async with unauthenticated():
+        await watch.read()
+    for call in (client.keyspace("leader").get("k"), cluster.listeners["n2"].frontend.clients.of(caller)):
+        with pytest.raises(Unauthenticated):
+            await call
+
+
+async def test_a_token_that_expires_ends_its_watch(cluster):
+    user, token, now = await add_user(cluster, *may("r")), new_token(), cluster.one.now
+    await change(
+        cluster, AddToken(token_id(token), Token(user.name, hash_token(token), expires_ms=now().wall + 60_000))
+    )
+    watch = await watching(User(cluster, user.name, header=f"Bearer {token}"))
+    caller = next(each for each in cluster.one.gate._callers.values() if each.login.token == token_id(token))
+    caller._wall_ms = lambda: now().wall + 60_000
+    async with asyncio.timeout(10), unauthenticated():
+        await watch.read()
+
+
+async def test_a_new_grant_reaches_an_open_session(cluster):
+    user = await add_user(cluster, *may("r"))
+    session = RawSession(user.kv)
+    await session.send(pb.SessionHello(client=1, wants_ring_deltas=True))
+    await session.receive()
+    await change(cluster, AlterRole(user.name, grant=may("r", SECRET)))
+    while SECRET not in [keyspace.name for keyspace in session.rings[-1].keyspaces]:
+        assert await session.receive()
+
+
+async def test_enabling_authentication_ends_anonymous_sessions_and_watches(tmp_path):
+    async with running_cluster(tmp_path, 1) as cluster:
+        anonymous = User(cluster, "")
+        session, watch = await anonymous.session(), await watching(anonymous, "default")
+        await until(lambda: cluster.one.gate.guard._waiting, "the watch does not poll")
+        await lock(cluster)
+        while await session.receive():
+            pass
+        assert isinstance(session.refused, Unauthenticated)
+        async with asyncio.timeout(10), unauthenticated():
+            await watch.read()
