@@ -42,6 +42,8 @@ class NameSources:
     keyspaces: Callable[[], Iterable[str]] = _none
     nodes: Callable[[], Iterable[str]] = _none
     clusters: Callable[[], Iterable[str]] = _none
+    users: Callable[[], Iterable[str]] = _none
+    roles: Callable[[], Iterable[str]] = _none
     keys: Callable[[bytes], Iterable[bytes]] = lambda begun: ()
     """Returns keys that begin with these bytes."""
     commands: Callable[[], Iterable[str]] = _none
@@ -55,6 +57,10 @@ class NameSources:
                 yield from ((name, "keyspace") for name in self.keyspaces())
             case ArgumentType.NODE:
                 yield from ((name, "node") for name in self.nodes())
+            case ArgumentType.USER:
+                yield from ((name, "user") for name in self.users())
+            case ArgumentType.ROLE:
+                yield from ((name, "role") for name in self.roles())
             case ArgumentType.CLUSTER | ArgumentType.ADDRESS:
                 yield from ((name, "local cluster") for name in self.clusters())
                 if part.kind is ArgumentType.ADDRESS and begun.startswith((".", "/", "~")):
@@ -183,8 +189,8 @@ def _options(
     given = {option.name for option in registry.options_of(command) if set(option.flags) & set(words)}
     groups = {option.group for option in command.options if option.name in given and option.group}
     for option in command.options if own_only else registry.options_of(command):
-        if option.name == "cluster":
-            continue  # the shell is connected to one cluster; \\c connects to another
+        if option.name in ("cluster", "user", "password_file"):
+            continue  # the shell has one connection; \\c and \\login replace it
         if option.name not in given and option.group not in groups:
             yield option.long, option.help
 

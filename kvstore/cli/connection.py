@@ -2,11 +2,12 @@
 
 import os
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kvstore.cli.global_options import GlobalOptions
+from kvstore.cli.passwords import login_for
 from kvstore.core.errors import ConfigError, KvError, NotConnected
 
 if TYPE_CHECKING:
@@ -156,8 +157,8 @@ def open_folder(where: str) -> Connection:
     return Connection(embedded.open_database(folder), folder=where, note=note)
 
 
-def connect(settings: GlobalOptions) -> Connection:
-    """Connect immediately. Raises NotConnected, ConfigError."""
+def connect(settings: GlobalOptions, *, may_prompt: bool = True) -> Connection:
+    """Connect immediately. Raises NotConnected, ConfigError, Unauthenticated."""
     if settings.cluster is not None and is_folder(settings.cluster):
         return open_folder(settings.cluster)
     from kvstore.client import config
@@ -168,8 +169,10 @@ def connect(settings: GlobalOptions) -> Connection:
     cluster = settings.cluster if settings.cluster != os.environ.get("KVSTORE_URL") else None
     target = config.configured_target(cluster)
     note = describe_automatic_choice(settings, target.endpoints)
+    login = login_for(settings, target.credentials, may_prompt=may_prompt)
     try:
-        return Connection(client.connect(cluster, timeout=settings.timeout), target.endpoints, note)
+        connected = client.connect(cluster, timeout=settings.timeout, **asdict(login))
+        return Connection(connected, target.endpoints, note=note)
     except NotConnected as error:
         if settings.cluster is None and target.local is None and str(target).startswith(URL_DEFAULT):
             raise NotConnected(f"no cluster is running (nothing answers at {URL_DEFAULT})") from error

@@ -45,8 +45,10 @@ from kvstore.cli.verbs import (
     meta,
     nodes,
     recover,
+    roles,
     top,
     transactions,
+    users,
     watch,
 )
 from kvstore.core.errors import KvError
@@ -71,6 +73,8 @@ COMMANDS = (
     *backup.COMMANDS,
     *keyspaces.COMMANDS,
     *alter.COMMANDS,
+    *users.COMMANDS,
+    *roles.COMMANDS,
     *nodes.COMMANDS,
     *cert.COMMANDS,
     *local.COMMANDS,
@@ -92,7 +96,7 @@ def names_for_tab(given: Mapping[str, Any]) -> NameSources:
         try:
             settings = replace(GlobalOptions.from_environment().with_given(given), timeout=TAB_TIMEOUT_S)
             require_database(settings)
-            connection = connect(settings)
+            connection = connect(settings, may_prompt=False)
         except (KvError, ValueError):
             return []
         try:
@@ -111,6 +115,8 @@ def names_for_tab(given: Mapping[str, Any]) -> NameSources:
         keyspaces=lambda: query(lambda connection, _: (info.name for info in connection.client.list_keyspaces())),
         nodes=lambda: _nodes(given),
         clusters=_clusters,
+        users=lambda: query(lambda connection, _: (user.name for user in connection.client.access.describe().users)),
+        roles=lambda: query(lambda connection, _: connection.client.access.describe().roles),
         keys=lambda begun: query(lambda connection, settings: keys_of(connection, settings, begun)),
         commands=lambda: command_names(make_registry(), Availability.CLI),
     )

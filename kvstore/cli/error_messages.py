@@ -38,6 +38,8 @@ REMEDIES = {
     "DeadlineExceeded": "try again, or allow more time with --timeout 10s",
     "OutcomeUnknown": "try again; with --if-version or --if-absent the write cannot be applied twice",
     "Overloaded": "try again with fewer concurrent requests",
+    "Unauthenticated": "log in with --user USER (in the shell: \\login USER), or set KVSTORE_TOKEN",
+    "PermissionDenied": "kvstore whoami shows your rights; an administrator adds one with kvstore grant",
     "ChangeIncomplete": "kvstore status shows nodes that are down and moves in progress",
     "InvalidRequest": "see: kvstore help {command}",
     "EmptyKey": "a key has at least one byte",

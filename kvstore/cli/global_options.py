@@ -24,6 +24,8 @@ def _global(name: str, *variables: str, **more: Any) -> Option:
 GLOBAL_OPTIONS = (
     _global("cluster", "KVSTORE_URL", short="-c", kind=ArgumentType.ADDRESS, metavar="URL|NAME|FOLDER",
             help="a kv:// URL, the name of a local cluster, or the folder of an embedded database, such as ./data"),
+    _global("user", metavar="USER", help="log in as this user; asks for the password unless KVSTORE_PASSWORD is set"),
+    _global("password_file", kind=ArgumentType.FILE, metavar="FILE", help="a file with the password, or with a token"),
     _global("output", short="-o", kind=ArgumentType.CHOICE, choices=OUTPUTS, metavar="FORMAT",
             help="table, raw, json, jsonl or csv (default: table on a terminal, raw in a pipe)"),
     _global("keyspace", short="-k", kind=ArgumentType.KEYSPACE, metavar="NAME",
@@ -53,6 +55,8 @@ class GlobalOptions:
     """The global options of one command. None: not given, so the profile or the cluster decides."""
 
     cluster: str | None = None
+    user: str | None = None
+    password_file: str | None = None
     output: str | None = None
     keyspace: str | None = None
     consistency: str | None = None
@@ -66,6 +70,8 @@ class GlobalOptions:
     quiet: bool = False
     verbose: bool = False
     yes: bool = False
+    asks_password: bool = False
+    """Set by `\\login`: configured passwords are those of another user."""
 
     @property
     def levels(self) -> dict[str, Any]:

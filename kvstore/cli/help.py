@@ -88,6 +88,7 @@ Exit codes
   7    transaction aborted because of a conflict or its time limit: run the whole transaction again
   8    no node could be reached
   9    node run: the node was removed from its cluster
+  10   the login failed, or the user lacks a right
   130  interrupted with Ctrl-C
 """,
     "shell": r"""
@@ -95,7 +96,7 @@ The shell (kvstore, or kvstore shell)
 
   The shell accepts the verbs of the command line, in upper or lower case, and backslash commands: \? lists them all.
   Tab completes verbs, options, keyspaces, nodes and keys. The bottom line shows the syntax of the current
-  command and the health of the cluster. A line that begins with a space is not stored in the history.
+  command and the health of the cluster. The history omits lines with a leading space, a password or a token.
   begin opens a transaction, which the prompt shows; commit or rollback ends it. If a command of a script fails within a
   transaction, the transaction is rolled back.
   Ctrl-C clears the line; Ctrl-D or \q quits. `kvstore shell -e CMD`, `-f FILE` and a pipe into `kvstore shell` run
@@ -109,7 +110,7 @@ The shell (kvstore, or kvstore shell)
 # ── help ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 Paint = Callable[[str, str], str]
-SECTIONS = ("data", "inspection and repair", "keyspaces", "nodes", "shell", "general")
+SECTIONS = ("data", "inspection and repair", "keyspaces", "users and rights", "nodes", "shell", "general")
 NAME_COLUMNS = 12
 CALL_COLUMNS = 28
 OPTION_COLUMNS = 26

@@ -37,6 +37,8 @@ class ArgumentType(enum.Enum):
     OPERATION = "an operation id"
     KEYSPACE = "a keyspace"
     NODE = "a node"
+    USER = "a user"
+    ROLE = "a role"
     CLUSTER = "a local cluster"
     ADDRESS = "a kv:// URL, the name of a local cluster or the folder of an embedded database"
     FILE = "a file"

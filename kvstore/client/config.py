@@ -10,6 +10,7 @@ TLS, and the parameters `ca`, `cert` and `key` name PEM files. The variables are
     KVSTORE_KEYSPACE, KVSTORE_TIMEOUT; leader mode: KVSTORE_CONSISTENCY, KVSTORE_ACKS, KVSTORE_MAX_STALENESS;
     leaderless: KVSTORE_READ, KVSTORE_WRITE, KVSTORE_SLOPPY
     KVSTORE_ZONE           the zone of this client, whose replicas are preferred
+    KVSTORE_USER, KVSTORE_PASSWORD, KVSTORE_PASSWORD_FILE, KVSTORE_TOKEN     unless the URL has USER:PASSWORD@
     KVSTORE_TLS_CA, KVSTORE_TLS_CERT, KVSTORE_TLS_KEY     the files that a kvs:// URL does not name
 
 The file is $XDG_CONFIG_HOME/kvstore/config.toml, or ~/.config/kvstore/config.toml:
@@ -37,6 +38,7 @@ from kvstore.client.discovery import RunningCluster, is_alive, registered
 from kvstore.client.options import Options, flag_of
 from kvstore.core.errors import ConfigError, InvalidRequest
 from kvstore.tls.certificates import FilePath, TlsFiles
+from kvstore.tls.credentials import NO_CREDENTIALS, ClientCredentials, split_credentials
 
 PORT_DEFAULT = 7401
 URL_DEFAULT = f"kv://127.0.0.1:{PORT_DEFAULT}"
@@ -61,6 +63,7 @@ class Target:
     """The registration that the endpoints come from; the client then refuses any other cluster."""
     tls: TlsFiles | None = None
     """None: the connections are plain."""
+    credentials: ClientCredentials = NO_CREDENTIALS
 
     @property
     def scheme(self) -> str:
@@ -93,14 +96,13 @@ def parse_url(url: str, options: Options = OPTIONS_DEFAULT) -> Target:
     """
     if not isinstance(url, str):
         raise InvalidRequest(f"a URL must be text, got {type(url).__name__}; {_EXPECTED_FORM}")
+    url, credentials = split_credentials(url)
     # Not with urllib.parse.urlsplit: it accepts one host only, and refuses a list with an IPv6 address.
     scheme, mark, place = url.strip().partition("://")
     if not mark:
         scheme, place = "kv", url.strip()
     place, _, query = place.partition("#")[0].partition("?")
     hosts, _, path = place.partition("/")
-    if "@" in hosts:
-        raise InvalidRequest("a kv:// URL carries no user name or password; leave out everything up to the @")
     if scheme.lower() not in ("kv", "kvs") or (
         not mark and place.lower().startswith(("kv:/", "kv//", "kvs:/", "kvs//"))
     ):
@@ -114,7 +116,7 @@ def parse_url(url: str, options: Options = OPTIONS_DEFAULT) -> Target:
     if scheme.lower() == "kv" and files != TlsFiles():
         raise InvalidRequest("a kv:// URL does not use TLS: write kvs:// to use the certificates")
     tls = files if scheme.lower() == "kvs" else None
-    return Target(endpoints, keyspace, _options(settings, options), settings.get("zone", ""), tls=tls)
+    return Target(endpoints, keyspace, _options(settings, options), settings.get("zone", ""), None, tls, credentials)
 
 
 def endpoint_of(text: str) -> str:
@@ -168,6 +170,8 @@ class Profile(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     """A table `[profiles.NAME]` of the configuration file."""
 
     url: str = ""
+    user: str = ""
+    password_file: str = ""
     keyspace: str = ""
     consistency: str | None = None
     acks: str | None = None
@@ -236,7 +240,10 @@ def configured_target(
         raise ConfigError(f"invalid connection setting: {error}") from None
     keyspace = environment.get("KVSTORE_KEYSPACE") or chosen.keyspace or target.keyspace
     zone = environment.get("KVSTORE_ZONE") or target.zone
-    return replace(target, keyspace=keyspace, options=options, zone=zone, local=local)
+    credentials = target.credentials.or_else(ClientCredentials.from_environment(environment))
+    if url == chosen.url or not chosen.url:  # never for another cluster than that of the profile
+        credentials = credentials.or_else(ClientCredentials(chosen.user, password_file=chosen.password_file))
+    return replace(target, keyspace=keyspace, options=options, zone=zone, local=local, credentials=credentials)
 
 
 def _profile(wanted: str, path: Path) -> Profile:

@@ -63,6 +63,7 @@ class Quorum(StrEnum):
 ConsistencyLevel = Consistency | Literal["linearizable", "leader", "follower"] | str
 AcksLevel = Acks | Literal["majority", "all", "leader"] | str
 ReplicaCount = int | Quorum | Literal["one", "quorum", "all"] | str
+RightName = Literal["read", "write", "admin"] | str
 TransactionStrategy = Literal["optimistic", "pessimistic"] | str
 TransactionLevel = Literal["serializable", "snapshot"] | str
 ReplicationMode = Literal["leader", "multileader", "leaderless"] | str

@@ -11,7 +11,7 @@ import re
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from os import getpid
 from pathlib import Path
@@ -49,6 +49,7 @@ from kvstore.server.home_cluster import HomeClusterClient
 from kvstore.server.main import open_runtime
 from kvstore.server.runtime import NodeRuntime
 from kvstore.tls.channels import find_tls_error, open_channel
+from kvstore.tls.credentials import Authorization
 from kvstore.v1 import admin_pb2, admin_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_request, encode_reply
@@ -62,7 +63,7 @@ CHANGE_MS_MAX = 10_000
 class JoinOptions:
     """The arguments of `kvstore.open` that concern the cluster."""
 
-    url: str
+    url: str = field(repr=False)
     keyspace: str
     prefix: bytes = b""
     name: str = ""
@@ -79,6 +80,7 @@ async def join(runtime: NodeRuntime, links: HomeClusterClient, options: JoinOpti
     ring = runtime.node.ring
     assert ring is not None, "the database is open"
     links.addresses[options.keyspace] = parse_url(options.url).endpoints
+    await links.log_in(options.keyspace, Authorization(parse_url(options.url).credentials.or_environment()))
     existing = next((keyspace for keyspace in ring.keyspaces if keyspace.name == options.keyspace), None)
     if existing is None:
         await _create_keyspace(runtime, options)
@@ -136,11 +138,14 @@ async def fetch_ring(target: Target) -> Ring:
     error: KvError = NotConnected("no node of the cluster was named")
     files = target.tls_files()
     certificates = None if files is None else files.load()
+    metadata = target.credentials.or_environment().metadata()
     for address in target.endpoints:
         async with open_channel(address, certificates, OPTIONS) as channel:
             try:
                 stub = admin_pb2_grpc.AdminStub(channel)
-                return decode_ring(await stub.GetRing(admin_pb2.GetRingRequest(), timeout=REQUEST_S_MAX))
+                return decode_ring(
+                    await stub.GetRing(admin_pb2.GetRingRequest(), timeout=REQUEST_S_MAX, metadata=metadata)
+                )
             except grpc.aio.AioRpcError as broken:
                 error = await find_tls_error(broken, address, certificates) or call_error(broken, address)
     if isinstance(error, NotConnected):

@@ -28,6 +28,7 @@ from kvstore.core.errors import (
     NotConnected,
     NotReady,
     TlsError,
+    Unauthenticated,
     WrongCluster,
 )
 from kvstore.core.ids import NodeId
@@ -44,6 +45,7 @@ from kvstore.server.joining import error_of
 from kvstore.server.offline_sync import OPTIONS, SyncStream
 from kvstore.tls.certificates import Certificates, TlsFiles
 from kvstore.tls.channels import find_tls_error, open_channel
+from kvstore.tls.credentials import Authorization, CallMetadata, ClientCredentials
 from kvstore.v1 import sync_pb2 as pb
 from kvstore.v1 import sync_pb2_grpc
 from kvstore.wire.client_messages import decode_failure
@@ -60,6 +62,8 @@ CHANGE_MS_MAX = 10_000
 SYNC_POLL_S = 0.02
 LOOK_UP_AFTER_S = 1.0
 """Seconds that the known replicas get before the table is requested from other nodes."""
+REFUSALS: Final = (InvalidRequest, Unauthenticated)
+"""Errors after which the cluster is not dialled again."""
 STREAM_ERRORS: Final = (grpc.aio.AioRpcError, asyncio.InvalidStateError)
 """Errors that gRPC raises for a stream that has ended; the second if it is written to before the end was reported."""
 
@@ -78,6 +82,8 @@ class HomeClusterClient:
         """Whether the application has switched synchronization off."""
         self.addresses: dict[str, tuple[str, ...]] = {}
         """By keyspace, the addresses of the cluster with which the database was opened."""
+        self._authorizations: dict[str, Authorization] = {}
+        """By keyspace, the credentials with which the database was opened. They are never stored."""
         self._table_changed: dict[str, asyncio.Event] = {}
         self._change_lock = asyncio.Lock()
         self._sync_waiting = asyncio.Event()
@@ -129,9 +135,9 @@ class HomeClusterClient:
                             dialling[node] = group.create_task(self._keep_trying(partial(self._exchange, name, node)))
                     await changed.wait()
                     changed.clear()
-        except* InvalidRequest as errors:
+        except* REFUSALS as errors:
             error = errors.exceptions[0]
-            assert isinstance(error, InvalidRequest), "a task group keeps what its tasks raised"
+            assert isinstance(error, KvError), "a task group keeps what its tasks raised"
             self.refused[name] = error
             why = f"{name} is no longer synchronized: {error}"
             log.warning("%s", why)
@@ -182,7 +188,7 @@ class HomeClusterClient:
             began = self._runtime.loop.time()
             try:
                 await connect()
-            except InvalidRequest:
+            except REFUSALS:
                 raise
             except (KvError, *STREAM_ERRORS, TimeoutError) as error:
                 log.debug("no connection to the cluster: %s", error)
@@ -220,7 +226,7 @@ class HomeClusterClient:
         """Open a stream, and store what the welcome contains."""
         certificates = self._certificates_of(name, address)
         async with open_channel(address, certificates, OPTIONS) as channel:
-            stream = sync_pb2_grpc.SyncStub(channel).Lead()
+            stream = sync_pb2_grpc.SyncStub(channel).Lead(metadata=self._metadata_of(name))
             try:
                 with contextlib.suppress(*STREAM_ERRORS):  # reading reports the reason
                     await stream.write(pb.SyncMessage(hello=self._hello(self._keyspace(name)[1])))
@@ -228,6 +234,8 @@ class HomeClusterClient:
                     first = await self._read(name, stream)
             except grpc.aio.AioRpcError as error:
                 cause = await find_tls_error(error, address, certificates) or error_of(error)
+                if isinstance(cause, Unauthenticated):
+                    raise cause from None
                 if isinstance(cause, TlsError):
                     self._on_tls_error(name, address, cause)
                 raise
@@ -236,6 +244,27 @@ class HomeClusterClient:
                 raise NotConnected(f"{address} closed the stream")
             await self._change_home(name, _as_accepted)
             yield stream
+
+    def _metadata_of(self, name: str) -> CallMetadata:
+        """Return the credentials for a connection; by default those of the environment. Raises Unauthenticated."""
+        try:
+            return (self._authorizations.get(name) or ClientCredentials.from_environment()).metadata()
+        except ConfigError as error:
+            raise Unauthenticated(str(error)) from None
+
+    async def log_in(self, name: str, authorization: Authorization) -> None:
+        """Use these credentials. Attempts that have begun without them are cancelled."""
+        self._authorizations[name] = authorization
+        if name in self._tasks and authorization.metadata():
+            await self._restart(name)
+
+    async def _restart(self, name: str) -> None:
+        task = self._tasks[name]
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        if self._tasks.get(name) is task:
+            self.refused.pop(name, None)
+            self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
 
     def _certificates_of(self, name: str, address: str) -> Certificates | None:
         """Read the files for a connection, if it uses TLS. Raises ConfigError."""
@@ -304,6 +333,8 @@ class HomeClusterClient:
             raise NotConnected("the database is set offline; local writes are kept and sent later")
         if name not in self._tasks:
             raise InvalidRequest(f"{name!r} has not joined a cluster: there is nothing to synchronize with")
+        if isinstance(self.refused.get(name), Unauthenticated):  # the password file or the user may have changed
+            await self._restart(name)
         keyspace, _ = self._keyspace(name)
         hosts = [self._runtime.node.groups.multileader_partition(partition.group) for partition in keyspace.partitions]
         barriers = [SyncBarrier(host.replica) for host in hosts if host is not None]

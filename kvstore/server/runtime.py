@@ -221,10 +221,11 @@ class NodeRuntime:
         """Return whether clients should use this node, for any keyspace or for the given one. Raises
         UnknownKeyspace.
         """
+        admits_clients = not self.draining and self.gate.authenticator.access is not None
         if not keyspace:
-            return self.node.is_ready and not self.draining
+            return self.node.is_ready and admits_clients
         ring = self.node.ring
-        return ring is not None and can_serve(self.node, ring.keyspace(keyspace)) and not self.draining
+        return ring is not None and can_serve(self.node, ring.keyspace(keyspace)) and admits_clients
 
     # ── effects: see `kvstore.node.environment.Environment` ───────────────────────────────────────────────────────────
 

@@ -41,6 +41,7 @@ class LocalCluster(Cluster):
     It has the methods of a `SimCluster`, so the same test can use either. It starts in about two seconds. `mode` and
     the other arguments of `create_keyspace` apply to the default keyspace. `settings` are tables of the nodes'
     configuration, such as `{"raft": {"heartbeat_ms": 50}}`. Other programs connect to its `url`.
+    With `auth.root_password_file` among them the cluster is locked, and clients log in as `root` by default.
     """
 
     def __init__(
@@ -53,6 +54,7 @@ class LocalCluster(Cluster):
     ) -> None:
         self.processes = cluster.ProcessCluster.create(Topology.plain(nodes, "test", settings))
         """The cluster of processes, with its logs, data and addresses."""
+        self._root_password_file = (settings or {}).get("auth", {}).get("root_password_file")
         self._runner: asyncio.Runner | None = None
         self._clients: list[Client | AsyncClient] = []
         self._sides: dict[str, int] = {}
@@ -89,14 +91,19 @@ class LocalCluster(Cluster):
         return self.processes.record.redis_url
 
     def client(self, *, near: Node | None = None, zone: str = "", **options: Any) -> Client:
-        client = Client(self._url_at(near, zone), **self._transport_option(near), **options)
+        client = Client(self._url_at(near, zone), **self._transport_option(near), **self._with_login(options))
         self._clients.append(client)
         return client
 
     def async_client(self, *, near: Node | None = None, zone: str = "", **options: Any) -> AsyncClient:
-        client = AsyncClient(self._url_at(near, zone), **self._transport_option(near), **options)
+        client = AsyncClient(self._url_at(near, zone), **self._transport_option(near), **self._with_login(options))
         self._clients.append(client)
         return client
+
+    def _with_login(self, options: dict[str, Any]) -> dict[str, Any]:
+        if not self._root_password_file or options.keys() & {"user", "password", "password_file", "token"}:
+            return options
+        return {"user": "root", "password_file": self._root_password_file, **options}
 
     def _url_at(self, near: Node | None, zone: str) -> str:
         zone = zone or ("" if near is None else self.processes.node(near).zone)

@@ -1,3 +1,4 @@
+from kvstore.v1 import access_pb2 as _access_pb2
 from kvstore.v1 import ring_pb2 as _ring_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor

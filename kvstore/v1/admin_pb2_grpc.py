@@ -3,6 +3,7 @@
 import grpc
 import warnings
 
+from kvstore.v1 import access_pb2 as kvstore_dot_v1_dot_access__pb2
 from kvstore.v1 import admin_pb2 as kvstore_dot_v1_dot_admin__pb2
 from kvstore.v1 import ring_pb2 as kvstore_dot_v1_dot_ring__pb2
 
@@ -140,6 +141,26 @@ class AdminStub:
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.HoldLevelRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.HoldLevelReply.FromString,
                 _registered_method=True)
+        self.ChangeAccess = channel.unary_unary(
+                '/kvstore.v1.Admin/ChangeAccess',
+                request_serializer=kvstore_dot_v1_dot_access__pb2.ChangeAccessRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_access__pb2.ChangeAccessReply.FromString,
+                _registered_method=True)
+        self.ListAccess = channel.unary_unary(
+                '/kvstore.v1.Admin/ListAccess',
+                request_serializer=kvstore_dot_v1_dot_access__pb2.ListAccessRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_access__pb2.ListAccessReply.FromString,
+                _registered_method=True)
+        self.WhoAmI = channel.unary_unary(
+                '/kvstore.v1.Admin/WhoAmI',
+                request_serializer=kvstore_dot_v1_dot_access__pb2.WhoAmIRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_access__pb2.WhoAmIReply.FromString,
+                _registered_method=True)
+        self.BackupAccess = channel.unary_unary(
+                '/kvstore.v1.Admin/BackupAccess',
+                request_serializer=kvstore_dot_v1_dot_access__pb2.BackupAccessRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_access__pb2.BackupAccessReply.FromString,
+                _registered_method=True)
 
 
 class AdminServicer:
@@ -271,6 +292,30 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ChangeAccess(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListAccess(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def WhoAmI(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BackupAccess(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_AdminServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -378,6 +423,26 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.HoldLevel,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.HoldLevelRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.HoldLevelReply.SerializeToString,
+            ),
+            'ChangeAccess': grpc.unary_unary_rpc_method_handler(
+                    servicer.ChangeAccess,
+                    request_deserializer=kvstore_dot_v1_dot_access__pb2.ChangeAccessRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_access__pb2.ChangeAccessReply.SerializeToString,
+            ),
+            'ListAccess': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListAccess,
+                    request_deserializer=kvstore_dot_v1_dot_access__pb2.ListAccessRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_access__pb2.ListAccessReply.SerializeToString,
+            ),
+            'WhoAmI': grpc.unary_unary_rpc_method_handler(
+                    servicer.WhoAmI,
+                    request_deserializer=kvstore_dot_v1_dot_access__pb2.WhoAmIRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_access__pb2.WhoAmIReply.SerializeToString,
+            ),
+            'BackupAccess': grpc.unary_unary_rpc_method_handler(
+                    servicer.BackupAccess,
+                    request_deserializer=kvstore_dot_v1_dot_access__pb2.BackupAccessRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_access__pb2.BackupAccessReply.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -947,6 +1012,114 @@ class Admin:
             '/kvstore.v1.Admin/HoldLevel',
             kvstore_dot_v1_dot_admin__pb2.HoldLevelRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.HoldLevelReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ChangeAccess(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/ChangeAccess',
+            kvstore_dot_v1_dot_access__pb2.ChangeAccessRequest.SerializeToString,
+            kvstore_dot_v1_dot_access__pb2.ChangeAccessReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListAccess(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/ListAccess',
+            kvstore_dot_v1_dot_access__pb2.ListAccessRequest.SerializeToString,
+            kvstore_dot_v1_dot_access__pb2.ListAccessReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def WhoAmI(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/WhoAmI',
+            kvstore_dot_v1_dot_access__pb2.WhoAmIRequest.SerializeToString,
+            kvstore_dot_v1_dot_access__pb2.WhoAmIReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BackupAccess(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/BackupAccess',
+            kvstore_dot_v1_dot_access__pb2.BackupAccessRequest.SerializeToString,
+            kvstore_dot_v1_dot_access__pb2.BackupAccessReply.FromString,
             options,
             channel_credentials,
             insecure,

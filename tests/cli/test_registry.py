@@ -91,7 +91,11 @@ def test_the_shell_completes_every_command_and_option(command: CliCommand) -> No
         assert command.path[1] in [found.text for found in candidates(REGISTRY, f"{command.path[0]} ", NameSources())]
     options = [found.text for found in candidates(REGISTRY, f"{command.name} -", NameSources())]
     if not any(argument.kind is ArgumentType.LINE for argument in command.arguments):
-        assert options == [option.long for option in REGISTRY.options_of(command) if option.name != "cluster"]
+        assert options == [
+            option.long
+            for option in REGISTRY.options_of(command)
+            if option.name not in ("cluster", "user", "password_file")
+        ]
 
 
 @ALL

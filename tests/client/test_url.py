@@ -72,7 +72,6 @@ def test_a_target_is_written_as_its_url() -> None:
         ("kv:/a", "scheme"),
         ("kv//a", "scheme"),
         ("kv:///carts", "no host"),
-        ("kv://me:secret@a", "password"),
         ("kv://a/?color=red", "color"),
         ("kv://a/?timeout=soon", "duration"),
         ("kv://a/?read=0", "a number"),
@@ -83,12 +82,6 @@ def test_a_target_is_written_as_its_url() -> None:
 def test_invalid_urls(url: object, word: str) -> None:
     with pytest.raises(InvalidRequest, match=word):
         parse_url(url)  # type: ignore[arg-type]
-
-
-def test_a_password_is_not_repeated_in_the_error() -> None:
-    with pytest.raises(InvalidRequest) as caught:
-        parse_url("kv://me:secret@a")
-    assert "secret" not in str(caught.value)
 
 
 def test_levels_of_other_stores_are_refused() -> None:

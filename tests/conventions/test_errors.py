@@ -9,7 +9,7 @@ from kvstore.core.errors import BY_CODE, KvError, error_from_wire
 
 ALL = [kind for _, kind in sorted(inspect.getmembers(errors, inspect.isclass)) if issubclass(kind, KvError)]
 KINDS = [kind for kind in ALL if kind is not KvError]
-EXIT_CODES = {1, 2, 3, 4, 5, 6, 7, 8}  # 0 is success, 130 is Ctrl-C: errors must not use them
+EXIT_CODES = {1, 2, 3, 4, 5, 6, 7, 8, 10}  # 0 is success, 130 is Ctrl-C: errors must not use them
 
 
 def test_errors_are_found() -> None:

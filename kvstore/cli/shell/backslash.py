@@ -18,6 +18,7 @@ from kvstore.cli.lexer import ENCODING, ERRORS, Word, split
 from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, ReportResult, StyledLine, TableResult, TextResult
 from kvstore.cli.shell.interpreter import Shell, run_file
+from kvstore.cli.verbs.users import whoami
 from kvstore.core.errors import NotConnected
 from kvstore.core.text_format import seconds_from
 
@@ -62,6 +63,13 @@ def connect(context: Context, parsed: Parsed) -> CliResult:
         context.switch_cluster(replace(context.settings, cluster=where, keyspace=None))
     connection = context.connection
     return TextResult(text=f"connected to {connection.cluster_name()} ({connection.address})")
+
+
+def login(context: Context, parsed: Parsed) -> CliResult:
+    if shell_of(context).transaction is not None:
+        raise CommandRefused("cannot change the user while a transaction is open", "end it with commit or rollback")
+    context.switch_cluster(replace(context.settings, user=str(parsed.word("name")), asks_password=True))
+    return whoami(context, parsed)
 
 
 def use(context: Context, parsed: Parsed) -> CliResult:
@@ -299,6 +307,7 @@ COMMANDS = (
     _backslash("\\c", "connect to another cluster, or show the current connection", connect,
                Argument("where", ArgumentType.ADDRESS, metavar="URL|NAME|FOLDER", required=False),
                examples=(Example("\\c demo"), Example("\\c kv://10.0.0.1:7401,10.0.0.2:7401"))),
+    _backslash("\\login", "connect again as another user", login, Argument("name", ArgumentType.USER, "USER")),
     _backslash("use", "switch to another keyspace", use, Argument("name", ArgumentType.KEYSPACE, metavar="KEYSPACE")),
     _backslash("\\cl", "show or set the consistency levels of reads and writes", levels,
                Argument("levels", ArgumentType.CHOICE, metavar="read=L|write=L", many=True, required=False,

@@ -217,6 +217,8 @@ class Shell:
         """Apply the global options of one line for the duration of that line."""
         if "cluster" in given:
             raise CommandRefused("--cluster cannot be used in the shell", "\\c URL|NAME connects to another cluster")
+        if "user" in given or "password_file" in given:
+            raise CommandRefused("the shell has one login for all commands", "\\login USER changes it")
         before = self.context.settings
         self.context.settings = before.with_given(given)
         during = self.context.settings

@@ -42,9 +42,11 @@ from kvstore.cli.completion import (
 from kvstore.cli.connection import Health
 from kvstore.cli.formats import format_count
 from kvstore.cli.lexer import parse_partial
+from kvstore.cli.passwords import has_secret
 from kvstore.cli.registry import Availability, CliCommand, Registry
 from kvstore.cli.shell.interpreter import Shell, complete_commands
 from kvstore.cli.verbs.transactions import CONTINUE_CODES
+from kvstore.core.access.reports import AccessReport
 from kvstore.core.errors import KvError
 from kvstore.core.transaction_messages import OPERATIONS_MAX
 
@@ -64,6 +66,9 @@ def names_of(shell: Shell) -> NameSources:
         if not context.is_connected:
             return ()
         return [info.name for info in context.client.list_keyspaces(timeout=COMPLETION_TIMEOUT_S)]
+
+    def access() -> list[AccessReport]:
+        return [context.client.access.describe(timeout=COMPLETION_TIMEOUT_S)] if context.is_connected else []
 
     def nodes() -> Iterable[str]:
         name = context.local_name()
@@ -90,6 +95,8 @@ def names_of(shell: Shell) -> NameSources:
         keyspaces=_ignore_errors(keyspaces),
         nodes=_ignore_errors(nodes),
         clusters=_ignore_errors(local_clusters),
+        users=_ignore_errors(lambda: [user.name for report in access() for user in report.users]),
+        roles=_ignore_errors(lambda: [role for report in access() for role in report.roles]),
         keys=keys,
         commands=commands,
     )
@@ -285,7 +292,7 @@ def history_path() -> Path:
 
 
 class PrivateHistory(FileHistory):
-    """A history file that only its owner can read. Lines that begin with a space are not stored."""
+    """A history file that only its owner can read. Lines with a secret or a leading space are not stored."""
 
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -294,7 +301,7 @@ class PrivateHistory(FileHistory):
         super().__init__(str(path))
 
     def append_string(self, string: str) -> None:
-        if not string.startswith(" "):
+        if not (string.startswith(" ") or has_secret(string)):
             super().append_string(string)
 
 

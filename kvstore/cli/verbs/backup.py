@@ -135,6 +135,7 @@ def restore(context: Context, parsed: Parsed) -> CliResult:
             rename=parsed.text("as") or "",
             replicas=parsed.number("replicas") or 0,
             replace=parsed.flag("replace"),
+            users=not parsed.flag("no_users"),
             progress=progress,
             **_timeout(context),
         )
@@ -145,7 +146,8 @@ def restore(context: Context, parsed: Parsed) -> CliResult:
     )
     facts: dict[str, Any] = {"backup": result.backup, "instant": iso_time(instant), "keyspaces": list(result.keyspaces)}
     facts |= {"keys": result.keys, "bytes": result.size_bytes, "seconds": round(spent, 3)}
-    return DoneResult(message=message, facts=facts, notes=list(result.warnings))
+    users = [f"restored the users {format_names(result.users)}"] if result.users else []
+    return DoneResult(message=message, facts=facts, notes=[*users, *result.warnings])
 
 
 def _table(infos: Sequence["BackupInfo"], intact: str) -> TableResult:
@@ -230,6 +232,7 @@ COMMANDS = (
             Option("as", metavar="NAME", help="give the only keyspace another name"),
             Option("replicas", kind=ArgumentType.NUMBER, help="default: as before, or as many as there are nodes"),
             Option("replace", kind=ArgumentType.FLAG, help="drop keyspaces of the same names even if they have keys"),
+            Option("no_users", kind=ArgumentType.FLAG, help="do not add the users and roles of the backup"),
         ),
         examples=(
             Example("cluster restore /var/backups/kv"),

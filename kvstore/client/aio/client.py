@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from os import fspath
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
@@ -10,6 +11,7 @@ import msgspec
 from google.protobuf.message import Message
 
 from kvstore.client import codecs
+from kvstore.client.aio.access_admin import AsyncAccessAdmin
 from kvstore.client.aio.cluster_admin import AsyncClusterAdmin
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
@@ -33,12 +35,13 @@ from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_route
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.client.rpc.transport import Transport
+from kvstore.client.rpc.transport import Authorizing, Transport
 from kvstore.core.errors import InvalidRequest, NotYetAvailable, UnknownKeyspace
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.placement.keyspaces import LIMITS_NEED_LEVEL
 from kvstore.placement.nodes import NodeInfo
 from kvstore.tls.certificates import ClientCertificates, FilePath
+from kvstore.tls.credentials import Authorization, ClientCredentials
 from kvstore.v1 import admin_pb2
 
 T = TypeVar("T")
@@ -49,6 +52,13 @@ def create_transport(address: str, tls: ClientCertificates | None = None) -> Tra
     from kvstore.client.rpc.framed_transport import FramedTransport
 
     return FramedTransport(address, tls.reload() if tls else None)
+
+
+def _authorized_transport(link: Callable[[str], Transport], authorization: Authorization, address: str) -> Transport:
+    transport = link(address)
+    if isinstance(transport, Authorizing):
+        transport.send_with_calls(authorization.metadata)
+    return transport
 
 
 class AsyncClient(AsyncSpace[bytes]):
@@ -69,6 +79,9 @@ class AsyncClient(AsyncSpace[bytes]):
 
     A `kvs://` URL uses TLS. `tls_ca` is the PEM file of the cluster's CA; `tls_cert` and `tls_key` are those of this
     client, if it has a certificate.
+
+    A locked cluster needs `user` with `password` or `password_file`, or a `token`. They may also be in the URL
+    (`kv://USER:PASSWORD@HOST`) or in KVSTORE_USER, KVSTORE_PASSWORD, KVSTORE_PASSWORD_FILE and KVSTORE_TOKEN.
     """
 
     def __init__(
@@ -84,6 +97,10 @@ class AsyncClient(AsyncSpace[bytes]):
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
         resolver: ConflictResolution | None = None,
+        user: str = "",
+        password: str = "",
+        password_file: FilePath = "",
+        token: str = "",
         tls_ca: FilePath | None = None,
         tls_cert: FilePath | None = None,
         tls_key: FilePath | None = None,
@@ -101,8 +118,12 @@ class AsyncClient(AsyncSpace[bytes]):
             resolver=resolver,
         )
         tls = target.tls_files(tls_ca, tls_cert, tls_key)
+        credentials = ClientCredentials(user, password, token, fspath(password_file)).or_else(target.credentials)
+        self._authorization = Authorization(credentials.or_environment() if link is create_transport else credentials)
         if tls is not None and link is create_transport:
             link = partial(create_transport, tls=ClientCertificates(tls))
+        if self._authorization.metadata():
+            link = partial(_authorized_transport, link, self._authorization)
         self._target = replace(target, keyspace=keyspace or target.keyspace, options=options, tls=tls)
         super().__init__(self._create_runtime(target.endpoints, link), self._target.keyspace, b"", codecs.raw, options)
         self._runtime.cluster_map.zone, self._runtime.cluster_map.local = target.zone, target.local
@@ -366,6 +387,7 @@ class AsyncClient(AsyncSpace[bytes]):
         rename: str = "",
         replicas: int = 0,
         replace: bool = False,
+        users: bool = True,
         progress: ProgressCallback | None = None,
         timeout: float | str = MAINTENANCE_TIMEOUT_S,
     ) -> RestoreResult:
@@ -378,13 +400,15 @@ class AsyncClient(AsyncSpace[bytes]):
         nodes. An empty keyspace of the same name is dropped; one with keys only with `replace`, after the backup was
         verified. `progress` and `timeout` are as in `backup`.
 
+        With `users`, a restore of all keyspaces also adds the users and roles whose names are free.
+
         Raises BackupError, KeyspaceExists, UnknownKeyspace, InvalidRequest or Unavailable. The keyspaces that were
         created are dropped again then.
         """
         from kvstore.client.backup.restore import RestoreOptions, restore_backup
 
         names, count = _check_names(keyspaces), check_count("replicas", replicas)
-        options = RestoreOptions(backup, names, at, rename, count, replace, seconds_of(timeout), progress)
+        options = RestoreOptions(backup, names, at, rename, count, replace, seconds_of(timeout), progress, users)
         return await restore_backup(self._runtime, target, options)
 
     # --- cluster ------------------------------------------------------------------------------------------------------
@@ -396,6 +420,14 @@ class AsyncClient(AsyncSpace[bytes]):
         await db.cluster.drain("n2")
         """
         return AsyncClusterAdmin(self._runtime, self._deadline)
+
+    @property
+    def access(self) -> AsyncAccessAdmin:
+        """The users, roles and tokens of the cluster.
+
+        print(await db.access.whoami())
+        """
+        return AsyncAccessAdmin(self._runtime, self._deadline, self._authorization)
 
     async def status(self, *, whole_cluster: bool = True, timeout: float | str | None = None) -> ClusterStatus:
         """Return the status reports of all nodes; `.healthy` summarizes them.

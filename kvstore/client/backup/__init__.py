@@ -18,5 +18,5 @@ log does not reach back that far, it reads the pages again and stores the rows t
     calls.py      retries, and the throttle      catalog.py    finds, lists and verifies backups
     manifest.py   the content of a backup        pages.py      pages and their differences
     blocks.py     data files                     targets.py    folders and fsspec URLs
-    results.py    what the methods return
+    results.py    what the methods return        access.py     users, roles and tokens
 """

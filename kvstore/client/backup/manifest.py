@@ -9,6 +9,7 @@ from zlib import crc32
 import msgspec
 
 from kvstore.client.backup.targets import Target
+from kvstore.core.access.state import Access
 from kvstore.core.errors import BackupError
 
 FORMAT: Final = 1
@@ -62,6 +63,8 @@ class Manifest(msgspec.Struct, frozen=True):
     """The size of each data file."""
     keyspaces: list[KeyspaceCopy]
     warnings: list[str] = []
+    access: Access | None = None
+    """Users, roles and tokens, with their hashes; only in a backup of all keyspaces."""
 
     def keyspace(self, keyspace_id: int) -> KeyspaceCopy | None:
         return next((each for each in self.keyspaces if each.id == keyspace_id), None)

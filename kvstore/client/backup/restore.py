@@ -9,6 +9,7 @@ import msgspec
 
 from kvstore.client import codecs
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.backup.access import restore_access
 from kvstore.client.backup.calls import Calls, run_all
 from kvstore.client.backup.catalog import Catalog, Layer, verify_backups
 from kvstore.client.backup.manifest import KeyspaceCopy, Manifest, Setting
@@ -54,6 +55,7 @@ class RestoreOptions(NamedTuple):
     replace: bool
     patience_s: float
     progress: ProgressCallback | None
+    users: bool = True
 
 
 class Selection(NamedTuple):
@@ -194,13 +196,23 @@ class RestoreRun:
             for name, settings in self._last_settings.items():
                 if settings:
                     await self._alter(name, settings)
+            users = await self._restore_users()
         except BaseException as error:
             outcome = await self._clean_up(created)
             if isinstance(error, KvError):
                 raise type(error)(f"the restore failed: {error}; {outcome}", **error.facts) from error
             raise
         names, warnings = tuple(self._names.values()), tuple(self._warnings)
-        return RestoreResult(manifest.name, time_of(instant), names, self._keys, self._done_bytes, warnings)
+        return RestoreResult(manifest.name, time_of(instant), names, self._keys, self._done_bytes, warnings, users)
+
+    async def _restore_users(self) -> tuple[str, ...]:
+        """Restore users and roles, unless keyspaces were chosen. Return the new users."""
+        saved, options = self._selection.manifest.access, self._options
+        if saved is None or options.keyspaces or options.rename or not options.users:
+            return ()
+        users, warnings = await restore_access(self._runtime, saved, self._deadline)
+        self._warnings += warnings
+        return tuple(users)
 
     def _find_layers(self) -> None:
         for keyspace in self._selection.keyspaces:

@@ -44,6 +44,8 @@ class RestoreResult:
     size_bytes: int
     warnings: tuple[str, ...] = ()
     """Those of the backup, and settings that were changed to fit the cluster."""
+    users: tuple[str, ...] = ()
+    """The users that were added, with their tokens."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@ from contextlib import contextmanager
 from itertools import islice
 from typing import Final, Literal, NamedTuple
 
+from kvstore.client.backup.access import with_access
 from kvstore.client.backup.blocks import BlockWriter
 from kvstore.client.backup.calls import Calls, Throttle, cancel, run_all, until_first_error
 from kvstore.client.backup.catalog import Catalog, info_of, name_of
@@ -146,6 +147,8 @@ class BackupRun:
             await job.copier.flush()
         await self._writer.close()
         manifest = self._manifest()
+        if not self._options.keyspaces:
+            manifest = await with_access(self._runtime, manifest, self._runtime.clock() + self._options.patience_s)
         await to_thread(write_manifest, self._catalog.target, manifest)
         return info_of(manifest)
 

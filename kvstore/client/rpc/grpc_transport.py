@@ -2,7 +2,7 @@
 
 import logging
 from asyncio import CancelledError, Future, Task, current_task, gather, get_running_loop, timeout
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
 import grpc
@@ -21,6 +21,7 @@ from kvstore.core.errors import (
 )
 from kvstore.tls.certificates import HTTP2, Certificates
 from kvstore.tls.channels import find_tls_error, open_channel
+from kvstore.tls.credentials import CallMetadata
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2_grpc, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
@@ -72,6 +73,7 @@ class GrpcTransport:
     def __init__(self, address: str, certificates: Certificates | None = None) -> None:
         """Without `certificates` the connection is plain."""
         self.address, self._certificates = address, certificates
+        self._metadata: Callable[[], CallMetadata] = tuple
         self._channel: Any = None
         self._listener: Listener | None = None
         self._stream: Any = None
@@ -84,11 +86,14 @@ class GrpcTransport:
     def writable(self) -> bool:
         return self._next_request is not None and not self._next_request.done()
 
+    def send_with_calls(self, metadata: Callable[[], CallMetadata]) -> None:
+        self._metadata = metadata
+
     def open(self, hello: pb.SessionHello, listener: Listener) -> None:
         assert self._channel is None, "a transport is opened once"
         self._listener = listener
         self._channel = _channel_to(self.address, self._certificates)
-        self._stream = stream = kv_pb2_grpc.KvStub(self._channel).Session()
+        self._stream = stream = kv_pb2_grpc.KvStub(self._channel).Session(metadata=self._metadata())
         loop = get_running_loop()
         self._writer, self._reader = loop.create_task(self._write(stream, hello)), loop.create_task(self._read(stream))
 
@@ -161,7 +166,14 @@ class GrpcTransport:
 
     async def call_admin(self, request: Message, timeout_s: float) -> Any:
         method = getattr(self._admin, request.DESCRIPTOR.name.removesuffix("Request"))
-        return await self._call(method(request, timeout=timeout_s))
+        if request.DESCRIPTOR.name != "ChangeAccessRequest":
+            return await self._call(method(request, timeout=timeout_s, metadata=self._metadata()))
+        channel = _channel_to(self.address, self._certificates)  # the change may end this session before the reply
+        try:
+            method = admin_pb2_grpc.AdminStub(channel).ChangeAccess
+            return await self._call(method(request, timeout=timeout_s, metadata=self._metadata()))
+        finally:
+            await channel.close()
 
     async def _call(self, call: Awaitable[T]) -> T:
         try:

@@ -18,6 +18,8 @@ from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 from grpclib.metadata import decode_grpc_message, decode_metadata
 from grpclib.stream import recv_message
 
+from kvstore.tls.credentials import CallMetadata
+
 CODES: Final = {code.value[0]: code for code in grpc.StatusCode}
 Encode = Callable[[Any], bytes]
 Decode = Callable[[bytes], Any]
@@ -56,8 +58,10 @@ class PlainChannel:
     def unary_unary(
         self, path: str, request_serializer: Encode, response_deserializer: Decode, **_: Any
     ) -> Callable[..., Coroutine[Any, Any, Any]]:
-        async def send(request: Any, timeout: float) -> Any:
-            stream = self._channel.request(path, Cardinality.UNARY_UNARY, bytes, bytes, timeout=timeout)
+        async def send(request: Any, timeout: float, metadata: CallMetadata = ()) -> Any:
+            stream = self._channel.request(
+                path, Cardinality.UNARY_UNARY, bytes, bytes, timeout=timeout, metadata=metadata
+            )
             with _as_grpc_errors(stream):
                 async with stream:
                     await self._connect()
@@ -69,9 +73,9 @@ class PlainChannel:
 
     def stream_stream(
         self, path: str, request_serializer: Encode, response_deserializer: Decode, **_: Any
-    ) -> Callable[[], "PlainStream"]:
-        def begin() -> PlainStream:
-            stream = self._channel.request(path, Cardinality.STREAM_STREAM, bytes, bytes)
+    ) -> Callable[..., "PlainStream"]:
+        def begin(metadata: CallMetadata = ()) -> PlainStream:
+            stream = self._channel.request(path, Cardinality.STREAM_STREAM, bytes, bytes, metadata=metadata)
             return PlainStream(stream, self._connect, request_serializer, response_deserializer)
 
         return begin

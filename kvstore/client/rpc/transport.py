@@ -24,6 +24,7 @@ from google.protobuf.message import Message
 
 from kvstore.core.errors import KvError, error_from_wire
 from kvstore.core.ids import GroupId
+from kvstore.tls.credentials import CallMetadata
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
 
@@ -73,6 +74,15 @@ class Transport(Protocol):
 
         Raises a KvError: the node's own, NotConnected or DeadlineExceeded.
         """
+        ...
+
+
+@runtime_checkable
+class Authorizing(Protocol):
+    """A transport over the network, which can log in."""
+
+    def send_with_calls(self, metadata: Callable[[], CallMetadata]) -> None:
+        """Send this metadata with the session and with every admin call. Called before `open`."""
         ...
 
 

@@ -16,6 +16,7 @@ from kvstore.client.options import (
 )
 from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
+from kvstore.client.sync.access_admin import AccessAdmin
 from kvstore.client.sync.cluster_admin import ClusterAdmin
 from kvstore.client.sync.space import Space
 from kvstore.placement.nodes import NodeInfo
@@ -239,6 +240,7 @@ class BaseClient(Space[bytes]):
         rename: str = "",
         replicas: int = 0,
         replace: bool = False,
+        users: bool = True,
         progress: ProgressCallback | None = None,
         timeout: float | str = MAINTENANCE_TIMEOUT_S,
     ) -> RestoreResult:
@@ -250,6 +252,8 @@ class BaseClient(Space[bytes]):
         `rename` is a new name for the only keyspace. Keyspaces get as many `replicas` as before, if there are enough
         nodes. An empty keyspace of the same name is dropped; one with keys only with `replace`, after the backup was
         verified. `progress` and `timeout` are as in `backup`.
+
+        With `users`, a restore of all keyspaces also adds the users and roles whose names are free.
 
         Raises BackupError, KeyspaceExists, UnknownKeyspace, InvalidRequest or Unavailable. The keyspaces that were
         created are dropped again then.
@@ -263,6 +267,7 @@ class BaseClient(Space[bytes]):
                 rename=rename,
                 replicas=replicas,
                 replace=replace,
+                users=users,
                 progress=progress,
                 timeout=timeout,
             )
@@ -275,6 +280,14 @@ class BaseClient(Space[bytes]):
         db.cluster.drain("n2")
         """
         return ClusterAdmin(self._inner.cluster, self._thread)
+
+    @property
+    def access(self) -> AccessAdmin:
+        """The users, roles and tokens of the cluster.
+
+        print(db.access.whoami())
+        """
+        return AccessAdmin(self._inner.access, self._thread)
 
     def status(self, *, whole_cluster: bool = True, timeout: float | str | None = None) -> ClusterStatus:
         """Return the status reports of all nodes; `.healthy` summarizes them.

@@ -44,6 +44,10 @@ class Client(BaseClient):
         write: ReplicaCount | None = None,
         sloppy: bool | None = None,
         resolver: ConflictResolution | None = None,
+        user: str = "",
+        password: str = "",
+        password_file: FilePath = "",
+        token: str = "",
         tls_ca: FilePath | None = None,
         tls_cert: FilePath | None = None,
         tls_key: FilePath | None = None,
@@ -61,6 +65,10 @@ class Client(BaseClient):
                 write=write,
                 sloppy=sloppy,
                 resolver=resolver,
+                user=user,
+                password=password,
+                password_file=password_file,
+                token=token,
                 tls_ca=tls_ca,
                 tls_cert=tls_cert,
                 tls_key=tls_key,
@@ -103,6 +111,10 @@ def connect(
     write: ReplicaCount | None = None,
     sloppy: bool | None = None,
     resolver: ConflictResolution | None = None,
+    user: str = "",
+    password: str = "",
+    password_file: FilePath = "",
+    token: str = "",
     tls_ca: FilePath | None = None,
     tls_cert: FilePath | None = None,
     tls_key: FilePath | None = None,
@@ -116,7 +128,8 @@ def connect(
     the profile in ~/.config/kvstore/config.toml, then the newest cluster running on this machine, then
     kv://127.0.0.1:7401. The `tls_` arguments are PEM files for a kvs:// URL, as in `AsyncClient`.
     Raises NotConnected if no node can be reached, WrongCluster if another cluster has the addresses of the local one,
-    ConfigError if the configuration makes no sense.
+    ConfigError if the configuration makes no sense, Unauthenticated if the cluster refuses the credentials (see
+    `AsyncClient`).
     """
     client = Client(
         configured_target(cluster),
@@ -129,6 +142,10 @@ def connect(
         write=write,
         sloppy=sloppy,
         resolver=resolver,
+        user=user,
+        password=password,
+        password_file=password_file,
+        token=token,
         tls_ca=tls_ca,
         tls_cert=tls_cert,
         tls_key=tls_key,

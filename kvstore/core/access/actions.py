@@ -22,6 +22,7 @@ USER_ROLES_MAX: Final = 32
 GRANTS_MAX: Final = 4_000
 """Of all roles together."""
 TOKENS_MAX: Final = 4_000
+USER_TOKENS_MAX: Final = 100
 
 
 class AddUser(msgspec.Struct, frozen=True, tag="add user"):
@@ -129,9 +130,9 @@ def _after_action(state: Access, action: AccessAction) -> Access:
             _check_new("user", name, name in state.users)
             return _with_user(state, name, User(action.password, action.roles, action.limits, state.revision + 1))
         case AlterUser(name=name):
-            return _with_user(state, name, _altered(user_named(state, name), action))
+            return _with_user(state, name, _altered(_user_named(state, name), action))
         case DeleteUser(name=name):
-            user_named(state, name)
+            _user_named(state, name)
             users = {each: user for each, user in state.users.items() if each != name}
             return replace(state, users=users, tokens={id: t for id, t in state.tokens.items() if t.user != name})
         case AddRole(name=name):
@@ -141,10 +142,8 @@ def _after_action(state: Access, action: AccessAction) -> Access:
             return _with_grants(state, action)
         case DeleteRole(name=name):
             return _without_role(state, name)
-        case AddToken(token=token):
-            user_named(state, token.user)
-            valid = {id: each for id, each in state.tokens.items() if not each.has_expired(token.created_ms)}
-            return replace(state, tokens={action.id: token} | valid)
+        case AddToken():
+            return _with_token(state, action.id, action.token)
         case DeleteToken():
             if action.id not in state.tokens:
                 raise InvalidRequest("there is no token with this id: `kvstore token list` shows the ids")
@@ -157,7 +156,7 @@ def _after_action(state: Access, action: AccessAction) -> Access:
             return _restored(state, saved)
 
 
-def user_named(state: Access, name: str) -> User:
+def _user_named(state: Access, name: str) -> User:
     """Return a user. Raises InvalidRequest."""
     if name not in state.users:
         raise InvalidRequest(f"there is no user {quoted(name)}: `kvstore user list` shows the users")
@@ -256,6 +255,14 @@ def _without_role(state: Access, name: str) -> Access:
         for each, user in state.users.items()
     }
     return replace(state, users=users, roles={each: grants for each, grants in state.roles.items() if each != name})
+
+
+def _with_token(state: Access, token_id: str, token: Token) -> Access:
+    _user_named(state, token.user)
+    valid = {id: each for id, each in state.tokens.items() if not each.has_expired(token.created_ms)}
+    if sum(each.user == token.user for each in valid.values()) >= USER_TOKENS_MAX:
+        raise InvalidRequest(f"a user has at most {USER_TOKENS_MAX} tokens: delete some first")
+    return replace(state, tokens={token_id: token} | valid)
 
 
 def _with_root(state: Access, action: SetRoot) -> Access:

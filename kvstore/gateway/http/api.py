@@ -13,6 +13,7 @@ from kvstore.gateway.http.openapi import openapi_document
 from kvstore.gateway.http.routing import Call, Route, find_route
 from kvstore.gateway.http.schema import ApiProblem
 from kvstore.gateway.page.routes import ROUTES as PAGE_ROUTES
+from kvstore.server.access.audit import client_address
 from kvstore.server.http_messages import JSON, HttpError, Request, Response, problem_response
 from kvstore.server.http_server import HttpServer
 from kvstore.server.runtime import NodeRuntime
@@ -57,6 +58,7 @@ class HttpApi:
         """Raises HttpError or KvError if the request is refused before its route runs."""
         route, parts = find_route(ROUTES, request)
         call = await self._admit(route, request)
+        client_address.set(request.address)
         if route.writes:
             _check_headers(route, request)
         arguments = await route.arguments(request, parts)

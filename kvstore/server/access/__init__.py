@@ -6,6 +6,7 @@ request; nodes trust each other.
     authentication.py  credentials, and the user that they prove
     passwords.py       hashes of passwords and tokens; password_checks.py queues and caches the checks
     root_password.py   the password of root from a file on the node
+    audit.py           the log of administration
     caller.py          the rights of one user
     guard.py           the way of every request for data from a client to the node
     data_rules.py      the rights that these requests need

@@ -12,6 +12,7 @@ from kvstore.core.text_format import quoted
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.node.node import Node
 from kvstore.server.access.caller import Caller
+from kvstore.v1 import access_pb2
 from kvstore.v1 import admin_pb2 as pb
 
 READ, ADMIN = Right.READ, Right.ADMIN
@@ -101,6 +102,27 @@ def _list_conflicts(caller: Caller, node: Node, request: pb.ListConflictsRequest
         raise caller.denied(f"read in keyspace {quoted(request.keyspace)}")
 
 
+def _change_access(caller: Caller, node: Node, request: access_pb2.ChangeAccessRequest) -> None:
+    """Users may change their own secrets. New ones need a login with the password: with a token or a certificate, the
+    user could outlive its expiry.
+    """
+    caller.check()
+    has_password = caller.login is not None and caller.login.password is not None
+    match request.WhichOneof("action"):
+        case "alter_user":
+            only_password = access_pb2.UserChange(name=caller.name, password=request.alter_user.password)
+            is_own = has_password and request.alter_user == only_password
+        case "create_token":
+            is_own = has_password and request.create_token.user in ("", caller.name)
+        case "delete_token":
+            token = node.groups.metadata.access.tokens.get(request.delete_token)
+            is_own = token is not None and token.user == caller.name
+        case _:
+            is_own = False
+    if not is_own:
+        caller.require(ADMIN)
+
+
 RULES: Final[dict[str, Callable[[Caller, Node, Any], None]]] = {
     "GetRing": _any_user,
     "Status": _status,
@@ -123,5 +145,9 @@ RULES: Final[dict[str, Callable[[Caller, Node, Any], None]]] = {
     "Scrub": _cluster_admin,
     "ForgetLeader": _cluster_admin,
     "HoldLevel": _cluster_admin,
+    "ChangeAccess": _change_access,
+    "ListAccess": _any_user,
+    "WhoAmI": _any_user,
+    "BackupAccess": _cluster_admin,
 }
 """By the name of the call."""

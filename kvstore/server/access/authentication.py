@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.core.access.actions import NAME
 from kvstore.core.access.state import Access, Login
+from kvstore.core.access.tokens import token_id
 from kvstore.core.errors import NotReady, Unauthenticated
 from kvstore.node.metadata.access import known_access
 from kvstore.server.access.password_checks import PasswordChecks, RecentCounts
-from kvstore.server.access.passwords import PASSWORD_BYTES_MAX, hash_token, token_id
+from kvstore.server.access.passwords import PASSWORD_BYTES_MAX, hash_token
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime

@@ -6,17 +6,16 @@ enough.
 
 import hashlib
 import hmac
-import re
 import secrets
 from typing import Final
 
 from kvstore.core.access.state import PasswordHash
+from kvstore.core.access.tokens import token_id
 from kvstore.core.errors import InvalidRequest
 
 SCRYPT_N, SCRYPT_R, SCRYPT_P = 1 << 15, 8, 1
 """The cost of new hashes: 32 MiB of memory."""
 PASSWORD_BYTES_MAX: Final = 1024
-_TOKEN: Final = re.compile(r"kvt_([0-9a-f]{12})_[0-9a-f]{64}")
 
 
 def secret_bytes(secret: str) -> bytes:
@@ -51,17 +50,6 @@ def is_password(password: str, stored: PasswordHash | None) -> bool:
 
 def _scrypt(password: str, salt: bytes, n: int, r: int, p: int) -> bytes:
     return hashlib.scrypt(secret_bytes(password), salt=salt, n=n, r=r, p=p, maxmem=1 << 30, dklen=32)
-
-
-def new_token() -> str:
-    """Return a token: a mark for scanners of secrets, its id, and 256 random bits."""
-    return f"kvt_{secrets.token_hex(6)}_{secrets.token_hex(32)}"
-
-
-def token_id(token: str) -> str:
-    """Return the id of a token, which is no secret; empty if the text is no token."""
-    found = _TOKEN.fullmatch(token)
-    return found[1] if found else ""
 
 
 def hash_token(token: str) -> bytes:

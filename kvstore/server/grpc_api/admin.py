@@ -50,8 +50,10 @@ from kvstore.placement.keyspaces import ALL_TO_ALL, STRATEGIES, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
 from kvstore.server.access.admin_rules import check_admin_call
+from kvstore.server.access.audit import audited, client_address
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.views import restrict_reply, unknown_keyspace_for
+from kvstore.server.grpc_api.access import AccessApi
 from kvstore.server.grpc_api.alter_keyspace import KeyspaceAlteration
 from kvstore.server.grpc_api.backup import BackupApi
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
@@ -85,7 +87,7 @@ CALLS = {
 """By the name of its request: the method of `AdminApi` that executes a call, and the type of its reply."""
 
 
-class AdminApi(BackupApi):
+class AdminApi(AccessApi, BackupApi):
     """Implements the calls of proto/kvstore/v1/admin.proto: `WhyNotGc` is `why_not_gc`. Every method raises KvError."""
 
     def __init__(self, host: NodeHandle, caller: Caller | None = None) -> None:
@@ -96,12 +98,14 @@ class AdminApi(BackupApi):
         name, reply_type = CALLS[request.DESCRIPTOR.name]
         caller = self._caller
         if caller is None:  # a node that joins, or the application of an embedded or simulated node
-            return await getattr(self, name)(request, deadline_ms) or reply_type()
-        check_admin_call(caller, self._host.node, request)
-        try:
-            reply = await getattr(self, name)(request, deadline_ms) or reply_type()
-        except UnknownKeyspace as error:
-            raise unknown_keyspace_for(caller, error) from None
+            with audited(name, request, "") if client_address.get() else contextlib.nullcontext():
+                return await getattr(self, name)(request, deadline_ms) or reply_type()
+        with audited(name, request, caller.name):
+            check_admin_call(caller, self._host.node, request)
+            try:
+                reply = await getattr(self, name)(request, deadline_ms) or reply_type()
+            except UnknownKeyspace as error:
+                raise unknown_keyspace_for(caller, error) from None
         restrict_reply(caller, request, reply)
         return reply
 

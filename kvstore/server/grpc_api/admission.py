@@ -16,6 +16,7 @@ import grpc
 from kvstore.core.errors import PermissionDenied
 from kvstore.core.rights import Right
 from kvstore.server.access.admin_rules import RULES
+from kvstore.server.access.audit import client_address
 from kvstore.server.access.authentication import host_of, parse_authorization
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.fairness import Share
@@ -121,6 +122,7 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
             key, channel = self._channel_of(origin.address, caller, is_session)
         channel.calls += 1
         channel.sessions += is_session
+        client_address.set(origin.address)
         _CALL.set(AdmittedCall(caller, origin.address, channel.share, is_node))
         try:
             yield

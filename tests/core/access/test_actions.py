@@ -102,8 +102,9 @@ def test_invalid_actions_are_refused(action, message):
         apply_action(LOCKED, action)
 
 
-def test_the_number_of_tokens_is_limited_and_expired_ones_make_room(monkeypatch):
-    monkeypatch.setattr(actions, "TOKENS_MAX", 1)
+@pytest.mark.parametrize("limit", ["TOKENS_MAX", "USER_TOKENS_MAX"])
+def test_the_number_of_tokens_is_limited_and_expired_ones_make_room(monkeypatch, limit):
+    monkeypatch.setattr(actions, limit, 1)
     with pytest.raises(InvalidRequest, match="at most 1 tokens"):
         apply_action(LOCKED, AddToken("u", Token("ada", b"", 99)))
     assert list(apply_action(LOCKED, AddToken("u", Token("ada", b"", 100))).tokens) == ["u"]

@@ -1,0 +1,124 @@
+"""`role`, `grant` and `revoke`: named sets of rights."""
+
+from typing import TYPE_CHECKING, Any
+
+from kvstore.cli.context import CommandRefused, Context
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.results import CliResult, Column, DoneResult, Shape, TableResult
+
+if TYPE_CHECKING:
+    from kvstore.core.rights import Grant
+
+SECTION = "users and rights"
+ROLE = Argument("role", ArgumentType.ROLE)
+GRANT_COLUMNS = (Column("right"), Column("keyspace"), Column("prefix", Shape.KEY))
+GRANT_ARGUMENTS = (
+    ROLE,
+    Argument("rights", metavar="RIGHTS", choices=("read", "write", "read,write", "admin")),
+    Argument("name", ArgumentType.KEYSPACE, "NAME", required=False),
+)
+GRANT_OPTIONS = (
+    Option("prefix", kind=ArgumentType.KEY, metavar="P", help="only for the keys that begin with P"),
+    Option("all", kind=ArgumentType.FLAG, help="for the cluster with all keyspaces, instead of one"),
+)
+
+
+def changed(message: str, unconfirmed: list[str]) -> DoneResult:
+    """Return the result of a change of users or rights."""
+    note = f"not confirmed by {', '.join(unconfirmed)}: a node applies the change when it reaches the others again"
+    return DoneResult(message=f"OK  {message}", facts={"unconfirmed": unconfirmed}, notes=[note] if unconfirmed else [])
+
+
+def grant_cells(grant: "Grant") -> tuple[Any, ...]:
+    return str(grant.right), grant.keyspace or "*", grant.prefix or None
+
+
+def add_role(context: Context, parsed: Parsed) -> CliResult:
+    name = str(parsed.word("role"))
+    return changed(f"added role {name}", context.client.access.add_role(name))
+
+
+def delete_role(context: Context, parsed: Parsed) -> CliResult:
+    name = str(parsed.word("role"))
+    return changed(f"deleted role {name}", context.client.access.delete_role(name))
+
+
+def list_roles(context: Context, parsed: Parsed) -> CliResult:
+    rows = [
+        (name, *cells)
+        for name, grants in context.client.access.describe().roles.items()
+        for cells in [grant_cells(grant) for grant in grants] or [(None, None, None)]
+    ]
+    return TableResult(columns=(Column("role"), *GRANT_COLUMNS), rows=rows, empty="no roles")
+
+
+def _grants(context: Context, parsed: Parsed) -> tuple[str, list[str], str | None, bytes]:
+    keyspace = parsed.text("name")
+    if (keyspace is None) != parsed.flag("all"):
+        raise CommandRefused("give either a keyspace, or --all for the whole cluster")
+    prefix = context.key(parsed.word("prefix")) if "prefix" in parsed else b""
+    if "prefix" in parsed and not prefix:
+        raise CommandRefused("the prefix is empty", "leave --prefix out for the whole keyspace")
+    return str(parsed.word("role")), parsed.word("rights").split(","), keyspace, prefix
+
+
+def grant(context: Context, parsed: Parsed) -> CliResult:
+    role, rights, keyspace, prefix = _grants(context, parsed)
+    result = changed(f"granted to {role}", context.client.access.grant(role, rights, keyspace, prefix))
+    if prefix.endswith(b"*"):
+        result.notes.append("the * in the prefix is an ordinary character, not a pattern")
+    return result
+
+
+def revoke(context: Context, parsed: Parsed) -> CliResult:
+    role, rights, keyspace, prefix = _grants(context, parsed)
+    return changed(f"revoked from {role}", context.client.access.revoke(role, rights, keyspace, prefix))
+
+
+COMMANDS = (
+    CliCommand(
+        ("role", "add"),
+        "add a role without rights",
+        add_role,
+        section=SECTION,
+        arguments=(Argument("role"),),
+        examples=(Example("role add shop"),),
+    ),
+    CliCommand(
+        ("role", "delete"),
+        "delete a role, and take it from its users",
+        delete_role,
+        section=SECTION,
+        arguments=(ROLE,),
+        examples=(Example("role delete shop"),),
+    ),
+    CliCommand(
+        ("role", "list"),
+        "list the roles with their grants",
+        list_roles,
+        section=SECTION,
+        examples=(Example("role list"),),
+        about="The keyspace * stands for the cluster with all keyspaces.",
+    ),
+    CliCommand(
+        ("grant",),
+        "give a role a right for a keyspace, a key prefix or the cluster",
+        grant,
+        section=SECTION,
+        arguments=GRANT_ARGUMENTS,
+        options=GRANT_OPTIONS,
+        examples=(Example("grant shop read,write carts --prefix eu:"), Example("grant monitor read --all")),
+        about="RIGHTS is read, write, read,write or admin, which includes both.\n"
+        "NAME is a keyspace. It need not exist yet.",
+    ),
+    CliCommand(
+        ("revoke",),
+        "take a grant from a role, exactly as it was given",
+        revoke,
+        section=SECTION,
+        arguments=GRANT_ARGUMENTS,
+        options=GRANT_OPTIONS,
+        examples=(Example("revoke shop write carts --prefix eu:"),),
+        about="Open connections and watches lose the right at once.",
+    ),
+)

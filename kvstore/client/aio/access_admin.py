@@ -1,0 +1,189 @@
+"""AsyncAccessAdmin: users, roles and tokens, and whether the cluster requires a login."""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import msgspec
+
+from kvstore.client.keys import Key, encode_key_part
+from kvstore.client.options import RightName, Ttl, check_count, ttl_ms_of
+from kvstore.client.rpc.connection_pool import call_admin
+from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.core.access.reports import AccessReport, Identity
+from kvstore.core.access.tokens import token_id
+from kvstore.core.errors import InvalidRequest
+from kvstore.tls.credentials import Authorization
+from kvstore.v1 import access_pb2 as pb
+
+
+class AsyncAccessAdmin:
+    """The users, roles and tokens of a cluster. `db.access` returns it.
+
+        await db.access.add_role("shop")
+        await db.access.grant("shop", "read", "carts", prefix="eu:")
+        await db.access.add_user("ada", password, roles=["shop"])
+
+    A change returns when all nodes have stored it, or after two seconds with the names of those that have not. It
+    raises InvalidRequest with the reason of a refusal, PermissionDenied without `admin` on the cluster, NotYetAvailable
+    below format level 2, and Unavailable while the metadata group has no majority.
+    """
+
+    def __init__(
+        self, runtime: ClientRuntime, deadline: Callable[[float | str | None], float], authorization: Authorization
+    ) -> None:
+        self._runtime, self._deadline, self._authorization = runtime, deadline, authorization
+
+    async def whoami(self, *, timeout: float | str | None = None) -> Identity:
+        """Return the user of this client, with roles, grants and limits."""
+        reply = await call_admin(self._runtime, pb.WhoAmIRequest(), self._deadline(timeout), repeatable=True)
+        return msgspec.json.decode(reply.identity_json, type=Identity)
+
+    async def describe(self, *, timeout: float | str | None = None) -> AccessReport:
+        """Return all users, roles and tokens; without `admin` on the cluster, only those of this client's user."""
+        reply = await call_admin(self._runtime, pb.ListAccessRequest(), self._deadline(timeout), repeatable=True)
+        return msgspec.json.decode(reply.access_json, type=AccessReport)
+
+    async def enable(self, *, timeout: float | str | None = None) -> list[str]:
+        """Require a login from all clients. One user needs a password and `admin` on the cluster."""
+        return await self._change(timeout, enabled=True)
+
+    async def disable(self, *, timeout: float | str | None = None) -> list[str]:
+        """Give every client all rights. Users and roles are kept."""
+        return await self._change(timeout, enabled=False)
+
+    async def add_user(
+        self,
+        name: str,
+        password: str | None,
+        *,
+        roles: Sequence[str] = (),
+        operations_per_s: int = 0,
+        connections: int = 0,
+        timeout: float | str | None = None,
+    ) -> list[str]:
+        """Add a user. Without a password it logs in with a token or a client certificate.
+
+        The limits apply at each node; 0: none.
+        """
+        user = _user_change(name, password, roles, (), operations_per_s, connections)
+        return await self._change(timeout, add_user=user)
+
+    async def alter_user(
+        self,
+        name: str,
+        *,
+        add_roles: Sequence[str] = (),
+        remove_roles: Sequence[str] = (),
+        operations_per_s: int | None = None,
+        connections: int | None = None,
+        timeout: float | str | None = None,
+    ) -> list[str]:
+        """Change the roles or the limits of a user. Open connections get them at once."""
+        user = _user_change(name, None, add_roles, remove_roles, operations_per_s, connections)
+        return await self._change(timeout, alter_user=user)
+
+    async def set_password(self, name: str, password: str | None, *, timeout: float | str | None = None) -> list[str]:
+        """Replace the password of a user, or remove it. Connections with the old one end; tokens remain valid.
+
+        Users may change their own password. This client then continues with the new one.
+        """
+        user = _user_change(name, password, (), (), None, None)
+        user.remove_password = password is None
+        unconfirmed = await self._change(timeout, alter_user=user)
+        if password is not None:
+            self._authorization.on_new_password(name, password)
+        return unconfirmed
+
+    async def delete_user(self, name: str, *, timeout: float | str | None = None) -> list[str]:
+        """Delete a user with all tokens, and end all connections of the user."""
+        return await self._change(timeout, delete_user=name)
+
+    async def add_role(self, name: str, *, timeout: float | str | None = None) -> list[str]:
+        """Add a role without grants."""
+        return await self._change(timeout, add_role=name)
+
+    async def delete_role(self, name: str, *, timeout: float | str | None = None) -> list[str]:
+        """Delete a role, and take it from its users."""
+        return await self._change(timeout, delete_role=name)
+
+    async def grant(
+        self,
+        role: str,
+        rights: RightName | Sequence[RightName],
+        keyspace: str | None,
+        prefix: Key = b"",
+        *,
+        timeout: float | str | None = None,
+    ) -> list[str]:
+        """Give a role rights for a keyspace, for its keys with a prefix, or with None for the cluster.
+
+        `admin` includes `read` and `write`. The keyspace need not exist yet.
+        """
+        change = _message(pb.RoleChange, name=role, grant=_grants(rights, keyspace, prefix))
+        return await self._change(timeout, alter_role=change)
+
+    async def revoke(
+        self,
+        role: str,
+        rights: RightName | Sequence[RightName],
+        keyspace: str | None,
+        prefix: Key = b"",
+        *,
+        timeout: float | str | None = None,
+    ) -> list[str]:
+        """Take grants from a role, exactly as they were given."""
+        change = _message(pb.RoleChange, name=role, revoke=_grants(rights, keyspace, prefix))
+        return await self._change(timeout, alter_role=change)
+
+    async def create_token(
+        self, user: str = "", *, ttl: Ttl | None = None, note: str = "", timeout: float | str | None = None
+    ) -> str:
+        """Return a new token with the rights of a user; default: this client's. It cannot be read again later.
+
+        Users who have logged in with their password may create their own tokens.
+        """
+        request = pb.ChangeAccessRequest(
+            create_token=_message(pb.NewToken, user=user, ttl_ms=ttl_ms_of(ttl), note=note)
+        )
+        return str((await call_admin(self._runtime, request, self._deadline(timeout), repeatable=False)).token)
+
+    async def delete_token(self, token: str, *, timeout: float | str | None = None) -> list[str]:
+        """Delete a token, given by its id or as a whole, and end its connections. Users may delete their own."""
+        return await self._change(timeout, delete_token=token_id(str(token)) or token)
+
+    async def _change(self, timeout: float | str | None, **action: Any) -> list[str]:
+        request = _message(pb.ChangeAccessRequest, **action)
+        return list((await call_admin(self._runtime, request, self._deadline(timeout), repeatable=False)).unconfirmed)
+
+
+def _message(kind: Callable[..., Any], **fields: Any) -> Any:
+    """Create a message. The errors of protobuf are replaced: they show the value, which may be a password."""
+    try:
+        return kind(**fields)
+    except (TypeError, ValueError):
+        raise InvalidRequest("names, passwords, rights and notes must be text that UTF-8 can encode") from None
+
+
+def _user_change(
+    name: str,
+    password: str | None,
+    add_roles: Sequence[str],
+    remove_roles: Sequence[str],
+    operations_per_s: int | None,
+    connections: int | None,
+) -> Any:
+    limits = {"operations_per_s": operations_per_s, "connections": connections}
+    given = {name: check_count(name, limit) for name, limit in limits.items() if limit is not None}
+    roles = {"add_roles": _listed(add_roles), "remove_roles": _listed(remove_roles)}
+    return _message(pb.UserChange, name=name, password=password, **roles, **given)
+
+
+def _grants(rights: str | Sequence[str], keyspace: str | None, prefix: Key) -> list[Any]:
+    if keyspace == "":
+        raise InvalidRequest("the name of the keyspace is empty; None means the whole cluster")
+    start = encode_key_part(prefix)
+    return [_message(pb.RoleGrant, right=right, keyspace=keyspace, prefix=start) for right in _listed(rights)]
+
+
+def _listed(names: str | Sequence[str]) -> Sequence[str]:
+    return [names] if isinstance(names, str) else names

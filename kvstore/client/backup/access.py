@@ -1,0 +1,54 @@
+"""Users, roles and tokens in backups."""
+
+import msgspec
+from msgspec.structs import replace
+
+from kvstore.client.backup.manifest import Manifest
+from kvstore.client.rpc.connection_pool import call_admin
+from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.core.access.state import Access, User
+from kvstore.core.errors import InvalidRequest, PermissionDenied
+from kvstore.core.text_format import format_names
+from kvstore.v1 import access_pb2 as pb
+
+
+async def with_access(runtime: ClientRuntime, manifest: Manifest, deadline: float) -> Manifest:
+    """Return a manifest with the present users and roles, or with a warning."""
+    try:
+        return replace(manifest, access=await _read_access(runtime, deadline))
+    except PermissionDenied:
+        return replace(
+            manifest, warnings=[*manifest.warnings, "users and roles are missing: they need admin on the cluster"]
+        )
+
+
+async def _read_access(runtime: ClientRuntime, deadline: float) -> Access | None:
+    """Return the users and roles of the cluster; None if it has never had any."""
+    reply = await call_admin(runtime, pb.BackupAccessRequest(), deadline, repeatable=True)
+    access = msgspec.msgpack.decode(reply.access, type=Access)
+    return access if access.revision else None
+
+
+async def restore_access(runtime: ClientRuntime, saved: Access, deadline: float) -> tuple[list[str], list[str]]:
+    """Add the users and roles that the cluster lacks. Return the names of these users, and warnings.
+
+    Existing ones remain as they are, and so does whether the cluster is locked: the restoring user keeps access.
+    """
+    try:
+        present = await _read_access(runtime, deadline) or Access()
+        request = pb.ChangeAccessRequest(restore=msgspec.msgpack.encode(saved))
+        await call_admin(runtime, request, deadline, repeatable=True)
+    except (PermissionDenied, InvalidRequest) as error:
+        return [], [f"users and roles were not restored: {error}"]
+    warnings = []
+    if users := [name for name, user in saved.users.items() if _differs(present.users.get(name), user)]:
+        warnings.append(f"these users exist, and remain as they are: {format_names(users)}")
+    if roles := [name for name, grants in saved.roles.items() if present.roles.get(name, grants) != grants]:
+        warnings.append(f"these roles exist with other grants, and remain as they are: {format_names(roles)}")
+    if saved.enabled and not present.enabled:
+        warnings.append("the backup is of a locked cluster, and this one is open to every client: kvstore auth enable")
+    return sorted(saved.users.keys() - present.users.keys()), warnings
+
+
+def _differs(present: User | None, saved: User) -> bool:
+    return present is not None and replace(present, serial=saved.serial) != saved

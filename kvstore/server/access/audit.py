@@ -1,0 +1,64 @@
+"""The audit log: one line for each call of administration that changes something, exports data, or is refused.
+
+    user=root address=10.0.0.7:51234 action=drop_keyspace result=ok request={name: 'carts'}
+
+The lines go to the log of the node that has received the call, whatever `log.level` is.
+"""
+
+import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, Final
+
+from google.protobuf.message import Message
+
+from kvstore.core.access.tokens import TOKEN
+from kvstore.core.errors import KvError, PermissionDenied, Unauthenticated
+
+log = logging.getLogger("kvstore.audit")
+log.setLevel(logging.INFO)
+
+client_address: Final = ContextVar("client_address", default="")
+"""The address of the client whose call the current task serves. Each listener sets it."""
+UNAUDITED: Final = frozenset(
+    {"get_ring", "status", "why_not_gc", "list_conflicts", "count_conflicts", "list_access", "who_am_i"}
+    | {"backup_page", "backup_log", "restore_page"}
+)
+"""Calls that only read, and the many pages of a backup or a restore. They are logged only if they are refused."""
+HIDDEN_FIELDS: Final = frozenset({"password", "restore", "request", "rows"})
+CHARACTERS_MAX: Final = 120
+ITEMS_MAX: Final = 32
+
+
+@contextmanager
+def audited(action: str, request: Message, user: str) -> Iterator[None]:
+    """Log the result of the call in the block. An attempt that did nothing and will be repeated is left out."""
+    is_change = action not in UNAUDITED and (action != "plan" or bool(request.ListFields()))
+    result = "unknown" if is_change else ""
+    try:
+        yield
+        result = result and "ok"
+    except (PermissionDenied, Unauthenticated) as error:
+        result = error.code
+        raise
+    except KvError as error:
+        result = "" if error.definite and error.retryable else result and error.code
+        raise
+    finally:
+        if result:
+            address = client_address.get() or "-"
+            text = TOKEN.sub(r"kvt_\1_...", _format(request))
+            log.info("user=%s address=%s action=%s result=%s request=%s", user or "-", address, action, result, text)
+
+
+def _format(value: Any) -> str:
+    """Return a message or a field as one line of limited length."""
+    if isinstance(value, Message):
+        fields = (f"{f.name}: {'...' if f.name in HIDDEN_FIELDS else _format(each)}" for f, each in value.ListFields())
+        return f"{{{', '.join(fields)}}}"
+    if isinstance(value, str | bytes):
+        return ascii(value[:CHARACTERS_MAX]) + "..." * (len(value) > CHARACTERS_MAX)
+    if isinstance(value, int | float):
+        return str(value).lower()
+    return f"[{', '.join(map(_format, value[:ITEMS_MAX]))}{', ...' * (len(value) > ITEMS_MAX)}]"

@@ -1,0 +1,51 @@
+"""A cluster of real processes that is founded locked, with the command line: lost disks, new nodes and a recovery."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from kvstore.core.errors import PermissionDenied, Unauthenticated
+from kvstore.local.cluster_files import log_file
+from kvstore.testing import LocalCluster
+
+pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(300)]
+
+
+def test_users_outlive_kills_lost_disks_and_a_recovery(tmp_path):
+    (file := tmp_path / "password").write_text("root-secret\n")
+    with LocalCluster(3, settings={"auth": {"root_password_file": str(file)}}, history_versions=2) as cluster:
+        processes = cluster.processes
+
+        def kvstore(line, stdin="", status=0, login=("--user", "root", "--password-file", str(file)), **variables):
+            command = [sys.executable, "-m", "kvstore", "-c", cluster.url, "--timeout", "30s", *login, *line.split()]
+            done = subprocess.run(command, capture_output=True, text=True, input=stdin, env=os.environ | variables)
+            assert done.returncode == status, done.stderr
+            return done.stdout + done.stderr
+
+        assert "requires a login" in kvstore("get a", login=(), status=10)
+        kvstore("role add shop")
+        kvstore("grant shop read,write default --prefix cart:")
+        kvstore("user add ada --role shop", stdin="ada-secret\n")
+        token = kvstore("token create ada").strip()
+        assert kvstore("whoami", login=(), KVSTORE_TOKEN=token) == "ada\n"
+        ada = cluster.client(near="n1", user="ada", password="ada-secret", timeout=30)
+        ada.put("cart:1", b"milk", acks="all")
+        kvstore("revoke shop write default --prefix cart:")
+        processes.kill("n1", "n2", "n3")
+        processes.wipe("n2")
+        processes.start("n1", "n2", "n3")
+        assert ada.get("cart:1") == b"milk"
+        with pytest.raises(PermissionDenied):
+            ada.put("cart:1", b"tea")
+        with pytest.raises(Unauthenticated):
+            cluster.client(user="ada", password="wrong-secret", timeout=30).get("cart:1")
+
+        processes.kill("n2", "n3")
+        kvstore("cluster recover n2 n3 --yes")
+        assert kvstore("get cart:1", login=(), KVSTORE_TOKEN=token).strip() == "milk"
+        kvstore("get cart:1", login=(), status=10)
+        logs = "".join(log_file(processes.folder, node).read_text() for node in ("n1", "n2", "n3"))
+        assert "action=recover result=ok" in logs and "login failed: user=ada address=127.0.0.1:" in logs
+        assert "-secret" not in logs and token not in logs
