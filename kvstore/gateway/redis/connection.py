@@ -32,12 +32,15 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kvstore.gateway.redis")
 
-WINDOW_MIN, WINDOW_MAX = 16, 512
+WINDOW_MIN, WINDOW_MAX = 16, 256
 """Commands that are started and not answered. The number grows while their replies are small."""
 WINDOW_BYTES: Final = 4 << 20
 """Approximate size of these commands, and of their replies."""
 OUTPUT_BYTES: Final = 4 << 20
 """Unread replies at which no further commands are started."""
+REPLY_BYTES_MAX: Final = 320 << 20
+"""Unread replies at which a client is disconnected: large ones can follow when the window is already wide."""
+REPLY_BYTES_BEFORE_LOGIN: Final = 128 << 10
 PUSHED_BYTES_MAX: Final = 32 << 20
 """Unread messages at which a subscriber is disconnected."""
 INPUT_BYTES: Final = 256 << 10
@@ -51,22 +54,10 @@ _HTTP_WORDS: Final = (b"POST", b"HOST:")
 class _Pending:
     """A command from its arrival until its reply is written."""
 
-    __slots__ = (
-        "blockers",
-        "command",
-        "connection",
-        "followers",
-        "keys",
-        "reply",
-        "shortcut",
-        "since",
-        "task",
-        "words",
-    )
-
     def __init__(self, connection: "Connection", command: Command, words: list[bytes]) -> None:
         self.connection, self.command, self.words = connection, command, words
         self.keys = words[command.side_by_side_keys]
+        self.size = sum(map(len, words))
         self.blockers = 0
         """The number of earlier commands that it waits for."""
         self.followers: list[_Pending] = []
@@ -122,7 +113,7 @@ class Connection(asyncio.Protocol):
         self._queue: deque[_Pending | _Answered] = deque()
         """Replies that are not written yet, in order."""
         self._last_by_key: dict[bytes, _Pending] = {}
-        self._running = self._running_bytes = self._pushed_bytes = 0
+        self._running = self._running_bytes = self._queued_bytes = 0
         self._waiting: _Pending | None = None
         """A command that runs alone and waits for the earlier ones."""
         self._is_alone = False
@@ -186,13 +177,9 @@ class Connection(asyncio.Protocol):
     # ── for commands and the server ──
 
     def push(self, reply: Reply) -> None:
-        if self._is_closing:
-            return
-        self._answer(reply)
-        self._pushed_bytes += len(self._queue[-1].reply or b"")
-        if self._pushed_bytes + self.transport.get_write_buffer_size() > PUSHED_BYTES_MAX:
-            self._abort("it does not read its messages")
-        self._schedule()
+        if not self._is_closing:
+            self._answer(reply, PUSHED_BYTES_MAX)
+            self._schedule()
 
     def close(self) -> None:
         """Accept no further commands, and close after the replies to the accepted ones."""
@@ -219,15 +206,15 @@ class Connection(asyncio.Protocol):
     def _serve(self) -> None:
         """Write the replies that are due, and accept commands as far as there is room."""
         self._is_scheduled = False
-        queue = self._queue
+        queue, parser = self._queue, self._parser
         if queue:
             self._write()
-        is_starved = self._accept_commands()
+        is_starved = not (parser.parsed or parser.buffer) or self._accept_commands()
         if queue and queue[0].reply is not None:
             self._write()
             if not is_starved:
                 self._schedule()  # other connections run first
-        if self._is_input_paused or self._parser.buffered_bytes > INPUT_BYTES:
+        if self._is_input_paused or len(parser.buffer) > INPUT_BYTES:
             self._limit_input(is_starved)
         if self.has_ended and not queue and (is_starved or self._is_closing):
             self.transport.close()
@@ -238,13 +225,13 @@ class Connection(asyncio.Protocol):
 
     def _accept_commands(self) -> bool:
         """Return whether all complete commands were accepted."""
-        session, queue = self.session, self._queue
+        session, queue, parser = self.session, self._queue, self._parser
         for _ in range(self._window - len(queue)):
             if self._is_alone or self._is_closing or self._is_output_full or self._running_bytes > WINDOW_BYTES:
                 return False
-            is_admitted = session.is_admitted
+            is_admitted = session.is_admitted or session.check_login()
             try:
-                words = self._parser.next_command(LIMITS if is_admitted else LIMITS_BEFORE_LOGIN)
+                words = parser.next_command(LIMITS if is_admitted else LIMITS_BEFORE_LOGIN)
             except ProtocolError as error:
                 self._refuse(RedisError(f"ERR Protocol error: {error}"))
                 return False
@@ -257,6 +244,8 @@ class Connection(asyncio.Protocol):
                 if session.multi is not None:
                     session.multi.has_failed = True
                 self._answer(error)
+            if not (parser.parsed or parser.buffer):
+                return True
         if len(queue) < self._window:
             self._schedule()  # the commands were empty
         return False
@@ -283,7 +272,7 @@ class Connection(asyncio.Protocol):
         pending = _Pending(self, command, words)
         self._queue.append(pending)
         self._running += 1
-        self._running_bytes += sum(map(len, words))
+        self._running_bytes += pending.size
         return self._start_in_order(pending)
 
     def _start_in_order(self, pending: _Pending) -> None:
@@ -304,10 +293,10 @@ class Connection(asyncio.Protocol):
 
     def finish(self, pending: _Pending, reply: Reply) -> None:
         """Handle the end of a command: start those that waited for it, and write its reply when it is due."""
-        pending.reply = self._encode(reply)
+        pending.reply = self._encode(reply, REPLY_BYTES_MAX)
         self._server.command_seconds.labels(pending.command.name).observe(monotonic() - pending.since)
         self._running -= 1
-        self._running_bytes -= sum(map(len, pending.words))
+        self._running_bytes -= pending.size
         for key in pending.keys:
             if self._last_by_key.get(key) is pending:
                 del self._last_by_key[key]
@@ -326,32 +315,38 @@ class Connection(asyncio.Protocol):
 
     # ── input and output ──
 
-    def _encode(self, reply: Reply) -> bytes:
+    def _encode(self, reply: Reply, unread_bytes_max: int) -> bytes:
+        """Return the bytes of a reply, and close the connection if that leaves too many unread."""
         if type(reply) is RedisError:
             self._server.count_error(str(reply))
-        return encode(reply, self.session.protocol)
+        if self._is_lost:
+            return b""
+        data = encode(reply, self.session.protocol)
+        self._queued_bytes += len(data)
+        limit = unread_bytes_max if self.session.is_admitted else REPLY_BYTES_BEFORE_LOGIN
+        if self._queued_bytes + self.transport.get_write_buffer_size() > limit:
+            self._abort(f"it has not read {limit} bytes of replies")
+        return data
 
-    def _answer(self, reply: Reply) -> None:
-        self._queue.append(_Answered(self._encode(reply)))
+    def _answer(self, reply: Reply, unread_bytes_max: int = REPLY_BYTES_MAX) -> None:
+        self._queue.append(_Answered(self._encode(reply, unread_bytes_max)))
 
     def _write(self) -> None:
         queue, replies = self._queue, []
         while queue and (reply := queue[0].reply) is not None:
             replies.append(reply)
             queue.popleft()
-        if not queue:
-            self._pushed_bytes = 0
-        if replies and not self.transport.is_closing():
-            data = b"".join(replies)
+        data = b"".join(replies)
+        self._queued_bytes -= len(data)
+        if data and not self.transport.is_closing():
             self.transport.write(data)
-            if self.transport.get_write_buffer_size() > LIMITS_BEFORE_LOGIN.bytes and not self.session.is_admitted:
-                self._abort("it has not logged in, and reads no replies")
-            fitting = WINDOW_BYTES * len(replies) // (len(data) + 1)
-            self._window = max(WINDOW_MIN, min(fitting, self._window + len(replies) - 1, WINDOW_MAX))
+            if len(replies) > 1 or self._window > WINDOW_MIN:
+                fitting = WINDOW_BYTES * len(replies) // (len(data) + 1)
+                self._window = max(WINDOW_MIN, min(fitting, self._window + len(replies) - 1, WINDOW_MAX))
 
     def _limit_input(self, is_starved: bool) -> None:
         limit = INPUT_BYTES_MAX if self._is_output_full else INPUT_BYTES
-        must_pause = not is_starved and self._parser.buffered_bytes > limit
+        must_pause = not is_starved and len(self._parser.buffer) > limit
         if must_pause != self._is_input_paused and not self.transport.is_closing():
             self._is_input_paused = must_pause
             (self.transport.pause_reading if must_pause else self.transport.resume_reading)()

@@ -81,7 +81,7 @@ class Database(AsyncSpace[bytes]):
             return None
         return batcher.add(key, runtime.clock() + self._options.timeout_s, weight)
 
-    def start_put(self, key: bytes, stored: bytes) -> Future[Any] | None:
+    def start_put(self, key: bytes, stored: bytes, ttl_ms: int) -> Future[Any] | None:
         """Start a put in the same way."""
         batcher, runtime = self._default_write_batcher, self._runtime
         if batcher is None or not (batcher.version.is_current and batcher.is_plain):
@@ -89,7 +89,7 @@ class Database(AsyncSpace[bytes]):
         fits = 0 < len(key) <= KEY_BYTES_MAX and len(stored) <= batcher.value_bytes_max
         if not fits or not runtime.in_flight_limit.try_acquire(1, len(key) + len(stored) + OPERATION_BYTES):
             return None
-        return batcher.add(_PUT, key, stored, 0, 0, runtime.clock() + self._options.timeout_s)
+        return batcher.add(_PUT, key, stored, 0, 0, runtime.clock() + self._options.timeout_s, b"", ttl_ms)
 
     async def _route(self, deadline: float) -> Route:
         try:

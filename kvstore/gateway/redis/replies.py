@@ -42,6 +42,8 @@ class NullArray:
 
 def encode(reply: Reply, protocol: int) -> bytes:
     """Return the bytes of a reply in RESP2 or RESP3."""
+    if reply is OK:
+        return b"+OK\r\n"
     match reply:
         case bytes():
             return b"$%d\r\n%b\r\n" % (len(reply), reply)

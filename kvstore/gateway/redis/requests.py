@@ -39,22 +39,19 @@ class RequestParser:
 
     def __init__(self) -> None:
         self._reader = hiredis.Reader()
-        self._parsed: deque[list[bytes]] = deque()
-        self._buffer = bytearray()
+        self.parsed: deque[list[bytes]] = deque()
+        self.buffer = bytearray()
+        """The bytes after these commands."""
         self._words: list[bytes] = []
         """The beginning of a command."""
         self._words_left = self._bytes_left = 0
 
-    @property
-    def buffered_bytes(self) -> int:
-        return len(self._buffer)
-
     def feed(self, data: bytes) -> None:
-        is_between_commands = not (self._buffer or self._words_left or self._parsed)
+        is_between_commands = not (self.buffer or self._words_left or self.parsed)
         if is_between_commands and len(data) <= SHORT_READ_BYTES and not _LONG_AGGREGATE.search(data):
             data = data[self._parse_whole_commands(data) :]
         if data:
-            self._buffer += data
+            self.buffer += data
 
     def _parse_whole_commands(self, data: bytes) -> int:
         """Return the number of bytes that were parsed. Only commands in their canonical form count."""
@@ -65,7 +62,7 @@ class RequestParser:
                 packed = hiredis.pack_command(tuple(words))
                 if not data.startswith(packed, position):
                     break
-                self._parsed.append(words)
+                self.parsed.append(words)
                 position += len(packed)
         except (hiredis.ProtocolError, TypeError, ValueError):  # `next_command` finds the reason
             self._reader = hiredis.Reader()
@@ -76,16 +73,16 @@ class RequestParser:
 
     def next_command(self, limits: RequestLimits) -> list[bytes] | None:
         """Return the words of the next command; None if it is not complete yet. Raises ProtocolError."""
-        if self._parsed:
-            return self._parsed.popleft()
+        if self.parsed:
+            return self.parsed.popleft()
         while not self._words_left:
-            end = self._buffer.find(b"\n", 0, LINE_BYTES_MAX)
-            if (len(self._buffer) if end < 0 else end) >= min(LINE_BYTES_MAX, limits.bytes):
+            end = self.buffer.find(b"\n", 0, LINE_BYTES_MAX)
+            if (len(self.buffer) if end < 0 else end) >= min(LINE_BYTES_MAX, limits.bytes):
                 raise ProtocolError("too big inline request")
             if end < 0:
                 return None
-            line = bytes(self._buffer[:end]).strip()
-            del self._buffer[: end + 1]
+            line = bytes(self.buffer[:end]).strip()
+            del self.buffer[: end + 1]
             if not line.startswith(b"*"):
                 return _inline_words(line)
             self._words_left, self._bytes_left = _word_count(line, limits), limits.bytes
@@ -94,7 +91,7 @@ class RequestParser:
         return self._rest_of_command(limits)
 
     def _rest_of_command(self, limits: RequestLimits) -> list[bytes] | None:
-        buffer = self._buffer
+        buffer = self.buffer
         while self._words_left:
             if buffer and not buffer.startswith(b"$"):
                 raise ProtocolError(f"expected '$', got {chr(buffer[0])!a}")

@@ -76,7 +76,7 @@ class RedisServer:
 
     def _close_lost_logins(self) -> None:
         for connection in self.connections:
-            if connection.session.has_lost_login:
+            if not connection.session.check_login() and connection.session.has_lost_login:
                 connection.close()
 
     def count_error(self, text: str) -> None:

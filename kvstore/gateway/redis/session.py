@@ -41,6 +41,8 @@ class Session:
         self.server, self.connection, self.id = server, connection, number
         self.origin = origin_of(connection.transport)
         self.caller = server.runtime.gate.anonymous
+        self.is_admitted = False
+        """Whether the connection has logged in, or need not. Updated after every change of users or of the caller."""
         self.protocol = 2
         self.labels: dict[str, bytes] = {"name": b"", "lib-name": b"", "lib-ver": b""}
         self.keyspace = "redis-0"
@@ -57,10 +59,10 @@ class Session:
         self.on_reset: list[Callable[[], None]] = []
         """Called once, at RESET, at a login as another user, or when the connection closes."""
 
-    @property
-    def is_admitted(self) -> bool:
-        """Whether the connection has logged in, or need not."""
-        return self.caller.rights is not NO_RIGHTS
+    def check_login(self) -> bool:
+        """Update and return `is_admitted`."""
+        self.is_admitted = self.caller.rights is not NO_RIGHTS
+        return self.is_admitted
 
     def refusal(self) -> RedisError:
         """Return the error for a connection that is not admitted."""
@@ -101,6 +103,7 @@ class Session:
             self.connection.slot.assign(caller)
             self._end_subscriptions()
             self.caller, self.database, self.databases = caller, None, {}
+            self.check_login()
 
     @property
     def has_lost_login(self) -> bool:

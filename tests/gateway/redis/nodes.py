@@ -11,6 +11,9 @@ from dataclasses import replace
 
 import hiredis
 import pytest
+import redis
+from redis.backoff import ConstantBackoff
+from redis.retry import Retry
 
 import kvstore
 from kvstore.local.cluster_files import free_ports
@@ -123,6 +126,11 @@ class RedisNodes(InProcessCluster):
             self._loop.call_soon_threadsafe(self._loop.stop)
             self._thread.join()
             self._loop.close()
+
+
+def cluster_client(port):
+    """Return a cluster client of redis-py that does not sleep for seconds between its attempts."""
+    return redis.RedisCluster("127.0.0.1", port, retry=Retry(ConstantBackoff(0.05), 100))
 
 
 def wait_until(holds):

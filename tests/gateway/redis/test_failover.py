@@ -4,12 +4,11 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-import redis
 
 import kvstore
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.cluster_files import Topology
-from tests.gateway.redis.nodes import Error, Resp, wait_until
+from tests.gateway.redis.nodes import Error, Resp, cluster_client, wait_until
 
 pytestmark = pytest.mark.cluster
 CONNECTIONS = 6
@@ -38,7 +37,7 @@ def test_no_acknowledged_write_is_lost_or_doubled_when_the_leader_is_killed(tmp_
             assert first("SET counter 0") == b"OK"
             leader = db.read("counter").receipt.node
         with (
-            redis.RedisCluster("127.0.0.1", ports.pop(leader)) as cluster_client,
+            cluster_client(ports.pop(leader)) as client,
             ThreadPoolExecutor(CONNECTIONS) as pool,
         ):
             stop, progress, survivors = threading.Event(), dict.fromkeys(range(CONNECTIONS), 0), list(ports.values())
@@ -55,7 +54,5 @@ def test_no_acknowledged_write_is_lost_or_doubled_when_the_leader_is_killed(tmp_
             words = [error.split()[0] for each in errors for error in each]
             assert set(words) <= {"TRYAGAIN", "UNKNOWN"}
             sums, keys = [number for each in sums for number in each], [key for each in keys for key in each]
-            assert (
-                len(set(sums)) == len(sums) <= int(cluster_client.get("counter")) <= len(sums) + words.count("UNKNOWN")
-            )
-            assert set(cluster_client.mget_nonatomic(keys)) == {b"1"}
+            assert len(set(sums)) == len(sums) <= int(client.get("counter")) <= len(sums) + words.count("UNKNOWN")
+            assert set(client.mget_nonatomic(keys)) == {b"1"}

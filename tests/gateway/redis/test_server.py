@@ -8,7 +8,7 @@ import pytest
 import redis as redis_py
 
 from kvstore.gateway.redis import connection, keys
-from tests.gateway.redis.nodes import packed, wait_until
+from tests.gateway.redis.nodes import cluster_client, packed, wait_until
 
 
 def server_of(nodes, name="n1"):
@@ -83,6 +83,13 @@ def test_a_client_that_reads_no_replies_holds_back_only_itself(nodes, monkeypatc
     assert nodes.connect()("GET end") is None
     assert slow.transport.get_write_buffer_size() < connection.OUTPUT_BYTES + 2 * connection.WINDOW_BYTES
     assert all(redis.reply() == value for _ in range(150)) and redis.reply() == b"OK"
+
+
+def test_too_many_unread_replies_close_the_connection(redis, monkeypatch):
+    monkeypatch.setattr(connection, "REPLY_BYTES_MAX", 1000)
+    assert redis.pipeline([("ECHO", "x" * 900)] * 2) == [b"x" * 900] * 2
+    redis.send(packed("ECHO", "x" * 1000))
+    assert redis.is_closed()
 
 
 def test_a_client_that_only_sends_is_disconnected(nodes, redis, monkeypatch):
@@ -200,7 +207,7 @@ def test_cluster_clients_and_wait_while_a_node_stops(nodes, redis):
     assert redis.pipeline(["SET a 1", "WAIT 1 0", "WAIT 2 0", "WAITAOF 1 2 0"]) == [b"OK", 1, 2, [1, 2]]
     assert redis("CLUSTER KEYSLOT {user1000}.following") == 3443
     wait_until(lambda: len(redis("CLUSTER SLOTS")[0]) == 5)
-    with redis_py.RedisCluster("127.0.0.1", nodes.ports["n3"]) as cluster:
+    with cluster_client(nodes.ports["n3"]) as cluster:
         assert cluster.incr("a") == 2 and cluster.get_default_node().port == nodes.ports["n3"]
         leaving = nodes.connect("n3")
         leaving.send(packed("SET", "b", "1") + packed("WAIT", 9, 0))

@@ -77,7 +77,7 @@ async def hello(call: Call, version: bytes | None = None, *options: bytes) -> Re
             raise RedisError("ERR Syntax error in HELLO option: expected AUTH username password, or SETNAME name")
     if login is not None:
         await _log_in(session, *login)
-    if not session.is_admitted:
+    if not session.check_login():
         raise session.refusal()
     session.protocol, session.labels["name"] = protocol, name
     return {

@@ -5,8 +5,9 @@ from collections.abc import Collection, Sequence
 from typing import Any
 
 from kvstore.core.commands import StoredValue
-from kvstore.core.edits import Append, Assign, Expire, Increment, IncrementFloat, Take
+from kvstore.core.edits import Append, Assign, Expire, Increment, IncrementFloat, Take, parse_integer
 from kvstore.core.errors import NotANumber, NumberOutOfRange, WrongType
+from kvstore.core.limits import TTL_MS_MAX
 from kvstore.core.typed_values import escape, string_of
 from kvstore.core.versions import Version
 from kvstore.gateway.redis.commands.expiry import UNITS_MS, Expiry, expiry_of
@@ -60,7 +61,16 @@ async def getrange(call: Call, key: bytes, start: bytes, end: bytes) -> Reply:
 
 
 def _start_set(database: Database, words: list[bytes]) -> Future[Any] | None:
-    return database.start_put(words[1], escape(words[2])) if len(words) == 3 else None
+    if len(words) == 3:
+        return database.start_put(words[1], escape(words[2]), 0)
+    if len(words) != 5 or (unit := words[3].upper()) not in (b"EX", b"PX"):
+        return None
+    ttl_ms = (parse_integer(words[4]) or 0) * UNITS_MS[unit]
+    return database.start_put(words[1], escape(words[2]), ttl_ms) if 0 < ttl_ms <= TTL_MS_MAX else None
+
+
+def _start_setex(database: Database, words: list[bytes]) -> Future[Any] | None:
+    return _start_set(database, [b"SET", words[1], words[3], b"EX", words[2]])
 
 
 def _finish_set(database: Database, words: list[bytes], version: Version) -> Reply:
@@ -103,7 +113,7 @@ async def set_(call: Call, key: bytes, value: bytes, *options: bytes) -> Reply:
     return result.value if b"GET" in given else OK if result.changed else None
 
 
-@command("SETEX", Flag.WRITE)
+@command("SETEX", Flag.WRITE, shortcut=Shortcut(_start_setex, _finish_set))
 async def setex(call: Call, key: bytes, seconds: bytes, value: bytes) -> Reply:
     await call.keys.put(key, value, expiry_of(call, "setex", b"EX", seconds).ttl_ms)
     return OK
