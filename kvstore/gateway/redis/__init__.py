@@ -9,6 +9,9 @@
     execution.py    runs a command directly, in a transaction of its own, or within a larger one
     keys.py         the keys of a database, as commands see them in each of these cases
     patterns.py     patterns such as `user:*`
+    channels.py     subscriptions, and the watches that bring their messages
+    scripts.py      the scripts that a node knows
+    lua/            the processes that run scripts
     commands/       the commands, by topic
 
 Start reading at `table.py`.

@@ -5,7 +5,7 @@ A database is a keyspace. Database N is `redis-N`, which is created at its first
 
 import re
 from asyncio import Future, sleep
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from datetime import timedelta
 from itertools import count
 from typing import Any, Final
@@ -35,10 +35,19 @@ from kvstore.v1 import kv_pb2 as pb
 
 DATABASES: Final = 16
 NUMBERED: Final = re.compile(r"redis-(\d|1[0-5])")
+CHANNELS: Final = "redis-channels"
+"""The keyspace of published messages, which is created at its first use, too."""
 PAGE_KEYS_MAX: Final = 500
 READ_BYTES_MAX: Final = 64 << 20
 CALLS_PER_TURN: Final = 100
 _PUT: Final = int(Kind.PUT)
+
+
+def within_limit(values: Sequence[bytes | None]) -> Sequence[bytes | None]:
+    """Return a reply that may repeat its values. Raises RedisError if it is too large."""
+    if sum(map(len, filter(None, values))) > READ_BYTES_MAX:
+        raise RedisError(f"ERR a reply has at most {READ_BYTES_MAX} bytes: ask for fewer values")
+    return values
 
 
 class _ShortPages(ScanCursor):
@@ -95,10 +104,10 @@ class Database(AsyncSpace[bytes]):
         try:
             return await super()._route(deadline)
         except UnknownKeyspace:
-            if not NUMBERED.fullmatch(self.name):
+            if not NUMBERED.fullmatch(self.name) and self.name != CHANNELS:
                 raise
         try:
-            await self._client.create_keyspace(self.name, if_absent=True)
+            await self._client.create_keyspace(self.name, partitions=1 if self.name == CHANNELS else 0, if_absent=True)
         except PermissionDenied:
             raise PermissionDenied(
                 f"this user has no rights in the keyspace {self.name}, or it does not exist yet; nothing was done. "

@@ -1,12 +1,15 @@
 r"""Patterns of keys and channels: `*`, `?`, `[a-c]`, `[^a]`, and `\` before a character that stands for itself."""
 
 import re
-from collections.abc import Callable
+from asyncio import sleep
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvstore.gateway.redis.replies import RedisError
 
 PATTERN_BYTES_MAX: Final = 1024
+MATCH_STEPS_MAX: Final = 16 << 20
+"""The product of the lengths of a name and a pattern."""
 _TOKEN: Final = re.compile(rb"\[(\^?)((?:\\.|[^\]]-.|[^\]])*+)\]?|\\?(.)", re.DOTALL)
 _MEMBER: Final = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
 
@@ -28,6 +31,21 @@ def compile_pattern(pattern: bytes) -> Callable[[bytes], object]:
         b"(?>.*?%b)" % part for part in others[:-1] if part
     )  # the first match is the best: no backtracking
     return re.compile(first + middle + (b".*" + others[-1] if others else b""), re.DOTALL).fullmatch
+
+
+async def filter_names(pattern: bytes, names: Iterable[bytes]) -> list[bytes]:
+    """Return the names that match, and let the node run meanwhile. Raises RedisError."""
+    matches, found, work = compile_pattern(pattern), [], 0
+    for name in names:
+        if len(name) * len(pattern) > MATCH_STEPS_MAX:
+            raise RedisError(f"ERR a name of {len(name)} bytes is too long for this pattern: use a shorter one")
+        if matches(name):
+            found.append(name)
+        work += (len(name) + 100) * len(pattern)
+        if work > MATCH_STEPS_MAX:
+            work = 0
+            await sleep(0)
+    return found
 
 
 def _class_of(members: bytes, is_negated: bool) -> bytes:

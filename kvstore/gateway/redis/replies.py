@@ -17,6 +17,7 @@ Reply = Any
 OK: Final = "OK"
 ERROR_WORDS: Final = (
     "ERR", "WRONGTYPE", "TRYAGAIN", "UNKNOWN", "LOADING", "OOM", "NOAUTH", "WRONGPASS", "NOPERM", "EXECABORT",
+    "NOSCRIPT",
 )  # fmt: skip
 SYNTAX: Final = "ERR syntax error"
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"

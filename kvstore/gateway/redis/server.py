@@ -16,10 +16,12 @@ from kvstore.server.runtime import NodeRuntime
 
 if TYPE_CHECKING:
     from kvstore.gateway.gateways import Gateways
+    from kvstore.gateway.redis.channels import Channels
     from kvstore.gateway.redis.commands.cluster import Members
     from kvstore.gateway.redis.commands.scanning import CursorCache
     from kvstore.gateway.redis.connection import Connection
     from kvstore.gateway.redis.execution import KeyTurns
+    from kvstore.gateway.redis.scripts import Scripts
     from kvstore.server.tls.listener import TlsListener
 
 NEEDS_TLS: Final = b"-ERR this port accepts only TLS: use rediss://, or redis-cli --tls\r\n"
@@ -51,6 +53,18 @@ class RedisServer:
         from kvstore.gateway.redis.execution import KeyTurns
 
         return KeyTurns()
+
+    @cached_property
+    def scripts(self) -> "Scripts":
+        from kvstore.gateway.redis.scripts import Scripts
+
+        return Scripts()
+
+    @cached_property
+    def channels(self) -> "Channels":
+        from kvstore.gateway.redis.channels import Channels
+
+        return Channels()
 
     @cached_property
     def members(self) -> "Members":
@@ -95,3 +109,5 @@ class RedisServer:
             await asyncio.sleep(0.01)
         for connection in self.connections:
             connection.transport.abort()
+        if "scripts" in vars(self):
+            self.scripts.pool.close()

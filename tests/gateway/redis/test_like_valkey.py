@@ -28,6 +28,24 @@ MSETNX K V K V, DEL K, DEL K K K, UNLINK K K, EXISTS K K K, TOUCH K, TYPE K, STR
 INCR K, DECR K, INCRBY K N, DECRBY K N, INCRBYFLOAT f F, EXPIREAT K T, EXPIREAT K T C, PEXPIREAT K M C C, PERSIST K,
 EXPIRETIME K, PEXPIRETIME K, SETEX t S V, SET t V EX S, SET t V px S,
 PSETEX t S V, EXPIRE t S, PERSIST t, KEYS P, DBSIZE, ECHO V, PING, GET"""
+COLLECTION_FORMS = """HSET K K V, HSET K K V K V, HSET K K V K, HMSET K K V, HSETNX K K V, HGET K K, HMGET K K K,
+HGETALL K, HKEYS K, HVALS K, HEXISTS K K, HSTRLEN K K, HLEN K, HDEL K K K, HINCRBY K K N, HINCRBYFLOAT h f 0.25,
+HSCAN K 0 MATCH P, HSCAN K 0 NOVALUES, SADD K K K, SADD K K K K, SREM K K K, SMEMBERS K, SISMEMBER K K,
+SMISMEMBER K K K, SCARD K, SSCAN K 0 MATCH P, SMOVE K K K, SINTER K K, SUNION K K, SDIFF K K, SINTERSTORE K K K,
+SUNIONSTORE K K K, SDIFFSTORE K K K, SPOP none, SPOP none 2, SRANDMEMBER none, SRANDMEMBER none -2, SET K V, DEL K,
+DEL K K, TYPE K, EXPIREAT K T, EXPIRETIME K"""
+FORWARD = "return redis.pcall(unpack(ARGV))"
+SCRIPTS = [
+    "return {1.9, -1.9, true, false, KEYS[1], {ARGV[1], {}}, nil, 1}",
+    "return false",
+    "return {redis.status_reply('A'), redis.error_reply('a'), redis.error_reply('-MY a'), {err = 'MY b'}}",
+    "return {pcall(redis.call, 'incrby', 'k', 'x')}",
+    "return {redis.call('echo', 1 / 4), redis.call('echo', 2 ^ 53), redis.call('echo', 0.1 + 0.2)}",
+    "return {cjson.encode({1, 'a/b\\n', {x = 0.1}, {}}), cjson.decode('[1e2, null]')[1], redis.sha1hex(1)}",
+]
+SUBSCRIPTIONS = """UNSUBSCRIBE, PUNSUBSCRIBE a, SUBSCRIBE a, SUBSCRIBE a, PSUBSCRIBE a*, PING, PING x, UNSUBSCRIBE b,
+UNSUBSCRIBE, UNSUBSCRIBE, PUNSUBSCRIBE, PUBLISH a b, PUBSUB NUMSUB a, PUBSUB NUMPAT, SUBSCRIBE a, RESET,
+PUBSUB CHANNELS"""
 CONTROL = ["MULTI", "MULTI", "EXEC", "EXEC", "EXEC", "DISCARD", "WATCH K", "WATCH K K", "UNWATCH", "FLUSHDB"]
 
 
@@ -65,6 +83,34 @@ def test_two_connections_with_transactions(ports, seed):
                 assert comparable(one) == comparable(other), (step, words)
             else:
                 assert pair[0].received == pair[1].received, (step, words)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_hashes_sets_and_scripts(ports, seed):
+    """Each command is sent directly, in MULTI or by a script."""
+    rng, forms = Random(seed), COLLECTION_FORMS.split(",")
+    with Resp(ports[0]) as ours, Resp(ports[1]) as theirs:
+        for connection in (ours, theirs):
+            connection.pipeline(["FLUSHDB", f"HELLO {2 + seed % 2}"])
+        for step in range(300):
+            words = draw(rng, forms)
+            commands = rng.choice([[words], ["MULTI", words, "EXEC"], [["EVAL", FORWARD, 0, *words]]])
+            one, other = (connection.pipeline(commands) for connection in (ours, theirs))
+            if words[0] in ("SMEMBERS", "SSCAN", "SINTER", "SUNION", "SDIFF"):
+                assert (comparable(one), len(ours.received)) == (comparable(other), len(theirs.received)), commands
+            else:
+                assert ours.received == theirs.received, (step, commands)
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_results_of_scripts_and_subscriptions(ports, protocol):
+    with Resp(ports[0]) as ours, Resp(ports[1]) as theirs:
+        for connection in (ours, theirs):
+            connection.pipeline(["FLUSHDB", f"HELLO {protocol}"])
+        for words in [*(["EVAL", script, 1, "k", "v"] for script in SCRIPTS), *SUBSCRIPTIONS.split(",")]:
+            for connection in (ours, theirs):
+                connection.pipeline([words])
+            assert ours.received == theirs.received, words
 
 
 @pytest.mark.parametrize("seed", SEEDS)

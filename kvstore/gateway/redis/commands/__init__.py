@@ -4,11 +4,28 @@ from kvstore.gateway.redis.commands import (
     cluster,
     expiry,
     handshake,
+    hashes,
     information,
     keyspace,
     multi,
+    pubsub,
     scanning,
+    scripting,
+    sets,
     strings,
 )
 
-__all__ = ["cluster", "expiry", "handshake", "information", "keyspace", "multi", "scanning", "strings"]
+__all__ = [
+    "cluster",
+    "expiry",
+    "handshake",
+    "hashes",
+    "information",
+    "keyspace",
+    "multi",
+    "pubsub",
+    "scanning",
+    "scripting",
+    "sets",
+    "strings",
+]

@@ -5,7 +5,7 @@ from typing import Final
 
 from kvstore.core.errors import Unauthenticated
 from kvstore.gateway.redis.keys import NUMBERED
-from kvstore.gateway.redis.replies import OK, RedisError, Reply, shown
+from kvstore.gateway.redis.replies import OK, RedisError, Replies, Reply, shown
 from kvstore.gateway.redis.session import Session
 from kvstore.gateway.redis.table import Call, Flag, command, integer_of
 from kvstore.server.access.authentication import Credentials
@@ -41,7 +41,8 @@ async def reset(call: Call) -> Reply:
     session.protocol, session.labels["name"] = 2, b""
     session.select("redis-0")
     await session.log_in_by_certificate()
-    return "RESET"
+    session.push("RESET")  # after the last message of its subscriptions
+    return Replies()
 
 
 async def _log_in(session: Session, user: bytes, secret: bytes) -> None:

@@ -5,6 +5,7 @@ keys of its latest cursors; any other node finds the key by reading up to it. If
 node begins again, and keys are returned twice, which SCAN allows.
 """
 
+from collections.abc import Sequence
 from typing import Final
 
 from kvstore.core.ranges import range_after
@@ -49,14 +50,20 @@ def _keep_cursor(call: Call, key: bytes) -> int:
     return cursor_of(key)
 
 
-@command("SCAN", Flag.READ, NO_KEYS)
-async def scan(call: Call, cursor: bytes, *words: bytes) -> Reply:
+def parse_scan(cursor: bytes, words: Sequence[bytes], *other_options: bytes) -> tuple[dict[bytes, bytes], int]:
+    """Return the options of a scan, and its COUNT. Raises RedisError."""
     if not cursor.isdigit() or len(cursor) > 20:
         raise RedisError("ERR invalid cursor")
     options = {name.upper(): value for name, value in zip(words[::2], words[1::2], strict=False)}
     count = integer_of(options.get(b"COUNT", b"10"))
-    if len(words) % 2 or count < 1 or not options.keys() <= {b"MATCH", b"COUNT", b"TYPE"}:
+    if len(words) % 2 or count < 1 or not options.keys() <= {b"MATCH", b"COUNT", *other_options}:
         raise RedisError(SYNTAX)
+    return options, count
+
+
+@command("SCAN", Flag.READ, NO_KEYS)
+async def scan(call: Call, cursor: bytes, *words: bytes) -> Reply:
+    options, count = parse_scan(cursor, words, b"TYPE")
     pattern = options.get(b"MATCH", b"*")
     matches, prefix = compile_pattern(pattern), prefix_of(pattern)
     start, passed = await _find_cursor(call, int(cursor), prefix) if int(cursor) else (prefix, 0)

@@ -148,7 +148,7 @@ async def getex(call: Call, key: bytes, *options: bytes) -> Reply:
     return (await call.keys.edit(key, Expire(ttl_ms=ttl_ms, expires=expires, returns_value=True))).value
 
 
-def _pairs_of(name: str, words: Sequence[bytes]) -> dict[bytes, bytes]:
+def pairs_of(name: str, words: Sequence[bytes]) -> dict[bytes, bytes]:
     if len(words) % 2:
         raise arity_error(name)
     return dict(zip(words[::2], words[1::2], strict=True))
@@ -156,14 +156,14 @@ def _pairs_of(name: str, words: Sequence[bytes]) -> dict[bytes, bytes]:
 
 @command("MSET", Flag.WRITE | Flag.MANY_KEYS, slice(1, None, 2))
 async def mset(call: Call, key: bytes, value: bytes, *more: bytes) -> Reply:
-    for pair in _pairs_of("mset", (key, value, *more)).items():
+    for pair in pairs_of("mset", (key, value, *more)).items():
         await call.keys.put(*pair)
     return OK
 
 
 @command("MSETNX", Flag.WRITE | Flag.TRANSACTION, slice(1, None, 2))
 async def msetnx(call: Call, key: bytes, value: bytes, *more: bytes) -> Reply:
-    pairs = _pairs_of("msetnx", (key, value, *more))
+    pairs = pairs_of("msetnx", (key, value, *more))
     if any(row is not None for row in await read_all(call.keys, list(pairs))):
         return 0
     await mset(call, key, value, *more)
