@@ -8,7 +8,7 @@ from kvstore.node.effects import NODE_LEVEL, Effects
 from kvstore.replication.raft.messages import Heartbeat, TermQuery, TimeoutNow, VoteRequest
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.keys import GROUP_METADATA, HARD_STATE, LOG, META
+from kvstore.storage.keys import GROUP_METADATA, HARD_STATE, LOG, META, removed_expiry_key
 
 _INDEX_BYTES = 8
 
@@ -56,7 +56,7 @@ def _disk_events(batch: DiskBatch, node: NodeId) -> Iterator[StepEvent]:
                 yield StepEvent("election started" if voted_for == node else "vote granted", node, group)
         elif table == GROUP_METADATA:
             yield StepEvent("group metadata written", node, GroupId(int.from_bytes(key[1:], "big")))
-        elif table == META:
+        elif table == META and key != removed_expiry_key(int.from_bytes(key[1:5])):
             yield StepEvent("flush completed", node, NODE_LEVEL)
         elif table == LOG:
             yield StepEvent("entry appended", node, GroupId(int.from_bytes(key[1:-_INDEX_BYTES], "big")))

@@ -264,6 +264,8 @@ class EventKind(StrEnum):
 
     PUT = "put"
     DELETE = "delete"
+    EXPIRE = "expire"
+    """Only with `expirations=True`: the value with this `version` has expired, at the time `expires`."""
     CONFLICT = "conflict"
     """The key now has several concurrent values, see `siblings`."""
     SNAPSHOT = "snapshot"

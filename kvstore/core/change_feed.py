@@ -3,7 +3,7 @@ from.
 
     Feed        := [ChangeBatch ...]
     ChangeBatch := [position, [row ...]]            delivered as a whole: one write, or all writes of a transaction
-    row         := [key, stamp, value | nil, expires, client, sequence]     leader mode; nil: deleted
+    row         := [key, stamp, value | nil, expires, client, sequence]     leader mode; nil: deleted, or expired
                  | [key, versions]                                          the other modes: `core.causality.encode`
 
 A *position* says how far a watch has read; a request with a position returns the changes after it. It is a context, as
@@ -50,6 +50,8 @@ from kvstore.core.session_token import LOG
 
 COMMANDS_OF_NEXT: Final = 1
 """Leader mode: the actor under which a position holds the number of delivered commands of the next entry."""
+EXPIRY_MARK: Final = COMMANDS_OF_NEXT + 1
+"""Leader mode: the first actor with the position among expirations (`node/feeds/expiry_feed.py`)."""
 ACTOR_KEY: Final = COMMANDS_OF_NEXT
 """Entry of a position in the other modes: the actor of the replica whose log index is under LOG."""
 REPLICA_SENT_KEY: Final = COMMANDS_OF_NEXT + 1
@@ -61,7 +63,10 @@ FEED_BYTES_MAX: Final = 1 << 20
 
 
 class FeedChange(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """One write in leader mode. `value` is None for a deletion; `expires` as in `core.commands.StoredValue`."""
+    """One write in leader mode. `value` is None for a deletion; `expires` as in `core.commands.StoredValue`.
+
+    Without a value and with `expires`, it is the expiration of the version with this stamp.
+    """
 
     key: bytes
     stamp: int

@@ -169,6 +169,8 @@ class FeedRequest(msgspec.Struct, frozen=True, gc=False):
     wait_ms: int = 0
     node: str = ""
     """Leaderless: the replica that answers, as in `OutcomeRequest`."""
+    expirations: bool = False
+    """Leader mode: whether values that expire count as changes."""
 
 
 class CreateKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):

@@ -281,6 +281,42 @@ class WriteReply(_message.Message):
     receipt: Receipt
     def __init__(self, version: _Optional[str] = ..., found: _Optional[bool] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ...) -> None: ...
 
+class IncrementRequest(_message.Message):
+    __slots__ = ("keyspace", "key", "amount", "operation")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    AMOUNT_FIELD_NUMBER: _ClassVar[int]
+    OPERATION_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    amount: int
+    operation: OperationId
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., amount: _Optional[int] = ..., operation: _Optional[_Union[OperationId, _Mapping]] = ...) -> None: ...
+
+class ExpireRequest(_message.Message):
+    __slots__ = ("keyspace", "key", "ttl_ms", "expires_ms", "operation")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_MS_FIELD_NUMBER: _ClassVar[int]
+    OPERATION_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    ttl_ms: int
+    expires_ms: int
+    operation: OperationId
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., ttl_ms: _Optional[int] = ..., expires_ms: _Optional[int] = ..., operation: _Optional[_Union[OperationId, _Mapping]] = ...) -> None: ...
+
+class EditReply(_message.Message):
+    __slots__ = ("changed", "sum", "receipt")
+    CHANGED_FIELD_NUMBER: _ClassVar[int]
+    SUM_FIELD_NUMBER: _ClassVar[int]
+    RECEIPT_FIELD_NUMBER: _ClassVar[int]
+    changed: bool
+    sum: int
+    receipt: Receipt
+    def __init__(self, changed: _Optional[bool] = ..., sum: _Optional[int] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ...) -> None: ...
+
 class GetManyRequest(_message.Message):
     __slots__ = ("keyspace", "keys", "level", "max_staleness_ms", "read_quorum", "as_of_version", "as_of_ms", "reply_bytes_max")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
@@ -452,20 +488,22 @@ class HistoryReply(_message.Message):
     def __init__(self, records: _Optional[_Iterable[_Union[Record, _Mapping]]] = ...) -> None: ...
 
 class WatchRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "prefix", "since", "snapshot", "progress_ms")
+    __slots__ = ("keyspace", "key", "prefix", "since", "snapshot", "progress_ms", "expirations")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     SINCE_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
     PROGRESS_MS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRATIONS_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     prefix: bytes
     since: str
     snapshot: bool
     progress_ms: int
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., since: _Optional[str] = ..., snapshot: _Optional[bool] = ..., progress_ms: _Optional[int] = ...) -> None: ...
+    expirations: bool
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., since: _Optional[str] = ..., snapshot: _Optional[bool] = ..., progress_ms: _Optional[int] = ..., expirations: _Optional[bool] = ...) -> None: ...
 
 class WatchReply(_message.Message):
     __slots__ = ("events", "cursor", "behind_ms", "more", "begins_again")
@@ -490,11 +528,13 @@ class Event(_message.Message):
         KIND_DELETE: _ClassVar[Event.Kind]
         KIND_CONFLICT: _ClassVar[Event.Kind]
         KIND_SNAPSHOT: _ClassVar[Event.Kind]
+        KIND_EXPIRE: _ClassVar[Event.Kind]
     KIND_UNSPECIFIED: Event.Kind
     KIND_PUT: Event.Kind
     KIND_DELETE: Event.Kind
     KIND_CONFLICT: Event.Kind
     KIND_SNAPSHOT: Event.Kind
+    KIND_EXPIRE: Event.Kind
     KIND_FIELD_NUMBER: _ClassVar[int]
     RECORD_FIELD_NUMBER: _ClassVar[int]
     OPERATION_FIELD_NUMBER: _ClassVar[int]
@@ -730,16 +770,18 @@ class OutcomeQuery(_message.Message):
     def __init__(self, client: _Optional[int] = ..., sequence: _Optional[int] = ...) -> None: ...
 
 class Feed(_message.Message):
-    __slots__ = ("after", "prefix", "is_key", "wait_ms")
+    __slots__ = ("after", "prefix", "is_key", "wait_ms", "expirations")
     AFTER_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     IS_KEY_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
+    EXPIRATIONS_FIELD_NUMBER: _ClassVar[int]
     after: bytes
     prefix: bytes
     is_key: bool
     wait_ms: int
-    def __init__(self, after: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., is_key: _Optional[bool] = ..., wait_ms: _Optional[int] = ...) -> None: ...
+    expirations: bool
+    def __init__(self, after: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., is_key: _Optional[bool] = ..., wait_ms: _Optional[int] = ..., expirations: _Optional[bool] = ...) -> None: ...
 
 class FeedReply(_message.Message):
     __slots__ = ("feed", "position", "behind_ms")

@@ -54,6 +54,16 @@ class KvStub:
                 request_serializer=kvstore_dot_v1_dot_kv__pb2.UpdateRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_kv__pb2.WriteReply.FromString,
                 _registered_method=True)
+        self.Increment = channel.unary_unary(
+                '/kvstore.v1.Kv/Increment',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.IncrementRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.EditReply.FromString,
+                _registered_method=True)
+        self.Expire = channel.unary_unary(
+                '/kvstore.v1.Kv/Expire',
+                request_serializer=kvstore_dot_v1_dot_kv__pb2.ExpireRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_kv__pb2.EditReply.FromString,
+                _registered_method=True)
         self.GetMany = channel.unary_unary(
                 '/kvstore.v1.Kv/GetMany',
                 request_serializer=kvstore_dot_v1_dot_kv__pb2.GetManyRequest.SerializeToString,
@@ -118,6 +128,18 @@ class KvServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Update(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Increment(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Expire(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -193,6 +215,16 @@ def add_KvServicer_to_server(servicer, server):
                     servicer.Update,
                     request_deserializer=kvstore_dot_v1_dot_kv__pb2.UpdateRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_kv__pb2.WriteReply.SerializeToString,
+            ),
+            'Increment': grpc.unary_unary_rpc_method_handler(
+                    servicer.Increment,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.IncrementRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.EditReply.SerializeToString,
+            ),
+            'Expire': grpc.unary_unary_rpc_method_handler(
+                    servicer.Expire,
+                    request_deserializer=kvstore_dot_v1_dot_kv__pb2.ExpireRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_kv__pb2.EditReply.SerializeToString,
             ),
             'GetMany': grpc.unary_unary_rpc_method_handler(
                     servicer.GetMany,
@@ -343,6 +375,60 @@ class Kv:
             '/kvstore.v1.Kv/Update',
             kvstore_dot_v1_dot_kv__pb2.UpdateRequest.SerializeToString,
             kvstore_dot_v1_dot_kv__pb2.WriteReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Increment(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Kv/Increment',
+            kvstore_dot_v1_dot_kv__pb2.IncrementRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.EditReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Expire(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Kv/Expire',
+            kvstore_dot_v1_dot_kv__pb2.ExpireRequest.SerializeToString,
+            kvstore_dot_v1_dot_kv__pb2.EditReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -89,7 +89,7 @@ def decode_request(call: pb.Call) -> DataRequest:
             return OutcomeRequest(group, call.outcome.client, call.outcome.sequence)
         case "feed":
             feed = call.feed
-            return FeedRequest(group, feed.after, feed.prefix, feed.is_key, feed.wait_ms)
+            return FeedRequest(group, feed.after, feed.prefix, feed.is_key, feed.wait_ms, expirations=feed.expirations)
     raise MalformedFrame(f"call {call.id} has no request")
 
 
@@ -134,6 +134,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.feed.SetInParent()
             call.feed.after, call.feed.prefix = request.after, request.prefix
             call.feed.is_key, call.feed.wait_ms = request.is_key, request.wait_ms
+            call.feed.expirations = request.expirations
     return call
 
 

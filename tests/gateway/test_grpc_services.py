@@ -11,7 +11,7 @@ from kvstore.core import errors
 from kvstore.gateway.grpc_services import transactions as service
 from kvstore.v1 import coordination_pb2 as pb
 from kvstore.v1 import coordination_pb2_grpc as stubs
-from kvstore.v1 import kv_pb2
+from kvstore.v1 import kv_pb2, kv_pb2_grpc
 from tests.server.real_nodes import refused, running_cluster
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -155,3 +155,20 @@ async def test_a_transaction_that_ends_without_commit_frees_its_locks_and_its_pl
     async with refused(errors.TransactionExpired, Status.ABORTED):
         await node.Get(read)
     await node.Rollback(pb.RollbackRequest(transaction=(await begin(cluster))[1]))
+
+
+async def test_a_repeated_increment_returns_its_sum_and_a_watch_gets_the_expiration(cluster, db):
+    nodes = [kv_pb2_grpc.KvStub(cluster.channel(name)) for name in cluster.runtimes]
+    watch = nodes[0].Watch(kv_pb2.WatchRequest(key=b"sum", expirations=True))
+    await watch.read()
+    operation = kv_pb2.OperationId(client=77, sequence=1)
+    for node in nodes:
+        assert (await node.Increment(kv_pb2.IncrementRequest(key=b"sum", amount=-5, operation=operation))).sum == -5
+    assert (await nodes[1].Expire(kv_pb2.ExpireRequest(key=b"sum", ttl_ms=20))).changed
+    events = []
+    while len(events) < 3:
+        events += (await watch.read()).events
+    watch.cancel()
+    assert events[2].kind == kv_pb2.Event.KIND_EXPIRE and events[2].record.expires_ms == events[1].record.expires_ms
+    async with refused(errors.WrongMode, Status.INVALID_ARGUMENT):
+        await nodes[0].Increment(kv_pb2.IncrementRequest(keyspace="leaderless", key=b"sum"))

@@ -3,6 +3,7 @@
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, TypeVar
 
+from kvstore.client import codecs
 from kvstore.client.aio.view import KeyspaceView, time_limit_of
 from kvstore.client.keys import encode_key_part
 from kvstore.client.options import check_limit
@@ -63,7 +64,7 @@ class AsyncConflicts(KeyspaceView[V]):
                 raise InvalidRequest(
                     f"that value expired at {ends:%Y-%m-%d %H:%M:%S} UTC: put it if it is still wanted"
                 )
-            return await keys.write(key, found.loser.value, context=seen, ttl=left)
+            return await keys.space(codec=codecs.stored).write(key, found.loser.value, context=seen, ttl=left)
 
     async def count(self, prefix: str | bytes = "", *, timeout: float | str | None = None) -> LostCount:
         """Return the number of dropped values by reason, for keys with a prefix. The result also names nodes that

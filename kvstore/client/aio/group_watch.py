@@ -210,7 +210,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             return
         self._route_found = route = await self._route(self._deadline(None))
         groups = [route.group_of(self._key_or_prefix)] if self._is_key else list(route.groups)
-        polls = LongPolls(self._runtime, route, [], self._key_or_prefix, is_key=self._is_key, outage_s=self._outage_s)
+        polls = self._polls_of(route, [])
         if self._since is not None:
             self._since.check(route.timeline, route.info.id, groups)
         self._cursor = Cursor(route.timeline, route.info.id, {})

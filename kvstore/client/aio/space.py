@@ -960,6 +960,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         progress: float | str | None = None,
         outage: float | str | None = None,
         group: str | None = None,
+        expirations: bool = False,
     ) -> AsyncWatch[V]:
         """Watch the changes to one key, to keys with a prefix, or to all keys, from now on or from a cursor.
 
@@ -978,13 +979,33 @@ class AsyncSpace(AsyncEditableSpace[V]):
 
         `group`: all watches with the same group share the partitions. Each event is handled by one of them, at least
         once, and the cluster stores their positions, so no cursor is needed. See `AsyncGroupWatch`.
+
+        `expirations=True` adds an EXPIRE event for each value that expires. It needs a keyspace with a leader and with
+        history, and a cursor is then too old once a value that expired after it has left the history.
         """
         if group is None:
-            return AsyncWatch(self, key, prefix, since=since, snapshot=snapshot, progress=progress, outage=outage)
+            return AsyncWatch(
+                self,
+                key,
+                prefix,
+                since=since,
+                snapshot=snapshot,
+                progress=progress,
+                outage=outage,
+                expirations=expirations,
+            )
         from kvstore.client.aio.group_watch import AsyncGroupWatch
 
         return AsyncGroupWatch(
-            self, key, prefix, since=since, snapshot=snapshot, progress=progress, outage=outage, group=group
+            self,
+            key,
+            prefix,
+            since=since,
+            snapshot=snapshot,
+            progress=progress,
+            outage=outage,
+            expirations=expirations,
+            group=group,
         )
 
     # --- other views --------------------------------------------------------------------------------------------------

@@ -19,13 +19,14 @@ from kvstore.client.records import expiry_time
 from kvstore.client.results import Event, EventKind
 from kvstore.client.rpc.long_polls import LongPolls
 from kvstore.client.rpc.read_requests import FeedPage, Row
+from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.causality import Versions
 from kvstore.core.change_feed import Cursor, FeedChange, RecentWrites, Source, session_position
 from kvstore.core.errors import FeedCompacted, InvalidRequest
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import ClientId, OperationId
+from kvstore.core.ids import ClientId, GroupId, OperationId
 from kvstore.core.ranges import range_after
 from kvstore.core.versions import Version
 
@@ -58,11 +59,12 @@ class AsyncWatch(KeyspaceView[V]):
         snapshot: bool,
         progress: float | str | None,
         outage: float | str | None,
+        expirations: bool = False,
     ) -> None:
         super().__init__(view._runtime, view._keyspace, view._prefix, view._codec, view._options)
         if key is not None and prefix:
             raise InvalidRequest("a watch takes either a key or a prefix")
-        self._is_key = key is not None
+        self._is_key, self._expirations = key is not None, expirations
         self._key_or_prefix = self._prefix + encode_key_part(prefix) if key is None else self._stored_key(key)
         self._since, self._snapshot = Cursor.parse(since) if since else None, snapshot
         self._progress_s = None if progress is None else seconds_of(progress)
@@ -101,9 +103,7 @@ class AsyncWatch(KeyspaceView[V]):
             return
         self._route_found = route = await self._route(self._deadline(None))
         groups = [route.group_of(self._key_or_prefix)] if self._is_key else list(route.groups)
-        polls = LongPolls(
-            self._runtime, route, groups, self._key_or_prefix, is_key=self._is_key, outage_s=self._outage_s
-        )
+        polls = self._polls_of(route, groups)
         if self._cursor is not None and self._client != client:
             self._scan = None  # after a fork both processes continue from the parent's position
         elif self._since is not None:
@@ -112,6 +112,17 @@ class AsyncWatch(KeyspaceView[V]):
         else:
             self._cursor = await self._current_cursor(polls, b"" if self._snapshot else None)
         self._polls, self._client = polls, client
+
+    def _polls_of(self, route: Route, groups: list[GroupId]) -> LongPolls:
+        return LongPolls(
+            self._runtime,
+            route,
+            groups,
+            self._key_or_prefix,
+            is_key=self._is_key,
+            outage_s=self._outage_s,
+            expirations=self._expirations,
+        )
 
     async def _current_cursor(self, polls: LongPolls, scanned: bytes | None) -> Cursor:
         route = self._route_found
@@ -207,9 +218,10 @@ class AsyncWatch(KeyspaceView[V]):
             version = Version(route.timeline, route.group_of(stored), Stamp(row.stamp))
             operation = OperationId(ClientId(row.client), row.sequence) if row.client else None
             if row.value is None:
-                return Event(EventKind.DELETE, key, None, version, (), operation, None, more, place=place)
-            value, expires = self._decode(row.value), expiry_time(row.expires)
-            return Event(EventKind.PUT, key, value, version, (), operation, expires, more, place=place)
+                kind, value = EventKind.EXPIRE if row.expires else EventKind.DELETE, None
+            else:
+                kind, value = EventKind.PUT, self._decode(row.value)
+            return Event(kind, key, value, version, (), operation, expiry_time(row.expires), more, place=place)
         record = self._record(route, stored, row)
         kind = EventKind.PUT if record.exists else EventKind.DELETE
         if len(record.siblings) > 1:

@@ -17,8 +17,9 @@ from kvstore.client.rpc.read_requests import FeedCall, FeedPage
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.change_feed import Cursor, Source, Sources, successful_responses
-from kvstore.core.errors import FeedCompacted, KvError
+from kvstore.core.errors import FeedCompacted, KvError, NotYetAvailable
 from kvstore.core.ids import GroupId
+from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.v1 import kv_pb2 as pb
 
 POLL_S_MAX: Final = 60.0
@@ -44,9 +45,13 @@ class LongPolls:
         *,
         is_key: bool,
         outage_s: float,
+        expirations: bool = False,
     ) -> None:
+        """Raises NotYetAvailable."""
+        if expirations and runtime.cluster_map.level < GROUPS_LEVEL:  # an older node would ignore the option
+            raise NotYetAvailable("expirations need format level 2: upgrade all nodes, and do not hold the level back")
         self._runtime, self._route = runtime, route
-        self._prefix, self._is_key = prefix, is_key
+        self._prefix, self._is_key, self._expirations = prefix, is_key, expirations
         self._sources = Sources(outage_s)
         for group in groups:
             for source in self.sources_of(group):
@@ -119,6 +124,7 @@ class LongPolls:
 
     def _send_request(self, source: Source, position: bytes, wait_s: float) -> "asyncio.Future[FeedPage]":
         feed = pb.Feed(after=position, prefix=self._prefix, is_key=self._is_key, wait_ms=int(wait_s * 1_000))
+        feed.expirations = self._expirations
         group, node = source
         batch = FeedCall(self._route, group, self._runtime.clock() + wait_s + TRANSFER_S_MAX, feed, node)
         self._last_requests[source] = self._runtime.clock(), batch

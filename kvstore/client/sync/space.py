@@ -842,6 +842,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         progress: float | str | None = None,
         outage: float | str | None = None,
         group: str | None = None,
+        expirations: bool = False,
     ) -> Watch[V]:
         """Watch the changes to one key, to keys with a prefix, or to all keys, from now on or from a cursor.
 
@@ -860,10 +861,22 @@ class Space(EditableSpace[V], SpaceHandle[V]):
 
         `group`: all watches with the same group share the partitions. Each event is handled by one of them, at least
         once, and the cluster stores their positions, so no cursor is needed. See `GroupWatch`.
+
+        `expirations=True` adds an EXPIRE event for each value that expires. It needs a keyspace with a leader and with
+        history, and a cursor is then too old once a value that expired after it has left the history.
         """
         if group is None:
             return Watch(
-                AsyncWatch(self._inner, key, prefix, since=since, snapshot=snapshot, progress=progress, outage=outage),
+                AsyncWatch(
+                    self._inner,
+                    key,
+                    prefix,
+                    since=since,
+                    snapshot=snapshot,
+                    progress=progress,
+                    outage=outage,
+                    expirations=expirations,
+                ),
                 self._thread,
             )
         from kvstore.client.aio.group_watch import AsyncGroupWatch
@@ -871,7 +884,15 @@ class Space(EditableSpace[V], SpaceHandle[V]):
 
         return GroupWatch(
             AsyncGroupWatch(
-                self._inner, key, prefix, since=since, snapshot=snapshot, progress=progress, outage=outage, group=group
+                self._inner,
+                key,
+                prefix,
+                since=since,
+                snapshot=snapshot,
+                progress=progress,
+                outage=outage,
+                expirations=expirations,
+                group=group,
             ),
             self._thread,
         )

@@ -8,7 +8,7 @@ a write did not happen if its key has an older row. If the row is newer, the wri
 one; then it is sent once more, followed by the write that replaced it. Anything else that cannot be determined any more
 ends with FeedCompacted: no change is ever left out silently.
 
-There is no event for a value that expires: `FeedChange.expires` has its time.
+A value that expires has an event only in the feed of `expiry_feed.py`.
 
 Several requests often read the same part of a log, so decoded entries are cached (`DecodedEntries`, also used by the
 feeds of the other modes).

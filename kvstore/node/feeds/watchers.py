@@ -7,17 +7,19 @@ that watch other keys cost a write nothing. A request that has waited long enoug
 
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator
+from itertools import islice
 from typing import Final, NamedTuple, Protocol
 
 from msgspec import Raw
 
 from kvstore.core.causality import Context, encode_context
 from kvstore.core.change_feed import FEED_BYTES_MAX, ChangeBatch, encode_feed
-from kvstore.core.errors import KvError, NotReady
+from kvstore.core.errors import KvError, NotReady, WrongMode
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
+from kvstore.node.feeds.expiry_feed import ExpiryFeed
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.liveness import Liveness
@@ -31,6 +33,8 @@ from kvstore.placement.keyspace_table import Place
 EXAMINED_MAX = 2_000
 """Writes that are examined for one answer, which takes some 10 ms."""
 WAIT_MS_MAX = 300_000
+EXPIRY_WAIT_MS_MAX = 10_000
+"""A cursor with expirations is valid only as long as the history, so its client gets a new one more often."""
 CUT_OFF_NOTICE_MS = 10_000
 """While this node reaches no majority of the partition's replicas, waiting clients are notified at this interval."""
 IDLE_MS = 10_000
@@ -38,6 +42,8 @@ IDLE_MS = 10_000
 
 EMPTY_FEED: Final = encode_feed([])
 
+FeedId = tuple[GroupId, bool]
+"""A partition, and whether its feed has expirations."""
 KeyFilter = tuple[bytes, bool]
 """What a request waits for: a prefix, or one key if the second value is True."""
 
@@ -75,10 +81,16 @@ class Feed(Protocol):
         ...
 
 
-def feed_of(partition: AnyPartition, me: NodeId, place: Place) -> Feed:
-    """Return the feed of a replica, by its mode."""
+def feed_of(partition: AnyPartition, me: NodeId, place: Place, *, expirations: bool) -> Feed:
+    """Return the feed of a replica, by its mode. Raises WrongMode."""
     if isinstance(partition, LeaderPartition):
-        return LogFeed(partition, me, place)
+        return (ExpiryFeed if expirations else LogFeed)(partition, me, place)
+    if expirations:
+        settings = place.keyspace.settings
+        raise WrongMode(
+            f"{settings.name} is in {settings.mode} mode, where each replica's clock decides when a value expires: "
+            "watch without expirations, and use the expiry of each put"
+        )
     if isinstance(partition, MultileaderPartition):
         return VectorFeed(partition, me, place)
     return ReplicaFeed(partition, me, place)
@@ -92,7 +104,7 @@ def _log_of(partition: AnyPartition) -> GroupId:
 class WaitingPoll(NamedTuple):
     """A request that waits for changes."""
 
-    group: GroupId
+    feed_id: FeedId
     key_filter: KeyFilter
     until: Millis
     cursor: int
@@ -149,14 +161,22 @@ class WatchedPartition:
             if length <= len(key) and (key[:length], False) in self.waiting:
                 yield key[:length], False
 
+    def filters_with_changes(self, since: Context) -> list[KeyFilter]:
+        """Return those that match a change after a position; all, if more values expired than a step may examine."""
+        limit = EXAMINED_MAX if isinstance(self.feed, ExpiryFeed) else None
+        keys = [key for together in islice(self.feed.after(since), limit) for key, _ in together.rows]
+        if limit is not None and len(keys) >= limit:
+            return list(self.waiting)
+        return list({key_filter: None for key in keys for key_filter in self.filters_matching(key)})
+
 
 class Feeds:
     """The change feeds of one node."""
 
     def __init__(self, me: NodeId, liveness: Liveness) -> None:
         self._me, self._liveness = me, liveness
-        self._watched: dict[GroupId, WatchedPartition] = {}
-        self._watched_by_log: dict[GroupId, set[GroupId]] = {}
+        self._watched: dict[FeedId, WatchedPartition] = {}
+        self._watched_by_log: dict[GroupId, set[FeedId]] = {}
         """Watched partitions by the group whose log has their changes."""
         self.polls: dict[int, WaitingPoll] = {}
         self._due: dict[int, set[int]] = {}
@@ -172,15 +192,15 @@ class Feeds:
         self, out: StepOutput, handle: int, request: FeedRequest, partition: AnyPartition, place: Place
     ) -> None:
         """Answer a request at once, or when there are changes. Raises KvError."""
-        now = out.now.monotonic
-        watched = self._watched.get(request.group)
+        now, feed_id = out.now.monotonic, (request.group, request.expirations)
+        watched = self._watched.get(feed_id)
         if watched is not None and watched.feed.partition is not partition:
             self._fail(out, watched, NotReady("this node has opened the partition again"))
         if watched is None or watched.feed.partition is not partition:
-            feed = feed_of(partition, self._me, place)
+            feed = feed_of(partition, self._me, place, expirations=request.expirations)
             feed.check(now)
-            watched = self._watched[request.group] = WatchedPartition(feed, now, place.partition.replicas)
-            self._watched_by_log.setdefault(_log_of(partition), set()).add(request.group)
+            watched = self._watched[feed_id] = WatchedPartition(feed, now, place.partition.replicas)
+            self._watched_by_log.setdefault(_log_of(partition), set()).add(feed_id)
         watched.requested_at, watched.replicas = now, place.partition.replicas
         self._send_changes(out, watched)
         watched.feed.check(now)
@@ -194,25 +214,28 @@ class Feeds:
         if found.feed != EMPTY_FEED or found.behind_ms or not request.wait_ms:
             out.reply(handle, found)
             return
-        until = Millis(now + min(request.wait_ms, WAIT_MS_MAX))
-        self.polls[handle] = WaitingPoll(request.group, key_filter, until, position.get(LOG, 0))
+        until = Millis(now + min(request.wait_ms, EXPIRY_WAIT_MS_MAX if request.expirations else WAIT_MS_MAX))
+        self.polls[handle] = WaitingPoll(feed_id, key_filter, until, position.get(LOG, 0))
         self._due.setdefault(until // 1_000, set()).add(handle)
         watched.add(handle, key_filter)
 
     def oldest_cursors(self, log: GroupId) -> dict[GroupId, int]:
         """Return the oldest position that running watches may request, for each watched partition of a Raft group."""
-        oldest = {}
-        for group in self._watched_by_log.get(log, ()):
-            if (watched := self._watched.get(group)) is not None:
+        oldest: dict[GroupId, int] = {}
+        for feed_id in self._watched_by_log.get(log, ()):
+            if (watched := self._watched.get(feed_id)) is not None:
+                group = feed_id[0]
                 waiting = [self.polls[handle].cursor for handles in watched.waiting.values() for handle in handles]
-                oldest[group] = min([watched.end, *waiting, *(cursor for _, cursor in watched.cursors)])
+                oldest[group] = min(
+                    [oldest.get(group, watched.end), *waiting, *(cursor for _, cursor in watched.cursors)]
+                )
         return oldest
 
     def finish(self, out: StepOutput, groups: Replicas) -> None:
         """At the end of a step: send the changes that it applied."""
         for log in list(groups.touched):
-            for group in list(self._watched_by_log.get(log, ())):
-                watched = self._watched.get(group)
+            for feed_id in list(self._watched_by_log.get(log, ())):
+                watched = self._watched.get(feed_id)
                 if watched is not None and watched.waiting:
                     self._send_changes(out, watched)
 
@@ -222,13 +245,13 @@ class Feeds:
         for second in [second for second in self._due if second < now // 1_000]:
             for handle in list(self._due.get(second, ())):
                 self._end_wait(out, handle)
-        for group, watched in list(self._watched.items()):
-            if groups(group) is not watched.feed.partition:
+        for feed_id, watched in list(self._watched.items()):
+            if groups(feed_id[0]) is not watched.feed.partition:
                 self._fail(out, watched, NotReady("the partition is not on this node any more"))
             self._notify_if_cut_off(out, watched)
             if not watched.waiting and now - watched.requested_at > IDLE_MS:
-                del self._watched[group]
-                self._watched_by_log[_log_of(watched.feed.partition)].discard(group)
+                del self._watched[feed_id]
+                self._watched_by_log[_log_of(watched.feed.partition)].discard(feed_id)
 
     def _notify_if_cut_off(self, out: StepOutput, watched: WatchedPartition) -> None:
         """Without a majority: answer all requests with the time for which this node may have missed changes."""
@@ -242,7 +265,7 @@ class Feeds:
     def _end_wait(self, out: StepOutput, handle: int) -> None:
         """Answer a request whose wait is over, with changes if there are any by now."""
         if handle in self.polls:
-            watched = self._watched[self.polls[handle].group]
+            watched = self._watched[self.polls[handle].feed_id]
             self._send_changes(out, watched)
         if handle in self.polls:
             out.reply(handle, self._empty_answer(watched))
@@ -263,13 +286,7 @@ class Feeds:
             since, watched.position, watched.end = watched.position, feed.end_position, feed.end
             if not watched.waiting:
                 return
-            key_filters = {
-                key_filter: None
-                for together in feed.after(since)
-                for key, _ in together.rows
-                for key_filter in watched.filters_matching(key)
-            }
-            for key_filter in key_filters:
+            for key_filter in watched.filters_with_changes(since):
                 found = self._find_changes(feed, since, key_filter)
                 for handle in list(watched.waiting[key_filter]):
                     self._remove_waiting(handle)
@@ -303,7 +320,7 @@ class Feeds:
 
     def _remove_waiting(self, handle: int) -> None:
         parked = self.polls.pop(handle)
-        self._watched[parked.group].remove(handle, parked.key_filter)
+        self._watched[parked.feed_id].remove(handle, parked.key_filter)
         due = self._due[parked.until // 1_000]
         due.discard(handle)
         if not due:

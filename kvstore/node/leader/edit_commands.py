@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 
 ENTRY_BYTES_MAX: Final = 16 << 20
 _EDIT, _WRITTEN, _UNCHANGED = int(Kind.EDIT), int(Status.WRITTEN), int(Status.NOT_FOUND)
-_BUSY: Final = edits.encode_reply(Overloaded("the partition is busy with edits of large values; nothing was written"))
+_BUSY: Final = edits.encode_reply(
+    Overloaded("the partition is busy with edits of large values; nothing was written: retry with a new operation id")
+)
 _NOT_KEPT: Final = edits.encode_reply(
     OperationExpired("the operation was not executed again, and its result is not kept for this key: read the key")
 )

@@ -110,17 +110,17 @@ class MemoryTable:
         place = self.newest.get(key)
         return None if place is None else (self.stamps[place], self.values[place], self.expiries.get(place, 0))
 
-    def version_at(self, stamp: int) -> Version | None:
-        """Return the write with this stamp; None if it is not in this table."""
+    def place_of(self, stamp: int) -> int | None:
+        """Return the place of the write with this stamp; None if it is not in this table."""
         place = bisect_left(self.stamps, stamp)
-        if place == len(self.stamps) or self.stamps[place] != stamp:
-            return None
-        return stamp, self.values[place], self.expiries.get(place, 0)
+        return place if place < len(self.stamps) and self.stamps[place] == stamp else None
+
+    def version_at(self, place: int) -> Version:
+        return self.stamps[place], self.values[place], self.expiries.get(place, 0)
 
     def versions(self, key: bytes) -> Iterator[Version]:
-        """Yield all writes to a key, newest first."""
-        for place in self.places(key):
-            yield self.stamps[place], self.values[place], self.expiries.get(place, 0)
+        """Return all writes to a key, newest first."""
+        return map(self.version_at, self.places(key))
 
     def places(self, key: bytes) -> Iterator[int]:
         """Yield the places of all writes to a key, newest first."""
@@ -237,7 +237,7 @@ NEVER: Final = Millis(1 << 62)
 class TtlIndex:
     """The times of expiry of one state. `add` every value that is put into its memory table."""
 
-    __slots__ = ("_data", "_engine", "_flushing", "_in_memory", "_on_disk")
+    __slots__ = ("_data", "_engine", "_flushing", "_in_memory", "_on_disk", "passed_in_memory")
 
     def __init__(self, engine: Engine, data: int) -> None:
         self._engine, self._data = engine, data
@@ -245,6 +245,8 @@ class TtlIndex:
         self._flushing: list[int] = []
         self._on_disk = Millis(0)
         """The first time on disk that is later than at the last search. It is never later than the actual one."""
+        self.passed_in_memory = 0
+        """The latest time of a value in memory that `next_after` has passed."""
 
     def add(self, instant: int) -> None:
         """Add a value in memory that expires at this time."""
@@ -262,7 +264,7 @@ class TtlIndex:
         first = self._on_disk
         for heap in (self._in_memory, self._flushing):
             while heap and heap[0] <= time:
-                heappop(heap)
+                self.passed_in_memory = max(self.passed_in_memory, heappop(heap))
             if heap and heap[0] < first:
                 first = Millis(heap[0])
         return first

@@ -6,8 +6,11 @@ have been dropped, because it was too many versions or too long ago.
 """
 
 from collections.abc import Iterator
-from itertools import islice, takewhile
+from contextlib import suppress
+from heapq import merge
+from itertools import groupby, islice, takewhile
 
+from kvstore.core.checksummed import seal, unseal
 from kvstore.core.commands import Command, Kind, PutBatch
 from kvstore.core.errors import Corruption, HistoryGone
 from kvstore.core.hybrid_clock import COUNTER_BITS, Stamp, wall_of
@@ -27,7 +30,7 @@ from kvstore.node.leader.row_format import (
     unpack_superseded,
 )
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.keys import HISTORY, VALUE, expiry_key, history_key, table_range, value_prefix
+from kvstore.storage.keys import HISTORY, VALUE, expiry_key, history_key, removed_expiry_key, table_range, value_prefix
 
 Row = tuple[int, bytes] | tuple[int, bytes, int]
 """Stamp and value of a key that exists; and when it expires, if it does, in milliseconds since 1970."""
@@ -83,9 +86,9 @@ class History:
 class PartitionRows:
     """The rows of `data` in the engine, with everything that was applied since they were written."""
 
-    def __init__(self, engine: Engine, data: int, history: History, *, alone: bool) -> None:
+    def __init__(self, engine: Engine, data: int, history: History, *, alone: bool, is_shared: bool) -> None:
         """Load the metadata. Raises Corruption. `alone`: no other replica can repair a damaged row."""
-        self._is_single_replica = alone
+        self._is_single_replica, self._is_shared = alone, is_shared
         self._engine, self.data = engine, data
         self._meta = load_meta(engine, data)
         self._history = self._flushed_history = history.after(self._meta.altered)
@@ -298,10 +301,19 @@ class PartitionRows:
     def version_from(self, key: bytes, stamp: int) -> Version | None:
         """Return the version of a key with this stamp; if that is not kept, the next one that is. Raises Corruption."""
         for table in (self._dirty, self._flushing):
-            if (version := table.version_at(stamp)) is not None:
-                return version
+            if (place := table.place_of(stamp)) is not None:
+                return table.version_at(place)
         later = list(takewhile(lambda version: version[0] >= stamp, self.iter_versions(key)))
         return later[-1] if later else None
+
+    def version_before(self, key: bytes, stamp: int) -> Version | None:
+        """Return the version that the write at this stamp has replaced, if it is kept. Raises Corruption."""
+        for table in (self._dirty, self._flushing):
+            if (place := table.place_of(stamp)) is not None:
+                older = table.older[place]
+                return table.version_at(older) if older >= 0 else next(self.iter_versions(key, stamp), None)
+        record = self._replaced_by(stamp, key)
+        return None if record is None else read_current(record)
 
     def iter_versions(self, key: bytes, before: int = 0) -> Iterator[Version]:
         """Yield the same one by one. `before` is the stamp of one of them: only older ones then. Raises Corruption."""
@@ -319,6 +331,36 @@ class PartitionRows:
             return happened > stamp
         remembered = self._history.horizon(self.stamp) if self._history.is_kept else self.stamp
         return stamp < remembered or (value is None and happened > stamp)
+
+    # ── values that have expired ──────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def keeps_history(self) -> bool:
+        return self._history.is_kept
+
+    @property
+    def removed_expiry(self) -> int:
+        """The latest expiry of a value whose row was removed in a shared group; 0: none was. Raises Corruption."""
+        record = self._engine.get(removed_expiry_key(self.data))
+        return 0 if record is None else int.from_bytes(unseal(record, "state meta"))
+
+    def expired_after(self, time: int, key: bytes) -> Iterator[tuple[int, bytes, int]]:
+        """Yield expiry, key and stamp of the current versions that have expired after (`time`, `key`), in that order.
+
+        Raises Corruption.
+        """
+        if not self.is_expiring:
+            return
+        now, in_memory = self.log_time, []
+        self.next_expiry()
+        for table in (self._dirty, self._flushing) if self._expiries.passed_in_memory >= time else ():
+            in_memory += [(at, table.keys[place]) for place, at in table.expiries.items() if time <= at <= now]
+        rows = self._engine.scan(expiry_key(self.data, time, key), expiry_key(self.data, now + 1))
+        on_disk = ((expiry_of_row(row), key_of_row(row)) for row, _ in rows)
+        for found, _ in groupby(merge(sorted(in_memory), on_disk)):
+            stamp, _, expires = next(self.iter_versions(found[1]), (0, None, 0))
+            if found > (time, key) and expires == found[0]:
+                yield expires, found[1], stamp
 
     # ── removal of outdated rows ──────────────────────────────────────────────────────────────────────────────────────
 
@@ -386,6 +428,7 @@ class PartitionRows:
         late_enough = expiry_key(self.data, max(0, wall_of(Stamp(self._meta.stamp)) - kept_ms) + 1)
         if late_enough <= self._expired_from:
             return
+        removed = 0
         for row, _ in islice(self._engine.scan(self._expired_from, late_enough), rows_max):
             self._expired_from = row + b"\0"
             key = key_of_row(row)
@@ -394,5 +437,9 @@ class PartitionRows:
             record = self._engine.get(self._prefix + key)
             if record is not None and expiry_of(record) == expiry_of_row(row):
                 batch.delete(self._prefix + key)
-                self.expired_rows += 1
+                self.expired_rows, removed = self.expired_rows + 1, expiry_of_row(row)
             batch.delete(row)
+        if removed and self._is_shared:
+            with suppress(Corruption):  # a damaged row is replaced
+                removed = max(removed, self.removed_expiry)
+            batch.put(removed_expiry_key(self.data), seal(removed.to_bytes(8)))

@@ -94,7 +94,7 @@ class PartitionState(PartitionRows):
         offset: int = 0,
         is_shared: bool = False,
     ) -> None:
-        super().__init__(engine, data, history, alone=alone)
+        super().__init__(engine, data, history, alone=alone, is_shared=is_shared)
         self.offset = offset
         self.seal = self._flushing_seal = self._stored_seal = load_seal(engine, data)
         """Set while the partition is being handed over. It then serves no requests."""

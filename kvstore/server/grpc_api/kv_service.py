@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 import grpc
 import msgspec
 
+from kvstore.core import edits
 from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Command, Kind, Result, Status, alternative_to_atomic, batch_of, decode_results, encode
 from kvstore.core.crdt import updates
@@ -209,6 +210,24 @@ class KvService(kv_pb2_grpc.KvServicer):
             command = Command(0, _UPDATE, request.key, updates.encode(update), *condition)
             once = encoder.is_causal and not update.is_repeatable
             return await self._write(context, request, command, once=once)
+
+    async def Increment(self, request: pb.IncrementRequest, context: Context) -> pb.EditReply:
+        return await self._edit(context, request, edits.Increment(request.amount))
+
+    async def Expire(self, request: pb.ExpireRequest, context: Context) -> pb.EditReply:
+        return await self._edit(context, request, edits.Expire(request.ttl_ms, request.expires_ms))
+
+    async def _edit(
+        self, context: Context, call: pb.IncrementRequest | pb.ExpireRequest, edit: edits.Edit
+    ) -> pb.EditReply:
+        async with handle_errors(context):
+            group, (client, sequence) = self._encoder(call.keyspace).group_of(call.key), self._operation(call.operation)
+            batch = batch_of(client, 0, [Command(sequence, Kind.EDIT, call.key, edits.encode(edit))])
+            written = await self._request(context, WriteRequest(group, encode(batch)))
+            if not isinstance(written, Written):
+                raise write_error(_expect_failure(written), repeatable=call.operation.client != 0)
+            result = edits.decode_reply(decode_results(written.results)[0].context, call.key)
+            return pb.EditReply(changed=result.changed, sum=result.number, receipt=encode_receipt(written.receipt))
 
     async def _current_context(self, context: Context, request: pb.DeleteRequest | pb.UpdateRequest) -> bytes | Receipt:
         """Return the context of the versions that a delete would remove, or a receipt if there are none.

@@ -168,7 +168,10 @@ class WatchCall:
         replicas of a leaderless partition have the same changes.
         """
         group, node = source
-        request, feed = FeedRequest(group, b"", self._key_or_prefix, self._is_key, node=node), self._access.request_feed
+        request, feed = (
+            FeedRequest(group, b"", self._key_or_prefix, self._is_key, 0, node, self._request.expirations),
+            self._access.request_feed,
+        )
         if node:
             answer = await feed(request, REQUEST_MS)
         else:
@@ -220,7 +223,9 @@ class WatchCall:
 
     async def _request_feed(self, source: Source, position: bytes, wait_ms: int) -> FeedFound:
         group, node = source
-        request = FeedRequest(group, position, self._key_or_prefix, self._is_key, wait_ms, node)
+        request = FeedRequest(
+            group, position, self._key_or_prefix, self._is_key, wait_ms, node, self._request.expirations
+        )
         answer = await self._access.request_feed(request, wait_ms + REQUEST_MS)
         if isinstance(answer, Failure):
             await asyncio.sleep(random.uniform(0, RETRY_DELAY_S_MAX))
@@ -320,6 +325,8 @@ class WatchCall:
         else:
             record, operation = self._encoder.record(key, row), None
         kind = pb.Event.KIND_PUT if record.exists else pb.Event.KIND_DELETE
+        if isinstance(row, FeedChange) and row.value is None and row.expires:
+            kind, record.expires_ms = pb.Event.KIND_EXPIRE, row.expires
         if len(record.siblings) > 1:
             kind = pb.Event.KIND_CONFLICT
         return pb.Event(kind=kind, record=record, operation=operation)

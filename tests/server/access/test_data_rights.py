@@ -233,6 +233,8 @@ async def test_unary_calls_and_streams_obey_the_prefix(cluster):
         lambda: kv.PutMany(pb.PutManyRequest(pairs=[*pairs, pb.Pair(key=THEIRS)], **space)),
         lambda: kv.Delete(pb.DeleteRequest(key=THEIRS, **space)),
         lambda: kv.Update(pb.UpdateRequest(key=THEIRS, type=pb.VALUE_TYPE_FLAG, verb=pb.VERB_ASSIGN, **space)),
+        lambda: kv.Increment(pb.IncrementRequest(key=THEIRS, **space)),
+        lambda: kv.Expire(pb.ExpireRequest(key=THEIRS, **space)),
         lambda: kv.Transact(pb.TransactRequest(deletes=[pb.TransactDelete(key=THEIRS, **space)])),
         lambda: kv.Scan(pb.ScanRequest(start=b"mine:", **space)).read(),
         lambda: kv.History(pb.HistoryRequest(key=THEIRS, **space)).read(),
