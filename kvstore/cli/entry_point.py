@@ -33,6 +33,7 @@ from kvstore.cli.verbs import (
     conflicts,
     crdt,
     data,
+    edits,
     export_keys,
     history,
     import_keys,
@@ -57,6 +58,7 @@ T = TypeVar("T")
 TAB_TIMEOUT_S = 0.3
 COMMANDS = (
     *data.COMMANDS,
+    *edits.COMMANDS,
     *watch.COMMANDS,
     *history.COMMANDS,
     *conflicts.COMMANDS,

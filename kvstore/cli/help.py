@@ -268,25 +268,24 @@ ALIASES = {"rm": "del", "mget": "get"}
 _QUEUE = ("KEY VALUE", "put KEY:1 VALUE", "a key for each element; watch --group hands them to workers")
 _LIST_KEYS = ("", "scan --keys", "with a prefix: scan user: --keys")
 EQUIVALENTS = {
-    "append": ("KEY VALUE", "put KEY VALUE", "writes the whole value"),
     "cat": ("KEY", "get KEY", ""),
     "bgsave": ("", "export --to FILE", ""),
     "dbsize": ("", "count", ""),
-    "decr": ("KEY", "counter KEY subtract 1", ""),
-    "decrby": ("KEY N", "counter KEY subtract N", ""),
+    "decr": ("KEY", "increment KEY -1", ""),
+    "decrby": ("KEY N", "increment KEY -N", ""),
     "discard": ("", "rollback", ""),
     "elect": ("NAME", "lock NAME -- COMMAND", "runs the command while this process is the leader"),
     "endpoint": ("", "status", ""),
     "exec": ("", "commit", ""),
     "exists": ("KEY", "get KEY", "exit status 3 if there is no such key"),
-    "expire": ("KEY SECONDS", "put KEY VALUE --ttl SECONDS", "a time to live is set together with the value"),
     "flushall": ("", "keyspace drop NAME", "or, to delete the keys with a prefix: del --prefix P"),
     "flushdb": ("", "keyspace drop NAME", "or, to delete the keys with a prefix: del --prefix P"),
-    "hget": ("KEY", "map KEY", "shows all fields"),
-    "hgetall": ("KEY", "map KEY", ""),
-    "hset": ("KEY NAME VALUE", "register KEY assign VALUE --field NAME", ""),
-    "incr": ("KEY", "counter KEY add", ""),
-    "incrby": ("KEY N", "counter KEY add N", ""),
+    "getdel": ("KEY", "pop KEY", ""),
+    "hget": ("KEY", "hash KEY", "shows all fields"),
+    "hgetall": ("KEY", "hash KEY", ""),
+    "hset": ("KEY ...", "hash KEY set ...", ""),
+    "incr": ("KEY", "increment KEY", ""),
+    "incrby": ("KEY N", "increment KEY N", ""),
     "info": ("", "status --detail", ""),
     "keys": _LIST_KEYS,
     "lease": ("", "put KEY VALUE --ttl SECONDS", "a time to live is set together with the value"),
@@ -301,14 +300,14 @@ EQUIVALENTS = {
     "publish": ("KEY VALUE", "put KEY VALUE", "watch shows it"),
     "psubscribe": ("", "watch", "or, for the keys with a prefix: watch --prefix P"),
     "rpush": _QUEUE,
-    "sadd": ("KEY ...", "set KEY add ...", ""),
+    "sadd": ("KEY ...", "members KEY add ...", ""),
     "save": ("", "export --to FILE", ""),
     "select": ("NAME", "get KEY --keyspace NAME", "every verb has this option; in the shell: use NAME"),
     "setex": ("KEY SECONDS VALUE", "put KEY VALUE --ttl SECONDS", ""),
     "setnx": ("KEY VALUE", "put KEY VALUE --if-absent", ""),
-    "smembers": ("KEY", "set KEY", ""),
+    "smembers": ("KEY", "members KEY", ""),
     "snapshot": ("", "export --to FILE", ""),
-    "srem": ("KEY ...", "set KEY remove ...", ""),
+    "srem": ("KEY ...", "members KEY remove ...", ""),
     "subscribe": ("", "watch", "or, for the keys with a prefix: watch --prefix P"),
     "ttl": ("KEY", "get KEY --meta", "shows when the key expires"),
     "zadd": ("KEY SCORE MEMBER", "put KEY:SCORE:MEMBER ''", "keys are in order; write scores with a fixed width"),
@@ -336,7 +335,7 @@ def hint_for(words: Sequence[str]) -> str:
     """Return the command of kvstore to use in place of an unknown one, with the arguments given; else an empty string.
 
     >>> hint_for(["incrby", "visits", "3"])
-    'use: kvstore counter visits add 3'
+    'use: kvstore increment visits 3'
     """
     if not words or words[0].lower() not in EQUIVALENTS:
         return ""

@@ -21,15 +21,15 @@ HABITS = [
     (["SET", "a", "two words", "EX", "60", "NX"], "kvstore put a 'two words' --ttl 60s --if-absent\n"),
     (["keys", "some.file", "other.file"], "use: kvstore scan --keys  "),
     (["ls"], "use: kvstore scan --keys  "),
-    (["incr", "hits"], "use: kvstore counter hits add\n"),
-    (["sadd", "tags", "a", "b"], "use: kvstore set tags add a b\n"),
+    (["incr", "hits"], "use: kvstore increment hits\n"),
+    (["sadd", "tags", "a", "b"], "use: kvstore members tags add a b\n"),
     (["zadd", "board", "120", "ada"], "use: kvstore put board:120:ada ''"),
     (["dbsize"], "use: kvstore count\n"),
     (["endpoint", "health"], "use: kvstore status\n"),
     (["get", "/a", "--prefix"], "scan PREFIX lists the keys with a prefix\n"),
     (["put", "a", "b", "--lease=5"], "put KEY VALUE --ttl 60"),
     (["put", "a", "b", "--ttl"], "put KEY VALUE"),
-    (["decrby", "hits", "3"], "use: kvstore counter hits subtract 3\n"),
+    (["decrby", "hits", "3"], "use: kvstore increment hits -3\n"),
     (["ping"], "use: kvstore status\n"),
     (["exists", "a"], "use: kvstore get a   (exit status 3"),
     (["setex", "a", "60", "x"], "use: kvstore put a x --ttl 60\n"),
@@ -59,7 +59,7 @@ def test_hints_name_commands_that_exist() -> None:
 
 def test_the_shell_has_the_same_hints_and_aliases() -> None:
     shell = ShellDriver()
-    assert shell.run_line("incr 'my hits'").endswith('use: counter "my hits" add\n')
+    assert shell.run_line("incr 'my hits'").endswith('use: increment "my hits"\n')
     assert "to write a value: put a b\n" in shell.run_line("set a b")
     shell.run_line("put a 1")
     assert shell.run_line("rm a") == "1\n"

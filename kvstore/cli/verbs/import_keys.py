@@ -11,7 +11,7 @@ from datetime import UTC, datetime, timedelta
 from itertools import zip_longest
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import TYPE_CHECKING, Any, BinaryIO, cast
+from typing import TYPE_CHECKING, Any, BinaryIO, TypeVar, cast
 
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.error_messages import describe_error, remedy_for
@@ -28,6 +28,9 @@ if TYPE_CHECKING:
     from kvstore.cli.file_formats.streams import CountingReader
     from kvstore.client.records import KeyspaceInfo, Record
     from kvstore.client.sync.space import Space
+    from kvstore.client.sync.transaction import TransactionSpace
+
+S = TypeVar("S", "Space[bytes]", "TransactionSpace[bytes]")
 
 # ── writing pairs ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -102,7 +105,7 @@ class ImportWriter:
     def view(self, keyspace: str) -> "Space[bytes]":
         """Return a keyspace; an empty name is the keyspace in use."""
         if keyspace not in self._views:
-            self._views[keyspace] = self._context.keyspace(keyspace) if keyspace else self._context.db
+            self._views[keyspace] = _as_stored(self._context.keyspace(keyspace) if keyspace else self._context.db)
         return self._views[keyspace]
 
     def check(self, batch: list[Pair]) -> list[Pair]:
@@ -180,7 +183,7 @@ class ImportWriter:
         count = 0
         with self._context.db.transaction() as tx:
             for pair in pairs:
-                space = tx.keyspace(pair.keyspace) if pair.keyspace else tx
+                space = _as_stored(tx.keyspace(pair.keyspace) if pair.keyspace else tx)
                 space.put(pair.key, pair.value, ttl=_remaining_ttl(pair))
                 count += 1
         return count
@@ -211,6 +214,13 @@ class ImportWriter:
                 _send(view, siblings, {})
             except KvError as error:
                 _report_failed(siblings, error, self._summary)
+
+
+def _as_stored(space: S) -> S:
+    """Return a space that writes hashes and sets in the form in which `export` has read them."""
+    from kvstore.client import codecs
+
+    return space.space(codec=codecs.stored)
 
 
 def _send(view: "Space[bytes]", pairs: list[Pair], seen: dict[bytes, Any]) -> None:

@@ -11,6 +11,7 @@ from kvstore.cli.formats import format_count
 from kvstore.cli.lexer import ENCODING, ERRORS, Word, lines_of
 from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed, Run
 from kvstore.cli.results import CliResult, DoneResult, TableResult, ValueResult
+from kvstore.cli.verbs import edits
 from kvstore.cli.verbs.crdt import number_in, value_report
 from kvstore.cli.verbs.data import KEY, VALUE, scan_of
 from kvstore.core.errors import NotFound
@@ -195,6 +196,7 @@ def _counter(context: Context, parsed: Parsed) -> CliResult:
 
 
 TRANSACTION_VERBS: dict[str, Run] = {"get": _get, "put": _put, "del": _delete, "scan": _scan, "counter": _counter}
+TRANSACTION_VERBS |= {name: edits.run_in(_space, name) for name in edits.VERBS}
 
 _HOW = Argument(
     "how",

@@ -20,7 +20,7 @@ COLUMNS = (
     Column("written", Shape.TIME),
     Column("cursor"),
 )
-STYLES = {"put": "good", "delete": "bad", "conflict": "warn", "lagging": "warn", "compacted": "warn"}
+STYLES = {"put": "good", "delete": "bad", "expire": "bad", "conflict": "warn", "lagging": "warn", "compacted": "warn"}
 WIDTH = max(map(len, STYLES))
 
 
@@ -36,6 +36,7 @@ def watch(context: Context, parsed: Parsed) -> CliResult:
         since=parsed.text("since"),
         snapshot=parsed.flag("snapshot"),
         group=parsed.text("group"),
+        expirations=parsed.flag("expirations"),
     )
     command = parsed.text("exec")
     with events:
@@ -130,6 +131,7 @@ COMMANDS = (
             Option("prefix", kind=ArgumentType.KEY, metavar="P", help="only keys with this prefix"),
             Option("since", metavar="CURSOR", help="resume after the event with this cursor"),
             Option("snapshot", kind=ArgumentType.FLAG, help="first print all current keys; not with --group"),
+            Option("expirations", kind=ArgumentType.FLAG, help="also print an event for each value that expires"),
             Option("group", metavar="NAME", help="share the events with all watches of this group"),
             Option("count", kind=ArgumentType.NUMBER, help="end after this number of events"),
             Option("exec", metavar="CMD", help="run this command for each event, with the value on its standard input"),

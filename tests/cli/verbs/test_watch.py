@@ -83,7 +83,8 @@ def test_output_in_a_pipe(kvstore: CommandLine) -> None:
     assert rows[2]["siblings"] == ["tea", {"b64": "/w=="}]
     assert [row["cursor"] for row in rows] == [str(cursor(number)) for number in (1, 2, 3)]
     assert isinstance(kvstore.client, Watched)
-    assert kvstore.client.requested == {"key": (), "prefix": b"c", "since": "x", "snapshot": False, "group": None}
+    options = {"snapshot": False, "group": None, "expirations": False}
+    assert kvstore.client.requested == {"key": (), "prefix": b"c", "since": "x", **options}
 
 
 def test_a_command_gets_each_event(kvstore: CommandLine, tmp_path: Any) -> None:

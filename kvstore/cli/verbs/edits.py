@@ -1,0 +1,195 @@
+"""Verbs that edit one key atomically: numbers, appends, expiry, hashes and sets. They also work in a transaction."""
+
+from collections.abc import Callable
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from kvstore.cli.context import CommandRefused, Context
+from kvstore.cli.lexer import Word
+from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed, Run
+from kvstore.cli.results import CliResult, Column, DoneResult, Shape, TableResult, ValueResult
+from kvstore.cli.verbs.crdt import number_in
+from kvstore.cli.verbs.history import parse_instant
+from kvstore.core.errors import NotFound, PreconditionFailed
+
+if TYPE_CHECKING:
+    from kvstore.client.sync.edits import EditableSpace
+
+Verb = Callable[[Context, Parsed, "EditableSpace[bytes]", bytes], CliResult]
+"""The function of a verb. It also gets the keyspace or the transaction, and the key."""
+CONDITIONS = ("persistent", "expiring", "later", "earlier")
+
+
+def _done(context: Context, key: bytes, name: str, number: float, words: str = "") -> DoneResult:
+    facts = {"key": context.json_key(key), name: number}
+    return DoneResult(message=f"OK  {number} {words}".rstrip(), facts=facts, raw=str(number))
+
+
+def _missing(context: Context, key: bytes) -> NotFound:
+    return NotFound(f"there is no key {context.key_text(key)}", key=key)
+
+
+def _increment(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key: bytes) -> CliResult:
+    (word,), field = parsed.words("amount") or (Word("1"),), parsed.text("field")
+    amount = number_in(word, int if str(word).lstrip("+-").isdecimal() else float)
+    total = space.increment(key, amount) if field is None else space.hash(key).increment(field, amount)
+    return _done(context, key, "value", total)
+
+
+def _append(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key: bytes) -> CliResult:
+    return _done(context, key, "bytes", space.append(key, context.value(parsed.word("value"))), "bytes")
+
+
+def _pop(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key: bytes) -> CliResult:
+    value: bytes | None = space.pop(key)
+    if value is None:
+        raise _missing(context, key)
+    return ValueResult(key=key, value=value)
+
+
+def _expire(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key: bytes) -> CliResult:
+    ttl, when, only = parsed.text("ttl"), parsed.text("at"), parsed.text("only")
+    at = None if when is None else parse_instant(when)
+    if (ttl is None) == (at is None) or not isinstance(at, datetime | None):
+        raise CommandRefused(
+            "expire takes a duration, or --at and a time", 'expire KEY 30m  or  --at "2027-01-31 8:00"'
+        )
+    if space.expire(key, ttl, at=at, only=only):  # type: ignore[arg-type]  # one of CONDITIONS
+        return DoneResult(message="OK", facts={"key": context.json_key(key)})
+    if only is None:
+        raise _missing(context, key)
+    raise PreconditionFailed(f"{context.key_text(key)} does not exist, or does not meet --only {only}", key=key)
+
+
+def _persist(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key: bytes) -> CliResult:
+    had_expiry = space.persist(key)
+    message = "OK" if had_expiry else "the key does not exist or has no expiry; nothing was written"
+    return DoneResult(message=message, facts={"key": context.json_key(key), "changed": had_expiry})
+
+
+def _values(context: Context, parsed: Parsed) -> list[bytes]:
+    if not parsed.words("values"):
+        raise CommandRefused(f"{parsed.text('does')} needs a value")
+    return [context.value(word) for word in parsed.words("values")]
+
+
+def _hash(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key: bytes) -> CliResult:
+    if parsed.text("does") is None:
+        if not (fields := space.hash(key).value()):
+            raise _missing(context, key)
+        columns = (Column("field", Shape.VALUE), Column("value", Shape.VALUE))
+        return TableResult(columns=columns, rows=list(fields.items()), one="field", many="fields")
+    values = _values(context, parsed)
+    if str(parsed.text("does")).lower() == "remove":
+        return _done(context, key, "removed", space.hash(key).remove(*values), "removed")
+    if len(values) % 2:
+        raise CommandRefused("set takes a value for each name", "hash KEY set NAME VALUE...")
+    return _done(
+        context, key, "added", space.hash(key).update(dict(zip(values[::2], values[1::2], strict=True))), "new"
+    )
+
+
+def _members(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key: bytes) -> CliResult:
+    if parsed.text("does") is None:
+        if not (rows := [(each,) for each in sorted(space.members(key).value())]):
+            raise _missing(context, key)
+        return TableResult(columns=(Column("member", Shape.VALUE),), rows=rows, one="member", many="members")
+    if str(parsed.text("does")).lower() == "remove":
+        return _done(context, key, "removed", space.members(key).remove(*_values(context, parsed)), "removed")
+    return _done(context, key, "added", space.members(key).add(*_values(context, parsed)), "new")
+
+
+VERBS: dict[str, Verb] = {
+    "increment": _increment,
+    "append": _append,
+    "pop": _pop,
+    "expire": _expire,
+    "persist": _persist,
+    "hash": _hash,
+    "members": _members,
+}
+
+
+def run_in(space_of: Callable[[Context], "EditableSpace[bytes]"], name: str) -> Run:
+    """Return the function that runs a verb in the keyspace or transaction of a context."""
+
+    def run(context: Context, parsed: Parsed) -> CliResult:
+        has_verb = name in ("hash", "members") and "does" in parsed
+        context.creates_database = has_verb or name in ("increment", "append")
+        return VERBS[name](context, parsed, space_of(context), context.key(parsed.word("key")))
+
+    return run
+
+
+def _command(
+    name: str, summary: str, about: str, examples: list[str], *arguments: Argument, options: tuple[Option, ...] = ()
+) -> CliCommand:
+    return CliCommand(
+        (name,),
+        summary,
+        run_in(lambda context: context.db, name),
+        section="data",
+        writes=True,
+        arguments=(Argument("key", ArgumentType.KEY), *arguments),
+        options=options,
+        examples=tuple(map(Example, examples)),
+        about=f"{about}\nThe change is atomic, and needs a keyspace with a leader.",
+    )
+
+
+def _changes(choices: tuple[str, str], metavar: str) -> tuple[Argument, Argument]:
+    words = f"{' or '.join(choices)}; if omitted, the value is shown"
+    does = Argument("does", ArgumentType.CHOICE, "VERB", choices=choices, required=False, help=words)
+    return does, Argument("values", ArgumentType.VALUE, metavar, many=True, required=False)
+
+
+_CONTAINER = "It is one value with one expiry, as Redis clients use it. The empty one is deleted."
+COMMANDS = (
+    _command(
+        "increment",
+        "add to a number that is stored as text",
+        "Prints the sum. A key that does not exist counts as 0. The key keeps its expiry.",
+        ["increment visits", "increment price -0.5", "increment user:1 --field visits"],
+        Argument("amount", metavar="N", required=False, help="an integer or a decimal number (default 1)"),
+        options=(Option("field", metavar="NAME", help="add to this field of a hash"),),
+    ),
+    _command(
+        "append",
+        "append to a value",
+        "Prints the new length. The key keeps its expiry.",
+        ["append log ' and more'"],
+        Argument("value", ArgumentType.VALUE, metavar="VALUE|-|@FILE"),
+    ),
+    _command("pop", "delete a key and print its value", "Exit code 3: the key does not exist.", ["pop token:1"]),
+    _command(
+        "expire",
+        "set when a value expires",
+        "A time in the past deletes the key. Exit code 3: the key does not exist; with --only, 4.",
+        ["expire session:1 30m", 'expire offer --at "2027-01-31 08:00" --only earlier'],
+        Argument("ttl", ArgumentType.DURATION, metavar="DURATION", required=False),
+        options=(
+            Option("at", metavar="TIME", help="expire at this time; without a time zone it is local"),
+            Option(
+                "only",
+                kind=ArgumentType.CHOICE,
+                choices=CONDITIONS,
+                help="only if the value has no expiry, if it has one, or if the new one is later or earlier",
+            ),
+        ),
+    ),
+    _command("persist", "remove the expiry of a value", "The value stays as it is.", ["persist session:1"]),
+    _command(
+        "hash",
+        "show a hash, or set and remove fields",
+        f"set takes names and values in turn, remove takes names.\n{_CONTAINER}",
+        ["hash user:1 set name Ada city London", "hash user:1 remove city", "hash user:1"],
+        *_changes(("set", "remove"), "WORD"),
+    ),
+    _command(
+        "members",
+        "show a set of Redis, or add and remove members",
+        f"M is a member.\n{_CONTAINER}",
+        ["members online add ada bob", "members online remove bob", "members online"],
+        *_changes(("add", "remove"), "M"),
+    ),
+)
