@@ -211,3 +211,26 @@ def test_level_one_refuses_edits_in_the_client_and_in_the_node(monkeypatch):
                 for key in "abcdef":
                     tx.increment(key)
         assert dict(db.scan()) == {b"a": b"1"}
+
+
+def test_a_backup_restores_edits_from_its_pages_and_from_its_log(tmp_path):
+    def rows_of(db):
+        return {each.key: (each.value, each.expires) for each in db.space(codec=codecs.stored).scan_records()}
+
+    with SimCluster(nodes=1, partitions=2, ttl="2h") as cluster:
+        db = cluster.client()
+        db.hash("hash").update({"a": "1"})
+        db.put_many({"number": b"1", "taken": b"", "lasting": b""}, ttl="1h")
+        db.backup(tmp_path)
+        db.hash("hash").increment("a")
+        db.members("set").add("a")
+        assert db.pop("taken") == b"" and db.persist("lasting") and db.increment("number") == 2
+        with db.transaction() as tx:
+            assert tx.increment("number") == 3 and tx.increment("lasting-too") == 1 and tx.persist("lasting-too")
+        assert db.backup(tmp_path, incremental=True).parent
+        before = rows_of(db)
+        db.restore(tmp_path, replace=True)
+        after = rows_of(db)
+    assert after.keys() == before.keys() and len(before) == 5
+    for key, (value, expires) in before.items():
+        assert after[key][0] == value and (after[key][1] is expires or abs(after[key][1] - expires).seconds < 1)
