@@ -26,6 +26,7 @@ from chaos.mutations import (
     rolling_snapshots,
     shared_groups,
     state_machine,
+    tls,
     tombstone_gc,
     transactions,
 )
@@ -59,6 +60,7 @@ RULES: dict[str, Rule] = {
         edits,
         disaster_recovery,
         backup,
+        tls,
         known_bugs,
         regressions,
     )

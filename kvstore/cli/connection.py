@@ -13,6 +13,7 @@ from kvstore.core.errors import ConfigError, KvError, NotConnected
 if TYPE_CHECKING:
     from kvstore.client.sync.client import Client
     from kvstore.client.sync.space import Space
+    from kvstore.tls.certificates import TlsFiles
 
 HEALTH_TIMEOUT_S = 1.5
 
@@ -35,12 +36,13 @@ class Connection:
     """The folder of an embedded database; empty for a cluster."""
     note: str = ""
     """A remark on how the cluster was chosen; empty if there was no choice."""
+    tls: "TlsFiles | None" = None
     _names: dict[str, str] = field(default_factory=dict)
     _modes: dict[str, str] = field(default_factory=dict)
 
     @property
     def address(self) -> str:
-        return self.folder or f"kv://{','.join(self.endpoints)}"
+        return self.folder or f"{'kv' if self.tls is None else 'kvs'}://{','.join(self.endpoints)}"
 
     def view(self, settings: GlobalOptions) -> "Space[bytes]":
         """Return the keyspace in use, with the consistency levels and the timeout of the settings."""
@@ -170,9 +172,12 @@ def connect(settings: GlobalOptions, *, may_prompt: bool = True) -> Connection:
     target = config.configured_target(cluster)
     note = describe_automatic_choice(settings, target.endpoints)
     login = login_for(settings, target.credentials, may_prompt=may_prompt)
+    tls = target.tls_files(*settings.tls_files.values())
+    if tls is not None:  # gRPC would print its own lines about a failed handshake; it reads this when it is imported
+        os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     try:
-        connected = client.connect(cluster, timeout=settings.timeout, **asdict(login))
-        return Connection(connected, target.endpoints, note=note)
+        connected = client.connect(cluster, timeout=settings.timeout, **asdict(login), **settings.tls_files)
+        return Connection(connected, target.endpoints, tls=tls, note=note)
     except NotConnected as error:
         if settings.cluster is None and target.local is None and str(target).startswith(URL_DEFAULT):
             raise NotConnected(f"no cluster is running (nothing answers at {URL_DEFAULT})") from error

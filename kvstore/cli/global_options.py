@@ -23,9 +23,12 @@ def _global(name: str, *variables: str, **more: Any) -> Option:
 
 GLOBAL_OPTIONS = (
     _global("cluster", "KVSTORE_URL", short="-c", kind=ArgumentType.ADDRESS, metavar="URL|NAME|FOLDER",
-            help="a kv:// URL, the name of a local cluster, or the folder of an embedded database, such as ./data"),
+            help="a kv:// or kvs:// URL, the name of a local cluster, or the folder of a database, such as ./data"),
     _global("user", metavar="USER", help="log in as this user; asks for the password unless KVSTORE_PASSWORD is set"),
     _global("password_file", kind=ArgumentType.FILE, metavar="FILE", help="a file with the password, or with a token"),
+    _global("tls_ca", kind=ArgumentType.FILE, metavar="FILE", help="for kvs:// URLs: the CA of the cluster"),
+    _global("tls_cert", kind=ArgumentType.FILE, metavar="FILE", help="the certificate of this client, if it has one"),
+    _global("tls_key", kind=ArgumentType.FILE, metavar="FILE", help="the key of that certificate"),
     _global("output", short="-o", kind=ArgumentType.CHOICE, choices=OUTPUTS, metavar="FORMAT",
             help="table, raw, json, jsonl or csv (default: table on a terminal, raw in a pipe)"),
     _global("keyspace", short="-k", kind=ArgumentType.KEYSPACE, metavar="NAME",
@@ -57,6 +60,9 @@ class GlobalOptions:
     cluster: str | None = None
     user: str | None = None
     password_file: str | None = None
+    tls_ca: str | None = None
+    tls_cert: str | None = None
+    tls_key: str | None = None
     output: str | None = None
     keyspace: str | None = None
     consistency: str | None = None
@@ -79,6 +85,14 @@ class GlobalOptions:
         given = {"consistency": self.consistency, "acks": self.acks, "read": self.read, "write": self.write,
                  "sloppy": None if self.sloppy is None else flag_from(self.sloppy)}  # fmt: skip
         return {name: level for name, level in given.items() if level is not None}
+
+    @property
+    def tls_files(self) -> dict[str, Any]:
+        """Return the files that options name, as arguments of the client. It reads the variables itself."""
+        given = {"tls_ca": self.tls_ca, "tls_cert": self.tls_cert, "tls_key": self.tls_key}
+        return {
+            name: None if path == os.environ.get(f"KVSTORE_{name.upper()}") else path for name, path in given.items()
+        }
 
     def without_levels(self) -> "GlobalOptions":
         return replace(self, consistency=None, acks=None, read=None, write=None, sloppy=None)

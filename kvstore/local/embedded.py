@@ -80,8 +80,10 @@ async def join(runtime: NodeRuntime, links: HomeClusterClient, options: JoinOpti
     ring = runtime.node.ring
     assert ring is not None, "the database is open"
     links.addresses[options.keyspace] = parse_url(options.url).endpoints
-    await links.log_in(options.keyspace, Authorization(parse_url(options.url).credentials.or_environment()))
     existing = next((keyspace for keyspace in ring.keyspaces if keyspace.name == options.keyspace), None)
+    if existing is not None and existing.home is not None:  # first, so that the password is not sent without TLS
+        await links.use_tls(existing.name, options.tls_paths)
+    await links.log_in(options.keyspace, Authorization(parse_url(options.url).credentials.or_environment()))
     if existing is None:
         await _create_keyspace(runtime, options)
     elif existing.home is None:
@@ -93,10 +95,8 @@ async def join(runtime: NodeRuntime, links: HomeClusterClient, options: JoinOpti
             f"{existing.name!r} was joined with prefix {existing.home.prefix!r}, which is fixed: join "
             "from another folder"
         )
-    else:
-        await links.use_tls(existing.name, options.tls_paths)
-        if options.rejoin:
-            await links.rejoin(existing.name, name_of(options))
+    elif options.rejoin:
+        await links.rejoin(existing.name, name_of(options))
 
 
 async def _create_keyspace(runtime: NodeRuntime, options: JoinOptions) -> None:

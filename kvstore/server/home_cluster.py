@@ -281,8 +281,11 @@ class HomeClusterClient:
         self._tls_errors[name, address] = error
 
     async def use_tls(self, name: str, paths: tuple[str, str, str] | None) -> None:
-        """Store the files for the next connections; None makes them plain."""
-        await self._change_home(name, lambda home: msgspec.structs.replace(home, tls=paths))
+        """Store other files, and connect again with them. With None the connections are plain."""
+        if paths != self._keyspace(name)[1].tls:
+            await self._change_home(name, lambda home: msgspec.structs.replace(home, tls=paths))
+            if name in self._tasks:
+                await self._restart(name)
 
     async def _read(self, name: str, stream: Any) -> Any:
         """Return the next message, after storing its table. Raises the error that ends the stream, if it has one."""

@@ -10,7 +10,15 @@ import grpc
 import msgspec
 
 from kvstore.core.access.state import ROOT
-from kvstore.core.errors import ConfigError, KvError, NotConnected, NotYetAvailable, PermissionDenied, Unauthenticated
+from kvstore.core.errors import (
+    ConfigError,
+    KvError,
+    NotConnected,
+    NotYetAvailable,
+    PermissionDenied,
+    TlsError,
+    Unauthenticated,
+)
 from kvstore.node.cluster_requests import JoinRequest
 from kvstore.node.effects import MemberListArrived
 from kvstore.placement.member_list import MemberList
@@ -50,7 +58,9 @@ async def join_cluster(runtime: "NodeRuntime") -> None:
         except KvError as error:
             if not isinstance(error, NotConnected):
                 answered_at = time.monotonic()
-            if runtime.identity.founded and isinstance(error, Unauthenticated | PermissionDenied | ConfigError):
+            if runtime.identity.founded and isinstance(
+                error, Unauthenticated | PermissionDenied | ConfigError | TlsError
+            ):
                 return  # its peers check that it is a member
             if not error.retryable:
                 runtime.fail(f"cannot join at {address}: {error}")

@@ -4,7 +4,6 @@ blocks, or certificates and a key together. Messages never contain the content o
 
 import codecs
 import re
-import textwrap
 from typing import Final
 
 from kvstore.core.errors import ConfigError
@@ -12,6 +11,8 @@ from kvstore.core.errors import ConfigError
 FILE_BYTES_MAX: Final = 1 << 20
 _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]{1,40})-----([A-Za-z0-9+/=\s]+)-----END \1-----")
 _ENCRYPTED: Final = re.compile(r"BEGIN ENCRYPTED PRIVATE KEY|Proc-Type: 4,ENCRYPTED")
+_BEGINNINGS: Final = frozenset("-----BEGIN"[:length] for length in range(1, 10))
+"""Last lines of a file that was cut off at the start of a block."""
 
 
 def read_file(path: str) -> bytes:
@@ -44,10 +45,6 @@ def blocks_of(content: bytes, label: str, path: str) -> list[str]:
     return blocks
 
 
-_BEGINNINGS: Final = frozenset("-----BEGIN"[:length] for length in range(1, 10))
-"""Last lines of a file that was cut off at the start of a block."""
-
-
 def _block(label: str, body: str) -> str:
-    lines = textwrap.wrap("".join(body.split()), 64)
+    lines = re.findall(r".{1,64}", "".join(body.split()))
     return "\n".join([f"-----BEGIN {label}-----", *lines, f"-----END {label}-----\n"])

@@ -83,7 +83,7 @@ def up(context: Context, parsed: Parsed) -> CliResult:
             StyledLine(f"{record.name}: {len(_states(cluster))} nodes ready in {spent}", "good"),
             StyledLine(f"  clients  {record.url}"),
             *([StyledLine(f"  redis    {record.redis_url}")] if record.redis_url else []),
-            StyledLine(f"  page     http://{record.nodes[0].http}/"),
+            StyledLine(f"  page     http{'s' * bool(record.nodes[0].ca)}://{record.nodes[0].http}/"),
             StyledLine(f"  data     {data}"),
             StyledLine(_next_step(context, record.name, record.url), "faint"),
         ],

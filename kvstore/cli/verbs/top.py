@@ -3,7 +3,8 @@
 import re
 import time
 from collections.abc import Iterator, Mapping
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 from kvstore.cli.context import Context
 from kvstore.cli.registry import ArgumentType, CliCommand, Example, Option, Parsed
@@ -11,6 +12,9 @@ from kvstore.cli.results import CliResult, Column, Shape, TableResult
 from kvstore.cli.verbs.inspect import view_cluster
 from kvstore.client.cluster_view import NodeView
 from kvstore.client.request_rates import MetricsSample, Rates, rates
+
+if TYPE_CHECKING:
+    from kvstore.tls.certificates import TlsFiles
 
 # ── prometheus parser ────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -97,14 +101,16 @@ def _sample_all(context: Context) -> dict[str, MetricsSample]:
 
     addresses = context.connection.http_addresses()
     with ThreadPoolExecutor(max_workers=max(1, len(addresses))) as pool:
-        found = pool.map(_fetch, addresses.values())
+        found = pool.map(partial(_fetch, tls=context.connection.tls), addresses.values())
         return {node: sample for node, sample in zip(addresses, found, strict=True) if sample is not None}
 
 
-def _fetch(address: str) -> MetricsSample | None:
-    from http.client import HTTPConnection, HTTPException
+def _fetch(address: str, tls: "TlsFiles | None" = None) -> MetricsSample | None:
+    from http.client import HTTPException
 
-    connection = HTTPConnection(address, timeout=TIMEOUT_S)
+    from kvstore.tls.https import http_connection
+
+    connection = http_connection(address, tls, TIMEOUT_S)
     try:
         connection.request("GET", "/metrics")
         return parse_metrics(connection.getresponse().read().decode(), time.monotonic())

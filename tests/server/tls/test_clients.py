@@ -101,6 +101,14 @@ async def test_errors_name_the_cause(library, authority, address, tmp_path):
     assert "refused: it has expired" in await refusal_of(authority.url(address, cert=authority.client("old", -1)))
 
 
+async def test_a_certificate_that_expires_while_the_node_runs_is_named(
+    library, cluster, authority, address, monkeypatch
+):
+    expired = TlsFiles(authority.ca, authority.node("expired", days=-1)).load()
+    monkeypatch.setattr(cluster.one.tls.certificates, "server_context", expired.server_context)
+    assert "the certificate of the node has expired" in await refusal_of(authority.url(address))
+
+
 async def test_a_plain_port_is_named(library, authority, tmp_path):
     async with running_cluster(tmp_path, 1) as plain:
         assert "does not use TLS: connect with kv://" in await refusal_of(authority.url(plain.members[0].client))

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from kvstore.core.errors import ConfigError
-from kvstore.node.config import TlsConfig
+from kvstore.node.config import AuthConfig, TlsConfig
 from kvstore.node.config_schema import split_address
 from kvstore.server.joining import join_cluster
 from kvstore.server.main import open_runtime
@@ -114,8 +114,11 @@ async def test_a_transitional_node_works_with_both_kinds_of_peers(tmp_path, auth
         await cluster.close()
 
 
-async def test_joining(tmp_path, authority):
-    async with running_cluster(tmp_path, 1, tls=authority.config()) as cluster:
+async def test_its_certificate_lets_a_node_join_a_locked_cluster(tmp_path, authority):
+    (password := tmp_path / "password").write_text("a long password")
+    auth = AuthConfig(root_password_file=str(password))
+    async with running_cluster(tmp_path, 1, tls=authority.config(), auth=auth) as cluster:
+        await until(cluster.one.is_ready, "not locked")
         for name, tls, cause in (
             ("n2", TlsConfig(), "accepts only TLS"),
             ("n3", Authority(tmp_path / "other").config(), "signed by an unknown CA"),
