@@ -37,7 +37,7 @@ class FairnessResult:
     p99_ms: float
     max_ms: float
     flood_per_s: int
-    """Successful puts of the flooding client."""
+    """Keys written or read by the flooding client."""
 
 
 async def _quiet_requests(db: AsyncClient, seconds: float) -> tuple[Latencies, int]:
@@ -53,7 +53,7 @@ async def _quiet_requests(db: AsyncClient, seconds: float) -> tuple[Latencies, i
 
 
 async def _beside_flood(db: AsyncClient, name: str, seconds: float) -> tuple[Latencies, int, int]:
-    """Also return the number of flooded puts. The flood goes to the leader of the quiet client's key."""
+    """Also return the number of flooded keys. The flood goes to the leader of the quiet client's key."""
     leader, (partition,) = (await db.where("quiet")).leader, await db.keyspace(flood.KEYSPACE).partitions()
     address = next(node.client_address for node in await db.nodes() if node.id == leader)
     arguments = ("-m", flood.__name__, address, str(partition.group), name)
@@ -108,15 +108,16 @@ def cells_of(figure: FairnessResult) -> list[str]:
 )
 @output_option
 def command(floods: tuple[str, ...], seconds: float, nodes: int, folder: Path | None, output: str) -> None:
-    """Measure the latency of a quiet client, alone and beside a client that floods its node with puts.
+    """Measure the latency of a quiet client, alone and beside a client that floods its node.
 
     Floods: `calls` sends messages of 20,000 calls, `batches` calls of 1,000 keys, `values` values of 512 KiB,
-    `connections` uses 32 sessions, and `unary` has 900 gRPC calls at a time. Each one gets a fresh cluster.
+    `reads` reads such values, `connections` uses 32 sessions, and `unary` has 900 gRPC calls at a time. Each one gets
+    a fresh cluster.
     """
     figures = []
     with exit_on_failure("fairness"):
         for name in (ALONE, *(floods or flood.FLOODS)):
             with KvstoreCluster(nodes, folder) as cluster:
                 figures.append(asyncio.run(measure(cluster.running().url, name, seconds)))
-    head = ["flood", "quiet requests", "failed", "p50 ms", "p99 ms", "max ms", "flood puts/s"]
+    head = ["flood", "quiet requests", "failed", "p50 ms", "p99 ms", "max ms", "flood keys/s"]
     print_figures(figures, head, cells_of, folder, output)

@@ -23,18 +23,21 @@ UNARY_CALLS: Final = 900
 
 
 class Shape(NamedTuple):
-    """The puts of a flood over sessions."""
+    """The calls of a flood over sessions."""
 
     connections: int
     calls_per_message: int
     keys_per_call: int
     value_bytes: int
+    only_reads: bool = False
+    """Whether the calls after the first one read its keys."""
 
 
 SHAPES: Final = {
     "calls": Shape(1, 20_000, 1, 100),
     "batches": Shape(1, 20, 1_000, 100),
     "values": Shape(1, 8, 1, 512 << 10),
+    "reads": Shape(1, 50, 1, 512 << 10, only_reads=True),
     "connections": Shape(32, 1_000, 1, 100),
 }
 FLOODS: Final = (*SHAPES, "unary")
@@ -47,7 +50,11 @@ class Flood:
         self.has_begun = asyncio.Event()
 
     def _channel(self) -> grpc.aio.Channel:
-        options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
+        options = [
+            ("grpc.use_local_subchannel_pool", 1),
+            ("grpc.enable_http_proxy", 0),
+            ("grpc.max_receive_message_length", -1),
+        ]
         return grpc.aio.insecure_channel(self._address, options=options)
 
     async def run(self, name: str) -> None:
@@ -78,7 +85,10 @@ class Flood:
             message = pb.SessionRequest()
             for _ in range(shape.calls_per_message):
                 call = message.calls.add(id=next(numbers), group=self._partition, deadline_ms=DEADLINE_MS)
-                call.write.commands = encode(PutBatch(client, 0, call.id * len(keys), keys, values))
+                if shape.only_reads and call.id > 1:
+                    call.read.keys.extend(keys)
+                else:
+                    call.write.commands = encode(PutBatch(client, 0, call.id * len(keys), keys, values))
             await stream.write(message)
 
     async def _receive(self, stream: Any, shape: Shape) -> None:

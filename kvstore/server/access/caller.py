@@ -3,6 +3,8 @@
 from collections.abc import Callable
 from typing import Final
 
+from prometheus_client import Counter
+
 from kvstore.core.access.state import Access, Login, UserLimits
 from kvstore.core.errors import NotReady, PermissionDenied, Unauthenticated
 from kvstore.core.ranges import range_after
@@ -16,8 +18,10 @@ NO_LIMITS: Final = UserLimits()
 class Caller:
     """A handle of a login. Its rights are those in the present metadata. A gate has one handle for each login."""
 
-    def __init__(self, login: Login | None, authenticator: Authenticator, wall_ms: Callable[[], int]) -> None:
-        self.login, self._authenticator, self._wall_ms = login, authenticator, wall_ms
+    def __init__(
+        self, login: Login | None, authenticator: Authenticator, wall_ms: Callable[[], int], denials: Counter
+    ) -> None:
+        self.login, self._authenticator, self._wall_ms, self._denials = login, authenticator, wall_ms, denials
         self.name = login.user if login is not None else ""
         """Empty for a client without credentials."""
         self._access: Access | None = None
@@ -113,8 +117,9 @@ class Caller:
             raise self.denied(f"{right} on {keys} of keyspace {quoted(keyspace)}")
 
     def denied(self, needed: str, **facts: bytes) -> PermissionDenied:
-        """Return the error for a missing right. Raises the errors of `check`, which are the better explanation."""
+        """Count a missing right, and return its error. Raises the errors of `check`, which explain more."""
         self.check()
+        self._denials.inc()
         return PermissionDenied(f"user {quoted(self.name)} needs {needed}; nothing was done", **facts)
 
     def __repr__(self) -> str:

@@ -16,13 +16,14 @@ from typing import TYPE_CHECKING, Final
 
 import prometheus_client as prometheus
 
-from kvstore.node.requests import Answer, DataRequest, FeedRequest, PageRequest, ReadRequest, WriteRequest
+from kvstore.core.errors import Overloaded
+from kvstore.node.open_requests import FEEDS_MAX
+from kvstore.node.requests import Answer, DataRequest, FeedRequest, Found, PageFound, ReadRequest, WriteRequest
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime, Reply
 
 CALL_UNITS: Final = 16
-PAGE_UNITS: Final = 256
 BYTES_PER_UNIT: Final = 64
 QUANTUM: Final = 2_048
 WINDOW: Final = 8 * QUANTUM
@@ -31,14 +32,8 @@ ALONE_AFTER_S: Final = 5.0
 """A connection gets that many times as much if no other one has sent a call for this time."""
 STALLED_S: Final = 0.1
 """Seconds after which calls no longer count for a full window: they may wait for a lock, or for a node that is down."""
-
-
-def units_of(request: DataRequest) -> int:
-    if type(request) is WriteRequest:
-        return CALL_UNITS + len(request.commands) // BYTES_PER_UNIT
-    if type(request) is ReadRequest:
-        return CALL_UNITS + len(request.keys)
-    return PAGE_UNITS if type(request) is PageRequest else CALL_UNITS
+OWNER_POLLS_MAX: Final = FEEDS_MAX * 3 // 4
+"""Polls of watches that one owner may have waiting. They outlive their connection."""
 
 
 class Scheduler:
@@ -48,6 +43,7 @@ class Scheduler:
         self.runtime = runtime
         self.busy: Counter[str] = Counter()
         """By owner, the number of shares with unanswered calls."""
+        self.polls: Counter[str] = Counter()
         self._last: Share | None = None
         self._last_at = self._contended_until = 0.0
         text = "Times that calls of a connection waited because it had used up its share."
@@ -81,6 +77,8 @@ class Share:
         """What is left of the quantum for the step after `_step`, and the window at that time."""
         self._open = self._stalled = 0
         """Units of the unanswered calls, and those of them that do not count."""
+        self._reply_units = 0
+        """The size of recent replies to reads, as an estimate for the next ones."""
         self._waiting: list[Callable[[], None]] = []
         self._is_wake_due = False
         self._stall_timer: TimerHandle | None = None
@@ -96,24 +94,44 @@ class Share:
         return True
 
     def track(self, request: DataRequest, reply: "Reply") -> "Reply":
-        """Charge the size of a request. The returned function must be called in place of `reply`."""
-        if type(request) is FeedRequest:
-            return reply  # it costs nothing while it waits
-        units = units_of(request)
+        """Charge the size of a request. The returned function must be called in place of `reply`.
+
+        Raises Overloaded for a poll of a watch.
+        """
+        if type(request) is WriteRequest:
+            units = CALL_UNITS + len(request.commands) // BYTES_PER_UNIT
+        elif type(request) is FeedRequest:
+            return self._track_poll(reply)
+        else:
+            units = CALL_UNITS + max(self._reply_units, len(request.keys) if type(request) is ReadRequest else 0)
         if not self._open:
             self._scheduler.busy[self.owner] += 1
         self._open += units
         self._credit -= units - CALL_UNITS
         return partial(self._on_answer, units, reply)
 
+    def _track_poll(self, reply: "Reply") -> "Reply":
+        """A poll is not part of the window: it costs no time while it waits."""
+        polls = self._scheduler.polls
+        if polls[self.owner] >= OWNER_POLLS_MAX:
+            raise Overloaded(f"{OWNER_POLLS_MAX:,} polls of this user's or host's watches wait", retry_after_ms=1_000)
+        polls[self.owner] += 1
+
+        def on_answer(answer: Answer) -> None:
+            _count_down(polls, self.owner)
+            reply(answer)
+
+        return on_answer
+
     def _on_answer(self, units: int, reply: "Reply", answer: Answer) -> None:
+        data = answer.versions if type(answer) is Found else answer.rows if type(answer) is PageFound else None
+        if data is not None:
+            self._reply_units = max(len(data) // BYTES_PER_UNIT, self._reply_units // 2)
         self._open -= units
         if self._stalled > self._open:
             self._stalled = self._open
         if not self._open:
-            busy = self._scheduler.busy
-            if (others := busy.pop(self.owner) - 1) > 0:
-                busy[self.owner] = others
+            _count_down(self._scheduler.busy, self.owner)
         if self._waiting:
             self._wake_soon()
         reply(answer)
@@ -150,6 +168,11 @@ class Share:
         waiting, self._waiting, self._is_wake_due = self._waiting, [], False
         for resume in () if self._runtime.ended.done() else waiting:
             resume()
+
+
+def _count_down(counts: Counter[str], owner: str) -> None:
+    if (left := counts.pop(owner) - 1) > 0:
+        counts[owner] = left
 
 
 def _resolve(future: "Future[None]") -> None:

@@ -26,17 +26,16 @@ class Gate:
     def __init__(self, runtime: "NodeRuntime") -> None:
         self._runtime = runtime
         self.authenticator = Authenticator(runtime)
-        self.anonymous = Caller(None, self.authenticator, self._wall_ms)
+        self._refusals = refusals = Refusals(runtime.metrics.registry)
+        self.anonymous = self._new_caller(None)
         """The caller without credentials. It has every right until authentication is enabled, and none afterwards."""
         self._callers: dict[Login, Caller] = {}
         self._watchers: dict[Callable[[], None], None] = {}
         self._access: Access | None = None
         self._timer: TimerHandle | None = None
-        self.refusals = Refusals(runtime.metrics.registry)
-        self.connections = Connections(runtime.config.limits.connections_max, self.refusals, runtime.metrics.registry)
-        self.rates = Rates(self.refusals)
+        self.connections = Connections(runtime.config.limits.connections_max, refusals, runtime.metrics.registry)
         self.scheduler = Scheduler(runtime)
-        self.guard = Guard(runtime, self.rates, self.refusals)
+        self.guard = Guard(runtime, Rates(refusals))
         self.watch(self.guard.check_waiting)
         runtime.watch_ring(self._on_ring)
         self._poll_later()
@@ -50,7 +49,7 @@ class Gate:
             return self.anonymous
         caller = self._callers.get(login)
         if caller is None:
-            caller = self._callers[login] = Caller(login, self.authenticator, self._wall_ms)
+            caller = self._callers[login] = self._new_caller(login)
             self._poll_later()
         return caller
 
@@ -61,8 +60,8 @@ class Gate:
     def unwatch(self, watcher: Callable[[], None]) -> None:
         self._watchers.pop(watcher, None)
 
-    def _wall_ms(self) -> int:
-        return self._runtime.now().wall
+    def _new_caller(self, login: Login | None) -> Caller:
+        return Caller(login, self.authenticator, lambda: self._runtime.now().wall, self._refusals.permission)
 
     def _on_ring(self) -> None:
         if self.authenticator.access is not self._access:

@@ -8,12 +8,12 @@ from functools import partial
 from itertools import count
 from typing import TYPE_CHECKING
 
-from kvstore.core.errors import KvError, PermissionDenied
+from kvstore.core.errors import KvError
 from kvstore.core.rights import ALL_RIGHTS
 from kvstore.node.requests import Answer, DataRequest, Failure, FeedRequest, WriteRequest
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.data_rules import DataRules
-from kvstore.server.access.limits import Rates, Refusals, operations_of
+from kvstore.server.access.limits import Rates, operations_of
 from kvstore.server.access.operation_ids import with_ids_of
 
 if TYPE_CHECKING:
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 class Guard:
     """Submits the requests of all clients of a node."""
 
-    def __init__(self, runtime: "NodeRuntime", rates: Rates, refusals: Refusals) -> None:
-        self._runtime, self._rates, self._refusals = runtime, rates, refusals
+    def __init__(self, runtime: "NodeRuntime", rates: Rates) -> None:
+        self._runtime, self._rates = runtime, rates
         self._waiting: dict[int, tuple[Caller, DataRequest, Reply]] = {}
         self._numbers = count()
 
@@ -43,11 +43,7 @@ class Guard:
 
     def check(self, caller: Caller, request: DataRequest) -> None:
         """Raise KvError unless the caller may make the request."""
-        try:
-            DataRules(caller, self._runtime.node.groups).check(request)
-        except PermissionDenied:
-            self._refusals.permission.inc()
-            raise
+        DataRules(caller, self._runtime.node.groups).check(request)
 
     def _reply(self, number: int, answer: Answer) -> None:
         waiting = self._waiting.pop(number, None)

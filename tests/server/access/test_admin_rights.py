@@ -95,6 +95,7 @@ async def test_reading_the_cluster_and_writing_a_keyspace_is_no_administration(c
     ):
         async with denied():
             await call
+    assert cluster.one.metrics.registry.get_sample_value("kvstore_refusals_total", {"reason": "permission"}) >= 4
 
 
 async def test_a_backup_of_one_keyspace_contains_nothing_of_another_in_its_group(cluster, tmp_path):

@@ -9,7 +9,7 @@ from prometheus_client import CollectorRegistry
 from kvstore.core.commands import PutBatch, encode
 from kvstore.core.errors import Overloaded, StorageFull
 from kvstore.core.transaction_messages import CommitBatch, CommitRequest, PrepareRequest, Release
-from kvstore.node.requests import ReadRequest, WriteRequest
+from kvstore.node.requests import FeedRequest, Found, ReadRequest, WriteRequest
 from kvstore.server.access import fairness, limits
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.access.locked_cluster import User, add_user, error_of, may, shares_the_loop
@@ -142,6 +142,23 @@ async def test_the_connections_of_one_owner_divide_one_window(cluster):
     for reply in (*one, *many):
         reply(None)
     assert not {"one", "many"} & set(scheduler.busy)
+
+
+async def test_reads_count_with_the_size_of_earlier_replies_and_polls_are_limited(cluster, monkeypatch):
+    scheduler, read = cluster.one.gate.scheduler, ReadRequest(1, [b"k"])
+    share = fairness.Share(scheduler, "reader")
+    share.track(read, id)(Found(bytes(8 << 20), None))
+    assert share.take_turn()
+    reply = share.track(read, id)
+    assert not share.take_turn()
+    reply(None)
+    monkeypatch.setattr(fairness, "OWNER_POLLS_MAX", 1)
+    reply = share.track(FeedRequest(1), id)
+    with pytest.raises(Overloaded):
+        fairness.Share(scheduler, "reader").track(FeedRequest(1), id)
+    fairness.Share(scheduler, "another").track(FeedRequest(1), id)(None)
+    reply(None)
+    share.track(FeedRequest(1), id)(None)
 
 
 async def test_stalled_calls_do_not_block_a_connection_unless_the_queue_of_the_node_fills_up(cluster, monkeypatch):
