@@ -23,6 +23,7 @@ from chaos.mutations import (
     raft_members,
     recovery,
     regressions,
+    rights,
     rolling_snapshots,
     shared_groups,
     state_machine,
@@ -61,6 +62,7 @@ RULES: dict[str, Rule] = {
         disaster_recovery,
         backup,
         tls,
+        rights,
         known_bugs,
         regressions,
     )

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from contextlib import suppress
 
 import grpc
 import pytest
@@ -163,6 +164,8 @@ async def lead(user, prefix, *messages):
 
 
 async def refusal_of(stream):
+    with suppress(asyncio.InvalidStateError):  # it was refused already
+        await stream.done_writing()
     while (message := await stream.read()) is not grpc.aio.EOF:
         if message.HasField("refused"):
             return decode_failure(message.refused).error()

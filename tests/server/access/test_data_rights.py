@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from kvstore.core import edits
-from kvstore.core.commands import Command, CommandBatch, Condition, Kind, PutBatch, encode
+from kvstore.core.commands import Command, CommandBatch, Condition, Kind, PutBatch, decode_results, encode
 from kvstore.core.crdt import updates
 from kvstore.core.errors import NotReady, PermissionDenied, UnknownKeyspace
 from kvstore.core.transaction_messages import (
@@ -204,8 +204,8 @@ async def test_the_operation_ids_of_another_user_can_be_neither_used_nor_queried
     first = await ann.write(group, PutBatch(client, 0, 1, [key], [b"ann"]))
     await ann.write(group, PutBatch(client, 0, 2, [key], [b"ann again"]))
     retry = await ann.write(group, CommandBatch(client, 0, False, [put(key)]))
-    assert msgspec.msgpack.decode(retry.results)[0][1] == msgspec.msgpack.decode(first.results)["first"]
     assert await cluster.root.keyspace("leader").get(key) == b"ann again"
+    assert decode_results(retry.results)[0].stamp == decode_results(first.results)[0].stamp
     for user, known, is_found in ((ann, client, True), (bob, client, False), (bob, stored, False)):
         reply = await user.call(group, outcome=pb.OutcomeQuery(client=known, sequence=1))
         assert (msgspec.msgpack.decode(reply.outcome) is not None) == is_found

@@ -105,8 +105,10 @@ async def test_a_token_that_expires_ends_its_watch(cluster):
     watch = await watching(User(cluster, user.name, header=f"Bearer {token}"))
     caller = next(each for each in cluster.one.gate._callers.values() if each.login.token == token_id(token))
     caller._wall_ms = lambda: now().wall + 60_000
-    async with asyncio.timeout(10), unauthenticated():
-        await watch.read()
+    reading = asyncio.ensure_future(watch.read())
+    assert (await asyncio.wait([reading], timeout=10))[0], "the watch goes on"
+    async with unauthenticated():
+        await reading
 
 
 async def test_a_new_grant_reaches_an_open_session(cluster):
