@@ -27,6 +27,7 @@ from kvstore.core.errors import (
     KvError,
     NotConnected,
     NotReady,
+    PermissionDenied,
     TlsError,
     Unauthenticated,
     WrongCluster,
@@ -62,7 +63,7 @@ CHANGE_MS_MAX = 10_000
 SYNC_POLL_S = 0.02
 LOOK_UP_AFTER_S = 1.0
 """Seconds that the known replicas get before the table is requested from other nodes."""
-REFUSALS: Final = (InvalidRequest, Unauthenticated)
+REFUSALS: Final = (InvalidRequest, Unauthenticated, PermissionDenied)
 """Errors after which the cluster is not dialled again."""
 STREAM_ERRORS: Final = (grpc.aio.AioRpcError, asyncio.InvalidStateError)
 """Errors that gRPC raises for a stream that has ended; the second if it is written to before the end was reported."""
@@ -336,7 +337,7 @@ class HomeClusterClient:
             raise NotConnected("the database is set offline; local writes are kept and sent later")
         if name not in self._tasks:
             raise InvalidRequest(f"{name!r} has not joined a cluster: there is nothing to synchronize with")
-        if isinstance(self.refused.get(name), Unauthenticated):  # the password file or the user may have changed
+        if isinstance(self.refused.get(name), Unauthenticated | PermissionDenied):  # the user may have changed
             await self._restart(name)
         keyspace, _ = self._keyspace(name)
         hosts = [self._runtime.node.groups.multileader_partition(partition.group) for partition in keyspace.partitions]

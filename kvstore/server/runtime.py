@@ -300,6 +300,7 @@ class NodeRuntime:
         self.metrics.ring_changes.inc()
         self.event_log.log_peers(self.node)
         self.event_log.log_changes(self.node)
+        self.gate.follow_metadata()
         for watcher in list(self._ring_watchers):
             watcher()
 

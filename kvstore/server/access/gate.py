@@ -37,7 +37,6 @@ class Gate:
         self.scheduler = Scheduler(runtime)
         self.guard = Guard(runtime, Rates(refusals))
         self.watch(self.guard.check_waiting)
-        runtime.watch_ring(self._on_ring)
         self._poll_later()
 
     async def authenticate(self, credentials: Credentials, address: str) -> Caller:
@@ -63,7 +62,8 @@ class Gate:
     def _new_caller(self, login: Login | None) -> Caller:
         return Caller(login, self.authenticator, lambda: self._runtime.now().wall, self._refusals.permission)
 
-    def _on_ring(self) -> None:
+    def follow_metadata(self) -> None:
+        """Notify the watchers if users, roles or tokens have changed. The runtime calls this with each new ring."""
         if self.authenticator.access is not self._access:
             self._access = self.authenticator.access
             self._publish()
@@ -82,7 +82,7 @@ class Gate:
         self._timer = None
         if self._runtime.ended.done():
             return
-        self._on_ring()
+        self.follow_metadata()
         if any(caller.is_refused for caller in self._expiring_callers()):
             self._publish()
         self._poll_later()

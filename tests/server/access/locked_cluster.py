@@ -52,11 +52,12 @@ class User:
         self.cluster, self.name, self.node = cluster, name, node
         if header is None:
             header = f"Basic {base64.b64encode(f'{name}:{PASSWORD}'.encode()).decode()}" if name else ""
-        channel = cluster.channel(node)
-        self.kv = _WithLogin(kv_pb2_grpc.KvStub(channel), header)
-        self.admin = _WithLogin(admin_pb2_grpc.AdminStub(channel), header)
-        self.sync = _WithLogin(sync_pb2_grpc.SyncStub(channel), header)
-        self._session = None
+        self._channel, self._header, self._session = cluster.channel(node), header, None
+        self.kv, self.admin = self.stub(kv_pb2_grpc.KvStub), self.stub(admin_pb2_grpc.AdminStub)
+        self.sync = self.stub(sync_pb2_grpc.SyncStub)
+
+    def stub(self, kind):
+        return _WithLogin(kind(self._channel), self._header)
 
     async def caller(self):
         return await self.cluster.runtimes[self.node].gate.authenticate(Credentials(self.name, PASSWORD), "127.0.0.1:1")

@@ -31,7 +31,7 @@ OWN_SERVICES = [
     for module in (kv_pb2, pb, sync_pb2, coordination_pb2, testing_pb2)
     for service in module.DESCRIPTOR.services_by_name.values()
 ]
-FOR_ANY_USER = {"GetRing", "Status"}
+FOR_ANY_USER = {"GetRing", "Status", "ListAccess", "WhoAmI"}
 
 
 def path_of(method):

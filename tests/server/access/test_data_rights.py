@@ -10,7 +10,7 @@ import pytest
 from kvstore.core import edits
 from kvstore.core.commands import Command, CommandBatch, Condition, Kind, PutBatch, decode_results, encode
 from kvstore.core.crdt import updates
-from kvstore.core.errors import NotReady, PermissionDenied, UnknownKeyspace
+from kvstore.core.errors import NotReady, PermissionDenied, TransactionExpired, UnknownKeyspace
 from kvstore.core.transaction_messages import (
     AnyBatch,
     Check,
@@ -27,6 +27,8 @@ from kvstore.core.transaction_messages import (
 from kvstore.node.requests import DataRequest, StatusRequest
 from kvstore.server.access import data_rules
 from kvstore.server.access.operation_ids import client_id_of
+from kvstore.v1 import coordination_pb2 as coordination
+from kvstore.v1 import coordination_pb2_grpc as services
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.access.locked_cluster import (
     MODES,
@@ -247,6 +249,22 @@ async def test_unary_calls_and_streams_obey_the_prefix(cluster):
             await call()
     assert await kv.Scan(pb.ScanRequest(start=b"mine:many", end=b"mine:manz", **space)).read() is grpc.aio.EOF
     assert await is_untouched(cluster)
+
+
+async def test_the_services_for_other_languages_obey_the_rights_and_keep_transactions_apart(cluster):
+    ann, bob = await add_user(cluster, *may("rw", prefix=b"mine:")), await add_user(cluster, *may("rw"))
+    begun = await ann.stub(services.TransactionsStub).Begin(coordination.BeginRequest())
+    read = coordination.TransactionGetRequest(transaction=begun.transaction, keyspace="leader", key=THEIRS)
+    async with refused(TransactionExpired, grpc.StatusCode.ABORTED):
+        await bob.stub(services.TransactionsStub).Get(read)
+    lock = coordination.AcquireLockRequest(keyspace="leader", name=THEIRS, owner=b"ann", ttl_ms=1000)
+    for call in (
+        ann.stub(services.TransactionsStub).Get(read),
+        ann.stub(services.LocksStub).Acquire(lock),
+        ann.stub(services.SessionsStub).Get(coordination.SessionGetRequest(keyspace="leader", key=THEIRS)),
+    ):
+        async with denied():
+            await call
 
 
 async def test_the_cursor_of_a_wider_watch_gives_no_further_keys(cluster):

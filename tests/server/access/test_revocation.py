@@ -8,11 +8,13 @@ import pytest
 
 from kvstore.core.access.actions import AddToken, AlterRole, AlterUser, DeleteUser
 from kvstore.core.access.state import Token
+from kvstore.core.access.tokens import RANDOM_BYTES, format_token, token_id
 from kvstore.core.errors import PermissionDenied, Unauthenticated
 from kvstore.server.access.fairness import Share
-from kvstore.server.access.passwords import hash_password, hash_token, new_token, token_id
+from kvstore.server.access.passwords import hash_password, hash_token
 from kvstore.server.grpc_api import admission, record_encoding
 from kvstore.server.grpc_api.kv_service import KvService
+from kvstore.server.grpc_api.watch import WAIT_MS as POLL_MS
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.access.locked_cluster import (
     SECRET,
@@ -35,6 +37,13 @@ WAIT_MS = 300_000
 async def watching(user, keyspace="leader"):
     watch = user.kv.Watch(pb.WatchRequest(keyspace=keyspace, prefix=b"mine:"))
     await watch.read()
+    runtime = user.cluster.runtimes[user.node]
+
+    def long_polls():
+        waiting = runtime.gate.guard._waiting.values()
+        return sum(caller.name == user.name and getattr(poll, "wait_ms", 0) == POLL_MS for caller, poll, _ in waiting)
+
+    await until(lambda: long_polls() >= len(runtime.node.ring.keyspace(keyspace).partitions), "the watch does not wait")
     return watch
 
 
@@ -98,7 +107,7 @@ async def test_the_end_of_a_login_ends_its_sessions_and_streams(cluster, kind, a
 
 
 async def test_a_token_that_expires_ends_its_watch(cluster):
-    user, token, now = await add_user(cluster, *may("r")), new_token(), cluster.one.now
+    user, token, now = await add_user(cluster, *may("r")), format_token(bytes(RANDOM_BYTES)), cluster.one.now
     await change(
         cluster, AddToken(token_id(token), Token(user.name, hash_token(token), expires_ms=now().wall + 60_000))
     )
@@ -125,7 +134,6 @@ async def test_enabling_authentication_ends_anonymous_sessions_and_watches(tmp_p
     async with running_cluster(tmp_path, 1) as cluster:
         anonymous = User(cluster, "")
         session, watch = await anonymous.session(), await watching(anonymous, "default")
-        await until(lambda: cluster.one.gate.guard._waiting, "the watch does not poll")
         await lock(cluster)
         while await session.receive():
             pass
