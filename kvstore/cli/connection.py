@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from kvstore.client.sync.client import Client
     from kvstore.client.sync.space import Space
     from kvstore.tls.certificates import TlsFiles
+    from kvstore.tls.credentials import CallMetadata
 
 HEALTH_TIMEOUT_S = 1.5
 
@@ -37,6 +38,8 @@ class Connection:
     note: str = ""
     """A remark on how the cluster was chosen; empty if there was no choice."""
     tls: "TlsFiles | None" = None
+    login: "CallMetadata" = field(default=(), repr=False)
+    """The credentials, as headers for the HTTP ports of the nodes."""
     _names: dict[str, str] = field(default_factory=dict)
     _modes: dict[str, str] = field(default_factory=dict)
 
@@ -177,7 +180,7 @@ def connect(settings: GlobalOptions, *, may_prompt: bool = True) -> Connection:
         os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     try:
         connected = client.connect(cluster, timeout=settings.timeout, **asdict(login), **settings.tls_files)
-        return Connection(connected, target.endpoints, tls=tls, note=note)
+        return Connection(connected, target.endpoints, tls=tls, note=note, login=login.metadata())
     except NotConnected as error:
         if settings.cluster is None and target.local is None and str(target).startswith(URL_DEFAULT):
             raise NotConnected(f"no cluster is running (nothing answers at {URL_DEFAULT})") from error

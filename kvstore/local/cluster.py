@@ -233,7 +233,11 @@ class ProcessCluster:
     def _register_timeline(self) -> None:
         """Store the timeline, so that clients detect another cluster of the same name on the same ports."""
         for node in self.record.nodes:
-            if node.listens and (status := status_of(node.http, ca=node.ca)) and status.get("timeline"):
+            if (
+                node.listens
+                and (status := status_of(node.http, ca=node.ca, login=node.login()))
+                and status.get("timeline")
+            ):
                 with self._locked_record() as record:
                     record.timeline = status["timeline"]
                 return

@@ -58,6 +58,7 @@ from kvstore.node.config_schema import (
 )
 from kvstore.placement.member_list import MemberList
 from kvstore.server.config_file import read_text
+from kvstore.tls.credentials import CallMetadata, own_credentials
 
 FORMAT = 1
 STATE, LOCK, FAULTS, WATCHDOG_LOG = "cluster.json", "cluster.lock", "faults.json", "warden.log"
@@ -89,6 +90,14 @@ class NodeRecord(msgspec.Struct):
     """The file of its CA; empty without TLS."""
     redis: str = ""
     """The address for Redis clients; empty if the node has none."""
+    root_password_file: str = ""
+    """Set if the cluster was founded locked."""
+
+    def login(self) -> CallMetadata:
+        """Return the credentials for requests to the node: those of the environment, else those of `root`."""
+        with suppress(ConfigError):  # the node refuses the request if it needs them
+            return own_credentials(self.root_password_file).metadata()
+        return ()
 
     @property
     def addresses(self) -> list[str]:
@@ -307,6 +316,9 @@ def _write_node_file(
     folder: Path, record: ClusterRecord, node: NodeRecord, settings: Mapping[str, Mapping[str, Any]]
 ) -> None:
     file = config_file(folder, node.id)
+    if password_file := settings.get("auth", {}).get("root_password_file"):
+        node.root_password_file = str(Path(password_file).absolute())
+        settings = {**settings, "auth": {"root_password_file": node.root_password_file}}
     text = _node_toml(record, node, settings)
     # so that errors are reported here with the file's name, and not only in the log of a node
     parse_config(text, str(file))
@@ -434,7 +446,7 @@ def _highest() -> int:
     return low - 1 if low > LOWEST + 1_000 else 32_767
 
 
-SETTINGS = ("raft", "leaderless", "multileader", "merge", "storage", "limits", "log", "testing")
+SETTINGS = ("raft", "leaderless", "multileader", "merge", "storage", "limits", "auth", "log", "testing")
 PLAIN_ZONES = ("z1", "z2", "z3")
 BasePort = Annotated[int, Meta(ge=0, le=65_535 - MEMBERS_MAX)]
 

@@ -304,7 +304,7 @@ def status(cluster: ProcessCluster, timeout_s: float = PROBE_S_MAX) -> LocalClus
 
 def _status_of_node(node: NodeRecord, timeout_s: float) -> LocalNodeStatus:
     state = state_of(node)
-    document = status_of(node.http, timeout_s, node.ca) if state == "up" else None
+    document = status_of(node.http, timeout_s, node.ca, node.login()) if state == "up" else None
     if state == "up" and document is None:
         state = "mute"
     elif state == "up" and not is_ready(node.http, timeout_s, node.ca):

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import Any
 
 import grpc
 import msgspec
@@ -11,6 +12,7 @@ from kvstore.local.cluster_files import NodeRecord
 from kvstore.placement.cluster_plan import ClusterPlan, Leave, Replace
 from kvstore.tls.certificates import TlsFiles
 from kvstore.tls.channels import credentials_of
+from kvstore.tls.credentials import CallMetadata
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1.admin_pb2_grpc import AdminStub
 
@@ -19,10 +21,22 @@ CHANNEL_OPTIONS = [("grpc.enable_http_proxy", 0)]
 """Without this option gRPC sends even loopback calls through the proxy that `http_proxy` names."""
 
 
+class _LoginInterceptor(grpc.UnaryUnaryClientInterceptor):
+    """Adds credentials to every call of a channel."""
+
+    def __init__(self, login: CallMetadata) -> None:
+        self._login = login
+
+    def intercept_unary_unary(self, continuation: Any, client_call_details: Any, request: Any) -> Any:
+        return continuation(client_call_details._replace(metadata=self._login), request)
+
+
 def channel_to(node: NodeRecord) -> grpc.Channel:
     if node.ca:
-        return grpc.secure_channel(node.client, credentials_of(TlsFiles(node.ca).load()), CHANNEL_OPTIONS)
-    return grpc.insecure_channel(node.client, CHANNEL_OPTIONS)
+        channel = grpc.secure_channel(node.client, credentials_of(TlsFiles(node.ca).load()), CHANNEL_OPTIONS)
+    else:
+        channel = grpc.insecure_channel(node.client, CHANNEL_OPTIONS)
+    return grpc.intercept_channel(channel, _LoginInterceptor(login)) if (login := node.login()) else channel
 
 
 def move_replicas(nodes: Sequence[NodeRecord], group: GroupId, replicas: Sequence[NodeId]) -> None:

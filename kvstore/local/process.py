@@ -19,6 +19,7 @@ from typing import Any
 import msgspec
 
 from kvstore.tls.certificates import TlsFiles
+from kvstore.tls.credentials import CallMetadata
 from kvstore.tls.https import http_connection
 
 POLL_S = 0.005
@@ -189,19 +190,23 @@ def readiness_problem(address: str, timeout_s: float = PROBE_S_MAX, ca: str = ""
         return f"no answer on http port: {error}"
 
 
-def status_of(address: str, timeout_s: float = PROBE_S_MAX, ca: str = "") -> dict[str, Any] | None:
-    """Return the node's /api/v1/status, or None if there is no valid answer."""
+def status_of(
+    address: str, timeout_s: float = PROBE_S_MAX, ca: str = "", login: CallMetadata = ()
+) -> dict[str, Any] | None:
+    """Return the node's /api/v1/status; empty if it needs another login, None if there is no valid answer."""
     try:
-        with _get(address, "/api/v1/status", timeout_s, ca) as reply:
+        with _get(address, "/api/v1/status", timeout_s, ca, login) as reply:
+            if reply.status == 401:
+                return {}
             return msgspec.json.decode(reply.read(), type=dict[str, Any]) if reply.status == 200 else None
     except (OSError, HTTPException, msgspec.MsgspecError):
         return None
 
 
 @contextmanager
-def _get(address: str, path: str, timeout_s: float, ca: str) -> Iterator[HTTPResponse]:
+def _get(address: str, path: str, timeout_s: float, ca: str, login: CallMetadata = ()) -> Iterator[HTTPResponse]:
     """`ca` is the file of the node's CA; empty if it has no TLS."""
     with closing(http_connection(address, TlsFiles(ca) if ca else None, timeout_s)) as connection:
-        connection.request("GET", path)
+        connection.request("GET", path, headers=dict(login))
         with connection.getresponse() as reply:
             yield reply

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 import grpc
 import msgspec
 
-from kvstore.core.access.state import ROOT
 from kvstore.core.errors import (
     ConfigError,
     KvError,
@@ -25,7 +24,7 @@ from kvstore.placement.member_list import MemberList
 from kvstore.server.grpc_api.errors import METADATA_KEY
 from kvstore.server.offline_sync import OPTIONS
 from kvstore.tls.channels import find_tls_error, open_channel
-from kvstore.tls.credentials import NO_CREDENTIALS, ClientCredentials
+from kvstore.tls.credentials import own_credentials
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2
 from kvstore.wire.client_messages import decode_failure
 
@@ -77,23 +76,14 @@ async def join_cluster(runtime: "NodeRuntime") -> None:
         await asyncio.sleep(RETRY_S)
 
 
-def _credentials(runtime: "NodeRuntime") -> ClientCredentials:
-    """Return the login for a locked cluster without TLS. With TLS the certificate of the node is enough."""
-    if runtime.tls.certificates is not None:
-        return NO_CREDENTIALS
-    given, file = ClientCredentials.from_environment(), runtime.config.auth.root_password_file
-    return given if given.has_secret or not file else ClientCredentials(ROOT, password_file=file)
-
-
 async def _join_at(runtime: "NodeRuntime", address: str, request: JoinRequest) -> bool:
     """Send the request once. Return whether the node is a member; if not, it was just recorded. Raises KvError."""
-    certificates = runtime.tls.certificates
+    certificates = runtime.tls.certificates  # that of a node replaces a login
+    login = () if certificates else own_credentials(runtime.config.auth.root_password_file).metadata()
     async with open_channel(address, certificates, OPTIONS) as channel:
         call = admin_pb2.JoinRequest(request=msgspec.msgpack.encode(request))
         try:
-            reply = await admin_pb2_grpc.AdminStub(channel).Join(
-                call, timeout=CALL_S_MAX, metadata=_credentials(runtime).metadata()
-            )
+            reply = await admin_pb2_grpc.AdminStub(channel).Join(call, timeout=CALL_S_MAX, metadata=login)
         except grpc.aio.AioRpcError as error:
             raise await find_tls_error(error, address, certificates) or error_of(error) from None
     if reply.member_list:

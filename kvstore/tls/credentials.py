@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote
 
+from kvstore.core.access.state import ROOT
 from kvstore.core.access.tokens import token_id
 from kvstore.core.errors import ConfigError, InvalidRequest
 
@@ -92,6 +93,14 @@ class Authorization:
         if user == self._credentials.user:
             self._credentials = ClientCredentials(user, password)
             self._metadata = self._credentials.metadata()
+
+
+def own_credentials(root_password_file: str) -> ClientCredentials:
+    """Return the credentials of nodes and their tools: those of the environment, else those of `root` if known."""
+    given = ClientCredentials.from_environment()
+    if given.has_secret or not root_password_file:
+        return given
+    return ClientCredentials(ROOT, password_file=root_password_file)
 
 
 def read_password(path: str) -> str:

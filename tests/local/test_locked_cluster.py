@@ -1,5 +1,6 @@
 """A cluster of real processes that is founded locked, with the command line: lost disks, new nodes and a recovery."""
 
+import json
 import os
 import subprocess
 import sys
@@ -8,6 +9,7 @@ import pytest
 
 from kvstore.core.errors import PermissionDenied, Unauthenticated
 from kvstore.local.cluster_files import log_file
+from kvstore.local.clusters import status
 from kvstore.testing import LocalCluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(300)]
@@ -35,16 +37,24 @@ def test_users_outlive_kills_lost_disks_and_a_recovery(tmp_path):
         kvstore("revoke shop write default --prefix cart:")
         processes.kill("n1", "n2", "n3")
         processes.wipe("n2")
-        processes.start("n1", "n2", "n3")
+        for node in cluster.nodes:
+            processes.start(node, wait=False)
+        processes.wait_ready()
         assert ada.get("cart:1") == b"milk"
         with pytest.raises(PermissionDenied):
             ada.put("cart:1", b"tea")
         with pytest.raises(Unauthenticated):
             cluster.client(user="ada", password="wrong-secret", timeout=30).get("cart:1")
 
-        processes.kill("n2", "n3")
-        kvstore("cluster recover n2 n3 --yes")
-        assert kvstore("get cart:1", login=(), KVSTORE_TOKEN=token).strip() == "milk"
+        processes.add_node("n4")
+        assert all(node.is_up and node.document for node in status(processes).nodes)
+        assert all(json.loads(row)["reads_per_s"] is not None for row in kvstore("top --once -o jsonl").splitlines())
+        cluster.partition(["n4"])
+        cluster.heal()
+
+        processes.kill("n2", "n3", "n4")
+        kvstore("cluster recover n2 n3 n4 --yes")
+        assert "user 'ada' needs write" in kvstore("put cart:1 tea", login=(), status=10, KVSTORE_TOKEN=token)
         kvstore("get cart:1", login=(), status=10)
         logs = "".join(log_file(processes.folder, node).read_text() for node in ("n1", "n2", "n3"))
         assert "action=recover result=ok" in logs and "login failed: user=ada address=127.0.0.1:" in logs

@@ -15,6 +15,7 @@ from kvstore.client.request_rates import MetricsSample, Rates, rates
 
 if TYPE_CHECKING:
     from kvstore.tls.certificates import TlsFiles
+    from kvstore.tls.credentials import CallMetadata
 
 # ── prometheus parser ────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -101,19 +102,22 @@ def _sample_all(context: Context) -> dict[str, MetricsSample]:
 
     addresses = context.connection.http_addresses()
     with ThreadPoolExecutor(max_workers=max(1, len(addresses))) as pool:
-        found = pool.map(partial(_fetch, tls=context.connection.tls), addresses.values())
+        found = pool.map(
+            partial(_fetch, tls=context.connection.tls, login=context.connection.login), addresses.values()
+        )
         return {node: sample for node, sample in zip(addresses, found, strict=True) if sample is not None}
 
 
-def _fetch(address: str, tls: "TlsFiles | None" = None) -> MetricsSample | None:
+def _fetch(address: str, tls: "TlsFiles | None" = None, login: "CallMetadata" = ()) -> MetricsSample | None:
     from http.client import HTTPException
 
     from kvstore.tls.https import http_connection
 
     connection = http_connection(address, tls, TIMEOUT_S)
     try:
-        connection.request("GET", "/metrics")
-        return parse_metrics(connection.getresponse().read().decode(), time.monotonic())
+        connection.request("GET", "/metrics", headers=dict(login))
+        reply = connection.getresponse()
+        return parse_metrics(reply.read().decode(), time.monotonic()) if reply.status == 200 else None
     except (OSError, HTTPException, ValueError):
         return None
     finally:

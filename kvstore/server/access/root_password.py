@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -53,9 +52,11 @@ async def _set_passwords(runtime: "NodeRuntime", wanted: list[tuple[str, Path | 
         action = SetRoot(await asyncio.to_thread(hash_password, password), locks=reset is None)
         await _commit(runtime, action)
         if reset is not None:
-            with suppress(FileNotFoundError):
-                await asyncio.to_thread(reset.unlink)
             log.warning("user=- address=local action=reset_root_password result=ok")
+            try:
+                await asyncio.to_thread(reset.unlink, missing_ok=True)
+            except OSError as error:
+                log.warning("delete %s, or every start sets this password again: %s", reset, error.strerror)
 
 
 async def _commit(runtime: "NodeRuntime", action: SetRoot) -> None:
