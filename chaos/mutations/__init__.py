@@ -23,6 +23,7 @@ these results.
     keyspace_settings.py  changing the settings of a keyspace
     disaster_recovery.py  groups that have lost their quorum for good
     backup.py             consistency and files of backups; `python -m chaos backup --broken RULE` runs them
+    users.py              users, passwords and tokens
     known_bugs.py         bugs that other stores had
     regressions.py        faults of earlier revisions
     environment.py        faults of disk, network and clock that the nodes cannot handle

@@ -30,6 +30,7 @@ from chaos.mutations import (
     tls,
     tombstone_gc,
     transactions,
+    users,
 )
 from chaos.mutations.patching import Rule
 
@@ -63,6 +64,7 @@ RULES: dict[str, Rule] = {
         backup,
         tls,
         rights,
+        users,
         known_bugs,
         regressions,
     )

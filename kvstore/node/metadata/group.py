@@ -264,7 +264,7 @@ class MetadataGroup(RaftGroup):
 
     @property
     def has_unstored_access(self) -> bool:
-        """Whether the node would restart with older users and roles. Their flush does not wait for the interval."""
+        """Whether the rows have older users and roles. Their flush is due at once: the command waits for it."""
         return self._state is not None and self._state.on_disk.access is not self._state.now.access
 
     def read_epoch(self, out: StepOutput, handle: int) -> None:

@@ -26,6 +26,7 @@ def test_a_change_reaches_all_nodes_and_their_disks_at_once():
     epoch = int(cluster.answer(follower, LOCK).json)
     cluster.run(50)
     for name in cluster.names:
+        assert cluster.nodes[name].groups.stored_epoch == epoch
         cluster.crash(name)
     for name in cluster.names:
         cluster.start(name)
