@@ -40,7 +40,7 @@ def use_keys(r, p):
     same([r.sadd(p + "s", "x", "y", "x"), set(r.smembers(p + "s"))], [2, {b"x", b"y"}])
     raises(redis.ResponseError, r.get, p + "s")
     same(r.register_script(ADD)(keys=[p + "a"], args=[5]), 7)
-    same(r.pipeline().incr(p + "a").get(p + "b").delete(p + "c").execute(), [8, b"x", 1])
+    same([r.pipeline().incr(p + "a").hget(p + "h", "g").execute(), r.delete(p + "c")], [[8, b"2"], 1])
     same({key.decode()[len(p) :] for key in r.scan_iter(p + "*")}, set("abhs"))
 
 

@@ -3,16 +3,19 @@
 A message is a short-lived value in the keyspace `redis-channels`, under the name of its channel, a zero byte and a
 number. That keyspace has one partition, so all messages have one order, and rights for channels are rights for its
 keys. Subscriptions share a watch if they have the same caller and the same grant.
+
+The channel `__keyevent@N__:expired` has a watch of the expirations in database N instead.
 """
 
 import asyncio
 import logging
 import math
+import re
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from kvstore.client.aio.watch import AsyncWatch
-from kvstore.client.results import EventKind
+from kvstore.client.results import Event, EventKind
 from kvstore.core.errors import KvError, WrongMode
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.rights import Right
@@ -30,6 +33,8 @@ SUBSCRIPTIONS_MAX: Final = 10_000
 """Of one connection."""
 PATTERNS_MAX: Final = 1_000
 """Different patterns of one watch."""
+_EXPIRED: Final = re.compile(rb"__keyevent@(\d|1[0-5])__:expired")
+_NOTIFICATIONS: Final = (b"__keyevent@", b"__keyspace@")
 _STEPS: Final = 32
 """Patterns that are tested, or messages that are sent, before other work of the node continues."""
 
@@ -60,17 +65,41 @@ class Topic(NamedTuple):
         return prefix_of(self.name) if self.is_pattern else self.name
 
 
+class Source(NamedTuple):
+    """The keys that a watch reads, and the caller whose rights it has."""
+
+    caller: Caller
+    keyspace: str
+    prefix: bytes
+
+    @classmethod
+    def of(cls, caller: Caller, topic: Topic) -> "Source":
+        """Return the widest source of a topic that the caller may read. Raises RedisError or PermissionDenied."""
+        prefix = topic.prefix
+        if expired := _EXPIRED.fullmatch(topic.name):
+            keyspace, prefix = f"redis-{int(expired[1])}", b""
+        elif prefix.startswith(_NOTIFICATIONS) or (topic.is_pattern and prefix == b"__key"):
+            raise RedisError("ERR the only keyspace notification is __keyevent@N__:expired, for one database N")
+        else:
+            keyspace = CHANNELS
+        caller.require(Right.READ, keyspace, prefix)
+        granted = (prefix[:end] for end in range(len(prefix) + 1) if caller.allows(Right.READ, keyspace, prefix[:end]))
+        return cls(caller, keyspace, next(granted))
+
+
 class Feed:
     """One watch, and the subscriptions that it serves."""
 
-    def __init__(self, caller: Caller, database: Database, prefix: bytes) -> None:
-        self.caller, self.database, self.prefix = caller, database, prefix
+    def __init__(self, source: Source, database: Database) -> None:
+        self.source, self._database = source, database
+        self.has_messages = source.keyspace == CHANNELS
+        """Otherwise it has expirations."""
         self.subscribers: dict[Topic, dict[Session, float]] = {}
         """For each subscriber, the stamp after which it gets messages."""
         self.patterns: dict[Topic, Callable[[bytes], object]] = {}
         self.has_ended = False
         """Whether the watch has failed, for example because the caller has lost its right."""
-        self._watch: AsyncWatch[bytes] = database.watch(prefix=prefix)
+        self._watch: AsyncWatch[bytes] = database.watch(prefix=source.prefix, expirations=not self.has_messages)
         self._beginning = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
 
@@ -94,7 +123,9 @@ class Feed:
             if self._task is None:
                 await self._watch.begin()
                 self._task = asyncio.create_task(self._run())
-        receipt = (await self.database.read(key_of(self.prefix, 0))).receipt
+        if not self.has_messages:
+            return 0
+        receipt = (await self._database.read(key_of(self.source.prefix, 0))).receipt
         assert receipt is not None, "it was a read of one key"
         return receipt.stamp
 
@@ -110,16 +141,23 @@ class Feed:
     async def _run(self) -> None:
         try:
             async for event in self._watch:
-                channel, separator, _ = event.key.rpartition(b"\0")
-                if event.kind == EventKind.PUT and separator and channel.startswith(self.prefix):
-                    assert event.value is not None and event.version is not None, "it is a put"
-                    await self._deliver(channel, to_plain_value(event.value), event.version.stamp)
+                await self._on_event(event)
         except KvError as error:
             log.warning("closed the connections of Redis subscribers, which would miss messages: %s", error)
         finally:  # the protocol has no other way to end a subscription
             self.has_ended = True
             for session in {session for sessions in self.subscribers.values() for session in sessions}:
                 session.connection.close()
+
+    async def _on_event(self, event: Event[bytes]) -> None:
+        if event.kind == EventKind.EXPIRE:
+            number = self.source.keyspace.removeprefix("redis-").encode()
+            await self._deliver(b"__keyevent@%b__:expired" % number, event.key, 1)
+        elif event.kind == EventKind.PUT and self.has_messages:
+            assert event.value is not None and event.version is not None, "it is a put"
+            channel, separator, _ = event.key.rpartition(b"\0")
+            if separator:
+                await self._deliver(channel, to_plain_value(event.value), event.version.stamp)
 
     async def _deliver(self, channel: bytes, message: bytes, stamp: int) -> None:
         async for topic in self.topics_of(channel):
@@ -141,7 +179,7 @@ class Channels:
     """The subscriptions of all connections of a node."""
 
     def __init__(self) -> None:
-        self._feeds: dict[tuple[Caller, bytes], Feed] = {}
+        self._feeds: dict[Source, Feed] = {}
         self._subscribed: dict[Session, dict[Topic, Feed]] = {}
 
     def topics(self, session: Session) -> list[Topic]:
@@ -149,7 +187,6 @@ class Channels:
 
     async def subscribe(self, session: Session, topics: Sequence[Topic]) -> None:
         """Subscribe to all topics and confirm each, or to none. Raises RedisError or KvError."""
-        database = await open_channels(session)
         if session not in self._subscribed:
             self._subscribed[session] = {}
             session.on_reset.append(lambda: self._remove_session(session))
@@ -159,7 +196,7 @@ class Channels:
             raise RedisError(f"ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions")
         try:
             for topic in new:
-                self._add(session, topic, database)
+                await self._add(session, topic)
                 await asyncio.sleep(0)
             stamps = {feed: await feed.present_stamp() for feed in {own[topic] for topic in new}}
         except BaseException:
@@ -176,17 +213,15 @@ class Channels:
         session.subscriptions -= self._remove(session, topic)
         _confirm(session, b"unsubscribe", topic)
 
-    def _add(self, session: Session, topic: Topic, database: Database) -> None:
-        caller, prefix = session.caller, topic.prefix
-        caller.require(Right.READ, CHANNELS, prefix)
-        granted = next(
-            prefix[:end] for end in range(len(prefix) + 1) if caller.allows(Right.READ, CHANNELS, prefix[:end])
-        )
-        feed = self._feeds.get((caller, granted))
+    async def _add(self, session: Session, topic: Topic) -> None:
+        source = Source.of(session.caller, topic)
+        has_messages = source.keyspace == CHANNELS
+        database = await (open_channels(session) if has_messages else session.database_named(source.keyspace))
+        feed = self._feeds.get(source)
         if feed is None or feed.has_ended:
-            feed = Feed(caller, database, granted)
+            feed = Feed(source, database)
         feed.add(topic, session)
-        self._feeds[caller, granted] = self._subscribed[session][topic] = feed
+        self._feeds[source] = self._subscribed[session][topic] = feed
 
     def _remove(self, session: Session, topic: Topic) -> bool:
         feed = self._subscribed.get(session, {}).pop(topic, None)
@@ -194,8 +229,8 @@ class Channels:
             feed.remove(topic, session)
             if not feed.subscribers:
                 feed.close()
-                if self._feeds.get((feed.caller, feed.prefix)) is feed:
-                    del self._feeds[feed.caller, feed.prefix]
+                if self._feeds.get(feed.source) is feed:
+                    del self._feeds[feed.source]
         return feed is not None
 
     def _remove_session(self, session: Session) -> None:
@@ -206,15 +241,15 @@ class Channels:
 
     async def count_receivers(self, channel: bytes) -> int:
         """Return the number of this node's subscriptions that include a channel."""
-        feeds = [feed for feed in self._feeds.values() if channel.startswith(feed.prefix)]
+        feeds = [feed for feed in self._feeds.values() if feed.has_messages and channel.startswith(feed.source.prefix)]
         return sum([len(feed.subscribers.get(topic, ())) for feed in feeds async for topic in feed.topics_of(channel)])
 
     def visible_to(self, caller: Caller) -> Iterator[tuple[Topic, int]]:
         """Return the topics to which the caller could subscribe, with subscribers. A topic may be repeated."""
         for feed in self._feeds.values():
-            sees_all = caller.allows(Right.READ, CHANNELS, feed.prefix)
+            sees_all = caller.allows(Right.READ, feed.source.keyspace, feed.source.prefix)
             for topic, sessions in feed.subscribers.items():
-                if sees_all or caller.allows(Right.READ, CHANNELS, topic.prefix):
+                if sees_all or (feed.has_messages and caller.allows(Right.READ, CHANNELS, topic.prefix)):
                     yield topic, len(sessions)
 
 

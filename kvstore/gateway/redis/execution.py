@@ -7,6 +7,7 @@ from typing import Final
 
 from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.deadlines import timeout
+from kvstore.client.options import TransactionStrategy
 from kvstore.core.commands import StoredValue
 from kvstore.core.errors import KvError, TransactionConflict, TransactionExpired, WrongType
 from kvstore.gateway.redis.keys import Keys, NoKeys, TransactionKeys
@@ -57,7 +58,11 @@ async def run_command(session: Session, command: Command, words: list[bytes]) ->
 
 
 async def run_in_transaction(
-    session: Session, work: Callable[[Call], Awaitable[Reply]], keys: Sequence[bytes], writes: bool
+    session: Session,
+    work: Callable[[Call], Awaitable[Reply]],
+    keys: Sequence[bytes],
+    writes: bool,
+    strategy: TransactionStrategy | None = None,
 ) -> Reply:
     """Run `work` in a serializable transaction, and again after a conflict. If it raises, nothing is written.
 
@@ -78,7 +83,9 @@ async def run_in_transaction(
     async with session.server.turns.turn((session.caller, database.name, key) for key in keys if writes):
         try:
             with timeout(TRANSACTION_S_MAX):
-                reply = await database.run_transaction(attempt, retries=RETRIES, timeout=TRANSACTION_S_MAX)
+                reply = await database.run_transaction(
+                    attempt, retries=RETRIES, strategy=strategy, timeout=TRANSACTION_S_MAX
+                )
         except KvError as error:
             if isinstance(error, TransactionExpired) or (written is None and not error.definite):
                 raise TransactionConflict(f"the transaction did not reach its commit: {error}") from error

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from kvstore.gateway.redis.connection import Connection
     from kvstore.gateway.redis.execution import KeyTurns
     from kvstore.gateway.redis.scripts import Scripts
+    from kvstore.gateway.redis.shared_commits import SharedCommits
     from kvstore.server.tls.listener import TlsListener
 
 NEEDS_TLS: Final = b"-ERR this port accepts only TLS: use rediss://, or redis-cli --tls\r\n"
@@ -53,6 +54,12 @@ class RedisServer:
         from kvstore.gateway.redis.execution import KeyTurns
 
         return KeyTurns()
+
+    @cached_property
+    def commits(self) -> "SharedCommits":
+        from kvstore.gateway.redis.shared_commits import SharedCommits
+
+        return SharedCommits()
 
     @cached_property
     def scripts(self) -> "Scripts":

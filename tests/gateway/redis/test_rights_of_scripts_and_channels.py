@@ -59,6 +59,7 @@ def test_channels_need_grants_and_a_revocation_ends_subscriptions(nodes):
         [b"theirs", 0],
         0,
     ]
+    assert redis("SUBSCRIBE __keyevent@0__:expired").startswith("NOPERM")
     redis("PSUBSCRIBE mine:*")
     root.pipeline(["PUBLISH theirs 1", "PUBLISH mine:a 2"])
     assert redis.reply()[-1] == b"2"

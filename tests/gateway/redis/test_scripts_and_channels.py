@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from kvstore.gateway.redis import channels, connection, keys
-from tests.gateway.redis.nodes import wait_until
+from tests.gateway.redis.nodes import packed, wait_until
 
 NAMES = ("n1", "n2", "n3")
 HIT = """local hits = tonumber(redis.call('get', KEYS[1]) or 0) + 1
@@ -23,6 +23,21 @@ def test_scripts_of_many_connections_on_one_key_all_succeed(nodes, redis):
         replies = pool.map(hit, [nodes.connect(NAMES[number % 3]) for number in range(12)])
     assert sorted(each for pair in replies for each in pair) == list(range(1, 25))
     assert redis("HGET undeclared hits") == b"24"
+
+
+def test_commands_that_share_a_transaction_fail_one_by_one(nodes, redis):
+    """They wait for a lock together."""
+    add, clients = "return redis.call('incr', KEYS[1])", [nodes.connect() for _ in range(4)]
+    refused = "redis.call('incr', KEYS[1]) redis.call('get', ('x'):rep(1000))"
+    server = nodes.listeners["n1"].frontend.redis
+    redis.pipeline([["SCRIPT", "LOAD", add], ["SCRIPT", "LOAD", refused]])
+    with nodes.client().keyspace("redis-0").transaction(strategy="pessimistic") as transaction:
+        transaction.put("n", b"10")
+        for count, (client, script) in enumerate(zip(clients, (add, add, refused, add), strict=True), 1):
+            client.send(packed("EVAL", script, 1, "n"))
+            wait_until(lambda n=count: sum(len(queue.waiting) for queue, _ in server.commits._queues.values()) == n)
+    first, second, third, fourth = (client.reply() for client in clients)
+    assert [first, second, fourth, redis("GET n")] == [11, 12, 13, b"13"] and third.startswith("ERR")
 
 
 def test_a_node_knows_the_scripts_that_it_was_sent(nodes, redis):
@@ -127,6 +142,14 @@ def test_a_subscriber_gets_nothing_from_before_its_subscription(nodes, redis, mo
     redis("PUBLISH c after")
     nodes.run(release())
     assert [first.reply()[2], second.reply()[2]] == [b"before", b"after"]
+
+
+def test_expired_keys_are_announced(nodes, redis):
+    subscriber = nodes.connect("n2")
+    assert "only keyspace notification" in subscriber("PSUBSCRIBE __keyevent@0__:*")
+    subscriber("SUBSCRIBE __keyevent@0__:expired")
+    redis.pipeline(["SET deleted 1 EX 100", "DEL deleted", "SET short 1 PX 50"])
+    assert subscriber.reply() == [b"message", b"__keyevent@0__:expired", b"short"]
 
 
 def test_a_subscriber_that_does_not_read_is_disconnected(nodes, redis, monkeypatch):

@@ -18,7 +18,7 @@ SETTINGS: Final = {
     b"databases": b"%d" % DATABASES,
     b"maxmemory": b"0",
     b"maxmemory-policy": b"noeviction",
-    b"notify-keyspace-events": b"",
+    b"notify-keyspace-events": b"xE",
     b"proto-max-bulk-len": b"%d" % LIMITS.bytes,
     b"timeout": b"0",
 }

@@ -95,4 +95,5 @@ async def execute(call: Call) -> Reply:
         await read_all(inner.keys, list(read))  # together, not one by one
         return [await run_nested(inner, words) for words in queued.commands]
 
-    return await run_in_transaction(session, run_all, keys, any(Flag.WRITE in each.flags for each, _ in commands))
+    run = run_in_transaction if watched else session.server.commits.run
+    return await run(session, run_all, keys, any(Flag.WRITE in each.flags for each, _ in commands))

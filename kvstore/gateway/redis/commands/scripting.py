@@ -3,7 +3,7 @@
 from typing import Any, Final
 
 from kvstore.core.errors import TransactionTooLarge
-from kvstore.gateway.redis.execution import run_in_transaction, run_nested
+from kvstore.gateway.redis.execution import run_nested
 from kvstore.gateway.redis.keys import TransactionKeys
 from kvstore.gateway.redis.lua.pool import ScriptStopped
 from kvstore.gateway.redis.replies import OK, SYNTAX, NullArray, RedisError, Reply
@@ -79,7 +79,7 @@ async def _evaluate(call: Call, source: bytes, count: bytes, words: tuple[bytes,
     keys, arguments = list(words[:number]), list(words[number:])
     if isinstance(call.keys, TransactionKeys):
         return await _run(call, source, keys, arguments, writes)
-    return await run_in_transaction(
+    return await call.session.server.commits.run(
         call.session, lambda inner: _run(inner, source, keys, arguments, writes), keys, writes
     )
 
