@@ -7,13 +7,14 @@ import re
 from asyncio import Future, sleep
 from collections.abc import AsyncIterator, Sequence
 from datetime import timedelta
+from functools import cached_property
 from itertools import count
 from typing import Any, Final
 
 from kvstore.client import codecs
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.aio.transaction import AsyncTransactionSpace
+from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, begin_attempt
 from kvstore.client.options import Options
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
@@ -57,6 +58,21 @@ class _ShortPages(ScanCursor):
         page = super()._page(start)
         page.limit = min(page.limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
         return page
+
+
+class _CachingTransaction(AsyncTransaction[bytes]):
+    """A transaction that reads each key once. So the keys of many commands can be read together before they run."""
+
+    @cached_property
+    def _rows(self) -> dict[bytes, StoredValue | None]:
+        return {}
+
+    async def _read_stored(self, key: bytes, deadline: float, for_update: bool) -> StoredValue | None:
+        if (self._known_route(), key) in self._attempt.read_write_set.writes:
+            return await super()._read_stored(key, deadline, for_update)
+        if key not in self._rows:
+            self._rows[key] = await super()._read_stored(key, deadline, for_update)
+        return self._rows[key]
 
 
 class Database(AsyncSpace[bytes]):
@@ -118,6 +134,9 @@ class Database(AsyncSpace[bytes]):
                 raise
             raise RedisError(f"TRYAGAIN nothing was written: {self.name} is not created yet: {error}") from None
         return await super()._route(deadline)
+
+    def begin_transaction(self, *settings: Any) -> AsyncTransaction[bytes]:  # type: ignore[override]
+        return _CachingTransaction(self, self.name, b"", codecs.stored, begin_attempt(self, *settings))
 
     def _open_scan(self, what: Range, options: Options) -> ScanCursor:
         return _ShortPages(self._runtime, self._route, what, options, lambda: self._deadline(None))
@@ -193,8 +212,6 @@ class TransactionKeys(Keys):
     def __init__(self, database: Database, transaction: AsyncTransactionSpace[bytes], writes: bool) -> None:
         super().__init__(database)
         self.transaction, self._writes = transaction, writes
-        self._rows: dict[bytes, StoredValue | None] = {}
-        """Keys that were read and not written since."""
         self.written: dict[int, bytes] = {}
         """Added to `Database.written` after the commit."""
         self._calls = self._bytes_read = 0
@@ -207,9 +224,7 @@ class TransactionKeys(Keys):
         return TransactionKeys(database, space, self._writes)
 
     async def read(self, key: bytes) -> StoredValue | None:
-        if key not in self._rows:
-            self._rows[key] = await self.transaction.read_stored(key, for_update=self._writes)
-        row = self._rows[key]
+        row = await self.transaction.read_stored(key, for_update=self._writes)
         await self._count(None if row is None else row.value)
         return row
 
@@ -239,7 +254,6 @@ class TransactionKeys(Keys):
         return self.transaction.scan(start=start, end=end, limit=limit, keys_only=True)
 
     async def _before_write(self, key: bytes) -> None:
-        self._rows.pop(key, None)
         self.written[(await self.database.route()).group_of(key)] = key
         await self._count(None)
 

@@ -105,5 +105,5 @@ def error_reply(error: KvError, command: str, writes: bool) -> RedisError:
         case errors.Overloaded():
             return RedisError(f"TRYAGAIN in {error.retry_after_ms} ms: {error}")
         case KvError(retryable=True) | errors.ClientClosed():
-            return RedisError(f"TRYAGAIN nothing was written: {error}")
+            return RedisError(f"TRYAGAIN {str(error).removesuffix('; nothing was written')}; nothing was written")
     return RedisError(f"ERR {error}")

@@ -143,6 +143,12 @@ def test_transactions_over_all_partitions_are_serializable(nodes):
     assert nodes.connect()("GET transfers") == b"15"
 
 
+def test_exec_reads_its_keys_together(nodes, redis):
+    steps = nodes.one.metrics.steps.value
+    assert redis.pipeline(["MULTI", *(f"INCR n{i % 200}" for i in range(400)), "EXEC"])[-1] == [1] * 200 + [2] * 200
+    assert nodes.one.metrics.steps.value - steps < 200
+
+
 @pytest.mark.parametrize(
     ("before", "between", "commits"),
     [

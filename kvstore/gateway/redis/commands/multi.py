@@ -10,6 +10,8 @@ from kvstore.gateway.redis.replies import OK, NullArray, RedisError, Reply
 from kvstore.gateway.redis.session import OpenMulti, WatchedKey
 from kvstore.gateway.redis.table import ALL_KEYS, NO_KEYS, Call, Flag, command, find_command
 
+BLIND_WRITES: Final = ("set", "setex", "psetex", "mset", "eval", "evalsha")
+"""Commands that need not read their keys."""
 UNREAD: Final = WatchedKey(True, -1)
 """The state of a key whose WATCH failed. It counts as changed: EXEC may follow in the same pipeline."""
 
@@ -87,12 +89,13 @@ async def execute(call: Call) -> Reply:
         raise RedisError("EXECABORT Transaction discarded because of previous errors.")
     commands = [(find_command(words), words) for words in queued.commands]
     keys = [key for each, words in commands for key in words[each.keys]]
-    read = {key: None for each, words in commands if Flag.READ in each.flags for key in words[each.keys]}
+    first_uses = {key: each.name for each, words in reversed(commands) for key in words[each.keys]}
+    read = [key for key, name in first_uses.items() if name not in BLIND_WRITES]
 
     async def run_all(inner: Call) -> Reply:
         if not await _is_unchanged(inner, watched):
             return NullArray()
-        await read_all(inner.keys, list(read))  # together, not one by one
+        await read_all(inner.keys, read)  # together, not one by one
         return [await run_nested(inner, words) for words in queued.commands]
 
     run = run_in_transaction if watched else session.server.commits.run
