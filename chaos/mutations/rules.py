@@ -22,6 +22,7 @@ from chaos.mutations import (
     plans,
     raft_members,
     recovery,
+    redis_port,
     regressions,
     rights,
     rolling_snapshots,
@@ -65,6 +66,7 @@ RULES: dict[str, Rule] = {
         tls,
         rights,
         users,
+        redis_port,
         known_bugs,
         regressions,
     )

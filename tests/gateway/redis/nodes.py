@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import shutil
 import socket
+import ssl
 import subprocess
 import threading
 import time
@@ -64,7 +65,7 @@ class Resp:
         """Whether the connection ends before another reply."""
         try:
             self.reply()
-        except ConnectionError:
+        except (ConnectionError, ssl.SSLError):
             return True
         return False
 

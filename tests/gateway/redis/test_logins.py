@@ -26,7 +26,9 @@ def locked(tmp_path_factory):
         before = nodes.connect(tls=nodes.tls)
         assert before("MSET theirs:a secret mine:a 1") == b"OK"
         nodes.run(lock(nodes))
-        assert before.is_closed()
+        before.send(packed("PING"))
+        nodes.has_closed_anonymous = before.is_closed()
+        nodes.disconnect()
         yield nodes
 
 
@@ -103,7 +105,8 @@ def test_the_right_to_write_reveals_no_value(nodes):
 def test_a_connection_ends_with_its_login(nodes):
     name, redis = logged_in(nodes)
     nodes.run(change(nodes, AlterUser(name, password=hash_password("another password", n=2))))
-    assert redis.is_closed()
+    redis.send(packed("PING"))
+    assert redis.is_closed() and nodes.has_closed_anonymous
 
 
 def test_connection_limits_of_the_user_and_of_the_node(nodes):
