@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from kvstore.local import cluster_files
+from kvstore.local import cluster, cluster_files
 
 
 def test_ports_are_different_and_can_be_listened_on() -> None:
@@ -16,6 +16,14 @@ def test_ports_are_different_and_can_be_listened_on() -> None:
 def test_a_port_in_use_is_not_free() -> None:
     with socket.create_server((cluster_files.HOST, 0)) as server:
         assert not cluster_files.is_free(server.getsockname()[1])
+
+
+def test_node_i_gets_the_redis_port_base_plus_i_if_all_are_free(monkeypatch):
+    nodes = [cluster_files.NodeRecord(f"n{i}", "z", f"h:740{i}", f"h:750{i}", f"h:760{i}") for i in (1, 2)]
+    for in_use in (0, 7302):
+        monkeypatch.setattr(cluster, "is_free", lambda port, in_use=in_use: port != in_use)
+        cluster._assign_redis_addresses(nodes, cluster_files.BasePorts().redis)
+        assert [node.redis == f"h:730{i}" for i, node in enumerate(nodes, 1)] == [not in_use] * 2
 
 
 def test_ports_in_use_are_skipped(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -96,7 +96,8 @@ async def test_an_address_without_a_client_port_is_refused(cluster, monkeypatch)
 def test_further_nodes_of_a_machine_take_the_next_ports(tmp_path):
     members = members_on([7401, 7601, 7501])
     config = config_of(members[0], members, tmp_path / "data")
-    first, _, third = configs_on_machine(config, 3)
+    first, _, third = configs_on_machine(replace(config, listen=replace(config.listen, redis="127.0.0.1:7301")), 3)
+    assert third.listen.redis == "127.0.0.1:7303"
     assert [line.peer[-4:] for line in third.cluster.nodes] == ["7601", "7602", "7603"]
     line = third.cluster.member("n1-3")
     assert (line.id, line.peer, third.listen.client) == ("n1-3", "127.0.0.1:7603", "127.0.0.1:7403")

@@ -135,7 +135,7 @@ class Database(AsyncSpace[bytes]):
             raise RedisError(f"TRYAGAIN nothing was written: {self.name} is not created yet: {error}") from None
         return await super()._route(deadline)
 
-    def begin_transaction(self, *settings: Any) -> AsyncTransaction[bytes]:  # type: ignore[override]
+    def begin_transaction(self, *settings: Any) -> AsyncTransaction[bytes]:
         return _CachingTransaction(self, self.name, b"", codecs.stored, begin_attempt(self, *settings))
 
     def _open_scan(self, what: Range, options: Options) -> ScanCursor:

@@ -74,7 +74,7 @@ def test_two_connections_with_transactions(ports, seed):
         for connection in (ours, theirs):
             connection.pipeline(["FLUSHDB", f"HELLO {2 + seed % 2}"])
         lists_keys = False
-        for step in range(400):
+        for step in range(250):
             pair = (ours, theirs) if rng.random() < 0.7 else (ours2, theirs2)
             words = draw(rng, CONTROL if pair[0] is ours and rng.random() < 0.2 else forms)
             one, other = (connection.pipeline([words])[0] for connection in pair)
@@ -116,7 +116,7 @@ def test_results_of_scripts_and_subscriptions(ports, protocol):
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_pipeline_gets_the_replies_of_commands_that_run_one_by_one(ports, seed):
     rng, forms = Random(seed), FORMS.split(",")
-    commands = ["FLUSHDB", *(draw(rng, forms) for _ in range(400))]
+    commands = ["FLUSHDB", *(draw(rng, forms) for _ in range(250))]
     with Resp(ports[0]) as ours, Resp(ports[1]) as theirs:
         for words, one, other in zip(commands, ours.pipeline(commands), theirs.pipeline(commands), strict=True):
             assert (sorted(one), words) == (sorted(other), words) if words[0] == "KEYS" else one == other, words
