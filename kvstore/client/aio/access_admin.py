@@ -140,7 +140,7 @@ class AsyncAccessAdmin:
     ) -> str:
         """Return a new token with the rights of a user; default: this client's. It cannot be read again later.
 
-        Users who have logged in with their password may create their own tokens.
+        After a login with their password, users may create their own tokens.
         """
         request = pb.ChangeAccessRequest(
             create_token=_message(pb.NewToken, user=user, ttl_ms=ttl_ms_of(ttl), note=note)

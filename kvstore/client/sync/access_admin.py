@@ -132,7 +132,7 @@ class AccessAdmin(Handle):
     ) -> str:
         """Return a new token with the rights of a user; default: this client's. It cannot be read again later.
 
-        Users who have logged in with their password may create their own tokens.
+        After a login with their password, users may create their own tokens.
         """
         return self._thread.run(self._inner.create_token(user, ttl=ttl, note=note, timeout=timeout))
 

@@ -21,7 +21,7 @@ from kvstore.server.access.authentication import host_of, parse_authorization
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.fairness import Share
 from kvstore.server.access.limits import Connection
-from kvstore.server.grpc_api.errors import Context, Handler, handle_errors
+from kvstore.server.grpc_api.errors import Context, Handler, handle_refusals
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.tls.origin import Origin
 
@@ -115,7 +115,7 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
 
     @asynccontextmanager
     async def _admit(self, needs: Needs | None, is_session: bool, context: Context) -> AsyncIterator[None]:
-        async with handle_errors(context):
+        async with handle_refusals(context, is_stream=is_session):
             origin = self._tls.origin_of_call(context)
             is_node = origin.is_node and needs is Needs.NODE_OR_LOGIN
             caller = self._gate.anonymous if is_node else await self._authenticate(context, origin, needs)

@@ -13,11 +13,12 @@ which says neither that the client is at fault nor that nothing was done. Stream
 from this project's clients, and their speed matters.
 """
 
+import asyncio
 import logging
 import re
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, Final, TypeAlias
 
@@ -36,6 +37,7 @@ Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any]"
 
 log = logging.getLogger("kvstore.server")
 
+FIRST_MESSAGE_S_MAX: Final = 0.5
 METADATA_KEY = "kvstore-failure-bin"
 DETAILS_KEY = "grpc-status-details-bin"
 UNAVAILABLE: Final = grpc.StatusCode.UNAVAILABLE
@@ -134,6 +136,21 @@ async def handle_errors(context: Context) -> AsyncIterator[None]:
     except Exception:
         log.exception("a call failed")
         await context.abort(grpc.StatusCode.INTERNAL, "internal error: see the node's log")
+
+
+@asynccontextmanager
+async def handle_refusals(context: Context, *, is_stream: bool) -> AsyncIterator[None]:
+    """Like `handle_errors`, before a call reaches its service. A stream of requests ends after its first message:
+    grpc.aio replaces the status by INTERNAL if a write of the client finds the call ended.
+    """
+    async with handle_errors(context):
+        try:
+            yield
+        except errors.KvError:
+            if is_stream:
+                with suppress(TimeoutError, DecodeError):
+                    await asyncio.wait_for(context.read(), FIRST_MESSAGE_S_MAX)
+            raise
 
 
 async def _abort(context: Context, error: errors.KvError, status: grpc.StatusCode) -> None:

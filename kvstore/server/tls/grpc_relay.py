@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import grpc
 
 from kvstore.core.errors import NotConnected, TlsError
-from kvstore.server.grpc_api.errors import Context, Handler, handle_errors
+from kvstore.server.grpc_api.errors import Context, Handler, handle_refusals
 from kvstore.server.tls.listener import LINGER_S, TlsListener, bind_all
 from kvstore.server.tls.origin import origin_of
 from kvstore.tls.certificates import HTTP2
@@ -66,25 +66,30 @@ class GrpcRelay(grpc.aio.ServerInterceptor):
             "stream" if each else "unary" for each in (handler.request_streaming, handler.response_streaming)
         )
         return cast(
-            Handler, handler._replace(**{kind: self._checked(getattr(handler, kind), handler_call_details.method)})
+            Handler,
+            handler._replace(
+                **{kind: self._checked(getattr(handler, kind), handler_call_details.method, handler.request_streaming)}
+            ),
         )
 
-    def _checked(self, serve: Callable[[Any, Context], Any], method: str) -> Callable[[Any, Context], Any]:
+    def _checked(
+        self, serve: Callable[[Any, Context], Any], method: str, is_stream: bool
+    ) -> Callable[[Any, Context], Any]:
         async def call(request: Any, context: Context) -> Any:
-            await self._check(context, method)
+            await self._check(context, method, is_stream)
             return await serve(request, context)
 
         async def stream(request: Any, context: Context) -> AsyncIterator[Any]:
-            await self._check(context, method)
+            await self._check(context, method, is_stream)
             async with aclosing(serve(request, context)) as replies:
                 async for reply in replies:
                     yield reply
 
         return stream if inspect.isasyncgenfunction(serve) else call
 
-    async def _check(self, context: Context, method: str) -> None:
+    async def _check(self, context: Context, method: str, is_stream: bool) -> None:
         origin = self.origins.get(context.peer())
-        async with handle_errors(context):
+        async with handle_refusals(context, is_stream=is_stream):
             if origin is None:
                 raise NotConnected("the connection is closed, or did not pass the client port; nothing was done")
             if not origin.is_encrypted and not self._tls.config.transitional:

@@ -4,6 +4,7 @@ import asyncio
 import logging
 from contextlib import AsyncExitStack, asynccontextmanager
 
+import grpc
 import pytest
 
 from kvstore import AsyncClient
@@ -16,7 +17,8 @@ from kvstore.server.access import authentication, passwords
 from kvstore.server.access.authentication import Credentials, parse_authorization
 from kvstore.server.access.root_password import RESET_FILE
 from kvstore.v1 import access_pb2 as pb
-from tests.server.real_nodes import InProcessCluster, running_cluster, until
+from kvstore.v1 import kv_pb2
+from tests.server.real_nodes import InProcessCluster, refused, running_cluster, until
 
 ROOT, ADA = "root:root-secret", "ada:ada-secret"
 QUICK = RaftConfig(election_timeout_ms_min=100, election_timeout_ms_max=200, heartbeat_ms=20)
@@ -243,3 +245,15 @@ async def test_an_offline_leader_logs_in_and_stores_no_password(tmp_path):
                 assert password == "wrong"
     stored = b"".join(file.read_bytes() for file in folder.rglob("*") if file.is_file())
     assert b"127.0.0.1" in stored and b"root-secret" not in stored
+
+
+async def test_a_refusal_waits_for_the_first_message_of_a_stream(tmp_path, monkeypatch):
+    """grpc.aio replaces the status by INTERNAL if a write finds the call ended."""
+    async with started(tmp_path) as (cluster, _):
+        monkeypatch.setattr("kvstore.server.grpc_api.errors.FIRST_MESSAGE_S_MAX", 60)
+        stream = cluster.kv().Session()
+        await asyncio.sleep(0.1)
+        assert not stream.done()
+        await stream.write(kv_pb2.SessionRequest())
+        async with refused(Unauthenticated, grpc.StatusCode.UNAUTHENTICATED):
+            await stream.read()
