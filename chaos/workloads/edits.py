@@ -18,6 +18,7 @@ from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, final_reads, read_back
+from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.core import typed_values
 
 COUNTERS: Final = ("n0", "n1")
@@ -54,7 +55,7 @@ class Edits(Workload):
         elif kind == "increment":
             await me.call(kind, key, 1, _result(me.db.increment(key)))
         else:
-            await me.call("increment", key, 1, _result(me.db.run_transaction(lambda tx: tx.increment(key), retries=2)))
+            await me.call("increment", key, 1, _result(me.db.run_transaction(_increment_with_other, key, retries=2)))
 
     async def finish(self, me: RecordingClient) -> None:
         await read_back(me, (*COUNTERS, MEMBERS), _read)
@@ -72,6 +73,12 @@ class Edits(Workload):
         expiries = {(each.key, _state_of(each)[1]) for each in _answered(history, "read")}
         changed = (f"{key} had {n} times of expiry" for key, n in Counter(key for key, _ in expiries).items() if n > 1)
         yield CheckResult(check="edits keep the expiry", verdict=verdict_of(tuple(changed)))
+
+
+async def _increment_with_other(tx: AsyncTransaction[bytes], key: str) -> int:
+    """Write another key first. If another group has it, the counter is locked until the decision."""
+    await tx.put(f"beside {key}", b"")
+    return await tx.increment(key)
 
 
 async def _result(response: Awaitable[Hashable]) -> CallResult:

@@ -35,7 +35,7 @@ _ROWS: Final = msgspec.msgpack.Decoder(KeptReply)
 class EditReplies:
     """The replies of one partition, by the stamps of their commands."""
 
-    __slots__ = ("_data", "_engine", "_flushing", "_queue", "_recent", "_rows_put", "_unconfirmed")
+    __slots__ = ("_data", "_engine", "_flushing", "_may_have_rows", "_queue", "_recent", "_rows_put", "_unconfirmed")
 
     def __init__(self, engine: Engine, data: int) -> None:
         self._engine, self._data = engine, data
@@ -44,7 +44,7 @@ class EditReplies:
         """For each client, a heap of the sequences and stamps of its recent replies."""
         self._flushing: dict[int, KeptReply] = {}
         self._queue: list[int] = []
-        self._rows_put = 0
+        self._rows_put, self._may_have_rows = 0, True
 
     def add(self, client: int, sequence: int, stamp: int, kept: KeptReply) -> None:
         self._recent[stamp] = kept
@@ -90,11 +90,16 @@ class EditReplies:
         return len(stamps)
 
     def end_flush(self) -> None:
-        self._flushing = {}
+        self._flushing, self._may_have_rows = {}, self._may_have_rows or bool(self._flushing)
 
     def sweep(self, batch: DiskBatch, stamp: int, rows_max: int) -> None:
         """Delete rows whose operations are forgotten at `stamp`: up to `rows_max`, and as many as were put since."""
-        start, end = table_range(EDIT_REPLY, self._data)[0], edit_reply_key(self._data, max(0, stamp - WINDOW_STAMPS))
-        for row, _ in islice(self._engine.scan(start, end), rows_max + self._rows_put):
+        if not self._may_have_rows:
+            return  # the usual case
+        oldest, count = edit_reply_key(self._data, max(0, stamp - WINDOW_STAMPS)), rows_max + self._rows_put
+        self._rows_put, self._may_have_rows = 0, False
+        for row, _ in islice(self._engine.scan(*table_range(EDIT_REPLY, self._data)), count):
+            self._may_have_rows = True
+            if row >= oldest:
+                break
             batch.delete(row)
-        self._rows_put = 0

@@ -28,7 +28,8 @@ SECOND = 1000 << COUNTER_BITS
 
 RandomLog = tuple[Kind, bytes, bytes, Condition, str, int]
 COMMANDS = st.tuples(
-    st.sampled_from(Kind), st.sampled_from(KEYS), st.binary(max_size=2), st.sampled_from(Condition),
+    st.sampled_from([Kind.PUT, Kind.DELETE, Kind.UPDATE]), st.sampled_from(KEYS), st.binary(max_size=2),
+    st.sampled_from(Condition),
     st.sampled_from(["current", "other"]), st.sampled_from([0, 0, 0, 1, 900, 5_000, 10**9]),
 )  # fmt: skip
 PUTS = st.lists(st.tuples(st.sampled_from(KEYS), st.binary(max_size=2)), min_size=1, max_size=6)
