@@ -405,5 +405,6 @@ async def find_route(runtime: "ClientRuntime", keyspace: str, deadline: float) -
         return runtime.cluster_map.route(keyspace)
     except UnknownKeyspace:
         await fetch_ring(runtime, deadline, latest=True)
-    runtime.cluster_map.check_visible(keyspace)
+    if denial := runtime.cluster_map.denial(keyspace):
+        raise denial
     return runtime.cluster_map.route(keyspace)

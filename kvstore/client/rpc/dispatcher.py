@@ -102,7 +102,8 @@ class RequestDispatcher:
         if batch.state is DONE:  # it failed while it was queued
             return
         if not batch.route.is_valid:
-            error = UnknownKeyspace(f"keyspace {batch.route.info.name!r} was dropped")
+            name = batch.route.info.name
+            error = self._cluster_map.denial(name) or UnknownKeyspace(f"keyspace {name!r} was dropped")
             self._loop.call_soon(self._fail, batch, as_unknown_outcome(error, batch.maybe_applied))
             return
         if batch.maybe_applied and self._clock() - batch.first_sent > OPERATION_ID_S:

@@ -329,13 +329,12 @@ class ClusterMap:
             raise UnknownKeyspace(f"there is no keyspace {name!r}; known: {format_names(self._ids)}", name=name)
         return found or self._use(ring_pb2.RingKeyspace.FromString(self._unused[name]))
 
-    def check_visible(self, name: str) -> None:
-        """Raise PermissionDenied if the ring lacks a keyspace because the user has no right in it."""
+    def denial(self, name: str) -> PermissionDenied | None:
+        """Return the error for a keyspace that the ring lacks because the user has no right in it."""
         only = self.restriction
-        if only is not None and name not in only.keyspaces and name not in self._ids:
-            raise PermissionDenied(
-                f"user {quoted(only.user)} needs a right in keyspace {quoted(name)}; nothing was done"
-            )
+        if only is None or name in only.keyspaces or name in self._ids:
+            return None
+        return PermissionDenied(f"user {quoted(only.user)} needs a right in keyspace {quoted(name)}; nothing was done")
 
     @property
     def names(self) -> list[str]:
