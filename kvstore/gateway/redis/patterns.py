@@ -5,6 +5,7 @@ from asyncio import sleep
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.gateway.redis.replies import RedisError
 
 PATTERN_BYTES_MAX: Final = 1024
@@ -59,7 +60,7 @@ def _class_of(members: bytes, is_negated: bool) -> bytes:
 
 
 def prefix_of(pattern: bytes) -> bytes:
-    """Return the bytes with which every match begins.
+    """Return bytes with which every match begins, short enough for a scan.
 
     >>> prefix_of(b"user:\\\\*:?*")
     b'user:*:'
@@ -69,4 +70,4 @@ def prefix_of(pattern: bytes) -> bytes:
         if token[3] is None or token[0] in (b"*", b"?"):
             break
         prefix += token[3]
-    return prefix
+    return prefix[: KEY_BYTES_MAX - 1]

@@ -59,6 +59,15 @@ def test_other_modes_refuse_by_name_what_they_cannot_keep(nodes, redis, mode):
     assert redis.pipeline(["GET a", "DEL a", "EXISTS a"]) == [b"2", 1, 0]
 
 
+def test_a_connection_outlives_a_dropped_keyspace(nodes, redis):
+    db = nodes.client()
+    db.create_keyspace("brief", partitions=1)
+    assert redis.pipeline(["SELECT brief", "SET a 1"]) == [b"OK", b"OK"]
+    db.drop_keyspace("brief")
+    wait_until(lambda: "no keyspace 'brief'" in str(redis("GET a")))
+    assert redis.pipeline(["SELECT 0", "SET a 1", "WAIT 1 0", ("KEYS", "a" * 600)]) == [b"OK", b"OK", 1, []]
+
+
 # ── pipelines ──
 
 

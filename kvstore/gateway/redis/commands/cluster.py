@@ -15,11 +15,12 @@ import msgspec
 
 from kvstore.client.options import Acks
 from kvstore.client.rpc.routing import Route
-from kvstore.core.errors import DeadlineExceeded, PreconditionFailed, Unavailable
+from kvstore.core.errors import DeadlineExceeded, PreconditionFailed, Unavailable, UnknownKeyspace
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.versions import Version
 from kvstore.gateway.redis.keys import Database
 from kvstore.gateway.redis.replies import OK, RedisError, Reply
+from kvstore.gateway.redis.session import Session
 from kvstore.gateway.redis.table import Call, Flag, command, integer_of
 from kvstore.node.config_schema import split_address
 from kvstore.node.requests import AdminResult, StatusRequest
@@ -196,13 +197,26 @@ async def _disks_of(call: Call, database: Database, wanted: int, deadline: float
     return known
 
 
+async def _written_databases(session: Session) -> list[Database]:
+    """Return those that the connection has written to, unless they were dropped since."""
+    found = []
+    for name in [name for name, keys in session.written.items() if keys]:
+        database = await session.database_named(name)
+        try:
+            await database.route()
+            found.append(database)
+        except UnknownKeyspace:
+            database.written.clear()
+    return found
+
+
 @command("WAIT", Flag.NOT_NESTED)
 async def wait(call: Call, replicas: bytes, timeout: bytes) -> Reply:
     wanted, timeout_ms = integer_of(replicas), integer_of(timeout, "ERR timeout is not an integer or out of range")
     if timeout_ms < 0:
         raise RedisError("ERR timeout is negative")
     deadline = monotonic() + timeout_ms / 1000 if timeout_ms else inf
-    databases = [await call.session.database_named(name) for name, keys in call.session.written.items() if keys]
+    databases = await _written_databases(call.session)
     return min([await _disks_of(call, each, wanted + 1, deadline) for each in databases or [call.keys.database]]) - 1
 
 
