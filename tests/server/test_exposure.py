@@ -1,5 +1,7 @@
 """Listeners beyond loopback need TLS and users. No test here opens a listener."""
 
+import asyncio
+import os
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -10,6 +12,7 @@ from kvstore.core.access.actions import AddUser, SetEnabled
 from kvstore.core.errors import ConfigError
 from kvstore.node.cluster_requests import AccessRequest
 from kvstore.node.config import AuthConfig, ListenConfig, config_from
+from kvstore.server import main
 from kvstore.server.access.passwords import hash_password
 from kvstore.server.exposure import check_new_node, is_loopback
 from kvstore.server.main import open_runtime
@@ -74,6 +77,17 @@ def test_a_new_node_needs_both_or_insecure(exposed, authority):
     ):
         with pytest.raises(ConfigError, match=missing):
             check_new_node(replace(exposed, **parts))
+
+
+async def test_the_node_itself_refuses_before_it_opens_a_port(local, exposed, monkeypatch):
+    monkeypatch.setattr(main.Listeners, "open", lambda _: pytest.fail("the listeners were opened"))
+    with pytest.raises(ConfigError, match="beyond loopback"):
+        await main._serve_once(exposed, exposed.listen, None, asyncio.Event())
+    assert not os.path.lexists(exposed.node.data)  # noqa: ASYNC240
+    async with started(local):
+        pass
+    with pytest.raises(ConfigError, match="beyond loopback"):
+        await main._serve_once(exposed, exposed.listen, None, asyncio.Event())
 
 
 async def test_a_cluster_that_began_on_loopback_is_checked_when_it_leaves_it(local, exposed, authority):

@@ -36,6 +36,19 @@ def test_the_shown_configuration_is_valid(kvstore: CommandLine, tmp_path: Path) 
     assert json.loads(kvstore("node", "show-config", str(file), "-o", "json").out)["raft"] == before["raft"]
 
 
+def test_insecure_is_shown_only_if_it_is_set(kvstore, tmp_path, monkeypatch):
+    shown, file = kvstore("node", "show-config").text.replace("127.0.0.1", "10.0.0.1"), tmp_path / "n1.toml"
+    assert "insecure" not in shown
+    file.write_text(shown)
+    assert "is beyond loopback" in kvstore("node", "check-config", str(file)).err
+    with monkeypatch.context() as patched:
+        patched.setenv("KVSTORE_NODE_INSECURE", "true")
+        assert "is valid" in kvstore("node", "check-config", str(file)).text
+    file.write_text(f"insecure = true\n{shown}")
+    assert "is valid" in kvstore("node", "check-config", str(file)).text
+    assert parse_config(kvstore("node", "show-config", str(file)).text, "shown").insecure
+
+
 def test_a_wrong_configuration_names_file_key_and_form(kvstore: CommandLine, tmp_path: Path) -> None:
     file = tmp_path / "n1.toml"
     file.write_text(kvstore("node", "show-config").text.replace("heartbeat_ms = 100", 'heartbeat_ms = "often"'))
