@@ -40,13 +40,14 @@ RAW: Final = "application/octet-stream"
 JSON_FORM: Final = "application/vnd.kvstore+json"
 """A body of the type `application/json` is a value like any other, so the JSON form has a type of its own."""
 ANY: Final = "*"
-_TAG: Final = r'(?:W/)?"[!#-~]*"'
+_TAG: Final = r'(?:(?:W/)?"[!#-~]*"|[A-Za-z0-9_-]+)'
+"""The quotes are optional, because they are awkward in a shell."""
 Tags = Annotated[
     str,
     Meta(
         pattern=f"^([*]|{_TAG}( *, *{_TAG})*)$",
         examples=[ANY],
-        description='It takes versions in quotes, as in the header ETag: "VERSION"; or * for any version.',
+        description="It takes versions as in the header ETag, separated by commas; or * for any version.",
     ),
 ]
 
@@ -112,7 +113,7 @@ class Conditions(NamedTuple):
 
 def _tags_of(request: Request, name: str) -> tuple[str, ...]:
     text = request.headers.get(name, "")
-    return (ANY,) if text == ANY else tuple(re.findall(_TAG, text))
+    return (ANY,) if text == ANY else tuple(tag if '"' in tag else f'"{tag}"' for tag in re.findall(_TAG, text))
 
 
 def _is_among(record: records.Record[bytes], tags: tuple[str, ...]) -> bool:

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import re
 from datetime import UTC, datetime
 from io import BytesIO
 
@@ -64,7 +65,8 @@ async def test_a_ttl_is_shown_as_an_expiry(api):
         ("If-Match", '"other"', 412, 412),
         ("If-Match", '""', 412, 412),
         ("If-Match", "*", 200, 412),
-        ("If-Match", "unquoted", 400, 400),
+        ("If-Match", "BARE", 200, 412),
+        ("If-Match", '"open', 400, 400),
         ("If-Match", "", 400, 400),
         ("If-None-Match", "*", 412, 200),
         ("If-None-Match", "OLD, W/NEW", 412, 200),
@@ -73,7 +75,8 @@ async def test_a_ttl_is_shown_as_an_expiry(api):
 )
 async def test_conditions_of_writes(api, method, header, tags, if_present, if_absent):
     old, new = [(await api.put("default/keys/c", b"before")).headers["ETag"] for _ in range(2)]
-    headers = {header: tags.replace("OLD", old, 1).replace("NEW", new, 1) if "OLD" in tags or "NEW" in tags else tags}
+    versions = {"OLD": old, "NEW": new, "BARE": new.strip('"')}
+    headers = {header: re.sub("|".join(versions), lambda word: versions[word[0]], tags)}
     for before, status in ((b"before", if_present), (None, if_absent)):
         answer = await api.send(method, "default/keys/c", b"after" if method == "PUT" else None, headers=headers)
         assert answer.status == status

@@ -20,6 +20,9 @@ CONFIG = """
 [checks.positive_data_acceptance]
 # A schema cannot say which versions exist, or what the mode of a keyspace allows.
 expected-statuses = ["2XX", "304", "404", "409", "410", "412", "422"]
+
+[parameters]
+"query.timeout" = "30s"  # with a tiny one, 504 is the right answer
 """
 OF_KEYS = r"^/v1/keyspaces/\{keyspace\}/"
 
@@ -44,7 +47,7 @@ def check(cluster, folder, config, *options):
 def test_the_routes_of_keys(cluster, tmp_path, mode):
     with kvstore.Client(cluster.url) as db:
         db.create_keyspace(mode, mode=mode, partitions=2)
-    config = f'{CONFIG}\n[parameters]\n"path.keyspace" = "{mode}"\n'
+    config = f'{CONFIG}"path.keyspace" = "{mode}"\n'
     check(cluster, tmp_path, config, "--include-path-regex", OF_KEYS, "--exclude-operation-id", "watch_keys")
 
 
