@@ -42,8 +42,9 @@ DEFAULT_HEADERS: Final = {
 _HEAD_END: Final = re.compile(rb"\n\r?\n")
 _API_REQUEST: Final = re.compile(rb"[A-Z]+ /v1/")
 _ORIGIN_IN_TARGET: Final = re.compile(r"\Ahttps?://[^/?]*")
+_BEFORE_END: Final = (h11.IDLE, h11.SEND_BODY, h11.ERROR)
+"""The states of a client whose request was not parsed to its end."""
 _WITHOUT_BODY: Final = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED)
-_REQUEST_ENDED: Final = (h11.DONE, h11.MIGHT_SWITCH_PROTOCOL)  # the offer of another protocol is ignored
 
 
 @dataclass(slots=True, kw_only=True)
@@ -222,7 +223,7 @@ class HttpConnection:
             headers["Content-Type"] = response.content_type
             if isinstance(response.body, bytes):
                 headers["Content-Length"] = str(len(response.body))
-        leaves_input = self._parser.their_state not in _REQUEST_ENDED or not isinstance(response.body, bytes)
+        leaves_input = self._parser.their_state in _BEFORE_END or not isinstance(response.body, bytes)
         if leaves_input or isinstance(self._slot, Overloaded):
             headers["Connection"] = "close"
         return h11.Response(status_code=response.status, headers=list(headers.items()), reason=response.status.phrase)

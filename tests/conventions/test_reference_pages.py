@@ -8,10 +8,12 @@ from kvstore.cli.entry_point import make_registry
 from kvstore.cli.registry import Availability
 from kvstore.core import errors, limits
 from kvstore.core.transaction_messages import DURATION_MS_MAX, OPERATIONS_MAX
+from kvstore.gateway.http.schema import ITEMS_MAX
 from kvstore.node import config
 from kvstore.node.open_requests import OPERATIONS_PER_BATCH_MAX
 from kvstore.placement.keyspaces import REPLICAS_MAX
 from kvstore.replication.leaderless.settings import SIBLINGS_MAX
+from kvstore.server.http_connection import HEAD_BYTES_MAX, WAIT_S_MAX
 
 DOCS = Path(__file__).parents[2] / "docs"
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
@@ -22,6 +24,8 @@ SIZES = {
     "key": [f"{limits.KEY_BYTES_MAX} bytes"],
     "value": [f"{limits.VALUE_BYTES_DEFAULT // MIB} MiB", f"{limits.VALUE_BYTES_MAX // MIB} MiB"],
     "one request": [REQUEST],
+    "an HTTP request": [f"{HEAD_BYTES_MAX // KIB} KiB", f"{ITEMS_MAX:,}", REQUEST, f"{WAIT_S_MAX:.0f} seconds"],
+    "large HTTP bodies in a node's memory": [f"{config.LimitsConfig().queue_bytes_max // MIB} MiB"],
     "element of a set, register in a map": [f"{limits.ELEMENT_BYTES_MAX // KIB} KiB"],
     "siblings of a key": [f"{SIBLINGS_MAX}", f"{limits.RECORD_BYTES_MAX // MIB} MiB"],
     "partitions in mode `leader`": [f"{limits.PARTITIONS_MAX:,}", f"{limits.SHARED_PARTITIONS_MAX:,}"],

@@ -40,6 +40,7 @@ class WatchQuery(Input):
     prefix: BytesInUrl = ""
     since: Token | None = None
     snapshot: bool = False
+    expirations: bool = False
 
 
 async def watch_keys(call: Call, keyspace: KeyspaceName, query: WatchQuery) -> Response:
@@ -47,12 +48,14 @@ async def watch_keys(call: Call, keyspace: KeyspaceName, query: WatchQuery) -> R
 
     The events `put`, `delete`, `conflict` and `snapshot` have a record as their data. `progress`, `lagging` and
     `compacted` concern the watch itself. `problem` is the last event after an error. `since` or Last-Event-ID continue
-    after the event with that id. `snapshot` begins with all existing keys.
+    after the event with that id. `snapshot` begins with all existing keys. `expirations` adds the event `expire`.
     """
     key, prefix = None if query.key is None else bytes_of(query.key), bytes_of(query.prefix)
     since = call.request.headers.get("last-event-id") or query.since
     space = call.client.keyspace(keyspace)
-    watch = space.watch(key, prefix=prefix, since=since, snapshot=query.snapshot, progress=CHECK_S)
+    watch = space.watch(
+        key, prefix=prefix, since=since, snapshot=query.snapshot, progress=CHECK_S, expirations=query.expirations
+    )
     call.caller.require(Right.READ, keyspace, key or prefix)
     await watch.begin()
     events = _events(call, keyspace, key or prefix, watch)

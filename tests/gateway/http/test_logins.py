@@ -1,7 +1,10 @@
 """The HTTP port of a cluster with TLS and users."""
 
+import logging
+import os
 import ssl
 from base64 import b64encode
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
@@ -9,10 +12,12 @@ import pytest_asyncio
 
 from kvstore.core.access.actions import AddToken, AlterRole, DeleteToken
 from kvstore.core.access.state import Token
+from kvstore.core.access.tokens import RANDOM_BYTES, format_token, token_id
 from kvstore.gateway.http import watch
 from kvstore.gateway.http.api import API_ROUTES
+from kvstore.gateway.http.routing import Call
 from kvstore.server.access import authentication
-from kvstore.server.access.passwords import hash_token, new_token, token_id
+from kvstore.server.access.passwords import hash_token
 from tests.gateway.http.api_client import Api
 from tests.server.access.locked_cluster import MODES, PASSWORD, SECRET, add_user, change, locked_cluster, may
 from tests.server.real_nodes import until
@@ -41,7 +46,7 @@ def basic(name, password=PASSWORD):
 
 
 async def bearer(api, name):
-    token = new_token()
+    token = format_token(os.urandom(RANDOM_BYTES))
     await change(api.cluster, AddToken(token_id(token), Token(user=name, digest=hash_token(token), created_ms=0)))
     return {"Authorization": f"Bearer {token}"}
 
@@ -125,6 +130,16 @@ async def test_a_watch_ends_with_its_right_or_its_login(api, monkeypatch, code):
         assert await next_event() is None
 
 
+async def test_a_slow_watch_drops_the_events_that_wait_when_its_right_is_taken_away(api):
+    await api.db.keyspace("leader").put_many({f"slow:{i}": bytes(watch.PIECE_BYTES) for i in range(2)})
+    user = await add_user(api.cluster, *may("r"))
+    call = Call(SimpleNamespace(headers={}), api.cluster.one, await user.caller(), await user.client())
+    pieces = (await watch.watch_keys(call, "leader", watch.WatchQuery(prefix="slow:", snapshot=True))).body
+    assert b"progress" in await anext(pieces) and b"slow:0" in await anext(pieces)
+    await change(api.cluster, AlterRole(user.name, revoke=may("r")))
+    assert [piece.partition(b"\n")[0] async for piece in pieces] == [b"event: problem"]
+
+
 async def test_connections_are_limited_for_users_and_nodes_but_health_checks_pass(api, monkeypatch):
     connections, login = (
         api.cluster.one.gate.connections,
@@ -138,6 +153,13 @@ async def test_connections_are_limited_for_users_and_nodes_but_health_checks_pas
     monkeypatch.setattr(connections, "_connections_max", 0)
     assert "limits.connections_max" in (await api.get("leader", headers=login)).json["detail"]
     assert (await api.get("/healthz")).status == 200
+
+
+async def test_administration_is_audited_with_user_and_address(api, monkeypatch, caplog):
+    monkeypatch.setattr(logging.getLogger("kvstore"), "propagate", True)
+    assert (await api.put("audited", json={"partitions": 1}, headers=basic("root"))).status == 201
+    (line,) = (line for line in caplog.messages if "user=root" in line)
+    assert "audited" in line and "127.0.0.1:" in line and PASSWORD not in caplog.text
 
 
 async def test_a_user_beyond_its_rate_learns_when_to_come_back(api):

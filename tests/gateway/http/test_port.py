@@ -9,8 +9,8 @@ import pytest
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core import errors
 from kvstore.server import http_connection
-from tests.gateway.http.api_client import ALLOWED_ORIGIN
-from tests.server.real_nodes import until
+from tests.gateway.http.api_client import ALLOWED_ORIGIN, api_of
+from tests.server.real_nodes import running_cluster, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 PUT = b"PUT /v1/keyspaces/default/keys/%s HTTP/1.1\r\nHost: localhost\r\n"
@@ -120,6 +120,16 @@ async def test_a_bug_is_logged_and_its_write_is_indefinite(api, monkeypatch, cap
     assert (answer.status, answer.json["maybe_applied"]) == (500, True)
     assert "ZeroDivisionError" in caplog.text
     assert b'kvstore_http_request_seconds_count{method="PUT",status="500"} 1.0' in (await api.get("/metrics")).body
+
+
+async def test_a_node_that_stops_refuses_requests_and_ends_its_watches(tmp_path):
+    async with running_cluster(tmp_path, 1) as cluster, api_of(cluster) as api, api.socket() as (reader, writer):
+        writer.write(b"GET /v1/keyspaces/default/watch HTTP/1.1\r\n\r\n")
+        await reader.readuntil(b"event: progress")
+        await cluster.listeners["n1"].drain(0)
+        assert (await api.put("default/keys/late", b"v")).problem == (503, "NotReady")
+        await cluster.stop("n1")
+        assert b"event: put" not in await reader.read()
 
 
 # ── browsers ──

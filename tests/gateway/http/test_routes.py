@@ -8,6 +8,7 @@ from io import BytesIO
 
 import pytest
 
+from kvstore.client.aio.space import AsyncSpace
 from kvstore.gateway.http import ranges, watch
 from kvstore.gateway.http.api import API_ROUTES
 from kvstore.gateway.http.keys import JSON_FORM
@@ -86,11 +87,22 @@ async def test_conditions_of_writes(api, method, header, tags, if_present, if_ab
         await api.db.delete("c")
 
 
-@pytest.mark.parametrize("more_tags", ["", ', "other"'])
-async def test_one_of_concurrent_conditional_writes_succeeds(api, more_tags):
-    headers = {"If-Match": (await api.put("default/keys/race", b"0")).headers["ETag"] + more_tags}
+async def test_one_of_concurrent_conditional_writes_succeeds(api):
+    headers = {"If-Match": (await api.put("default/keys/race", b"0")).headers["ETag"]}
     answers = await asyncio.gather(*(api.put("default/keys/race", b"%d" % i, headers=headers) for i in range(8)))
     assert sorted(answer.status for answer in answers) == [200] + [412] * 7
+
+
+async def test_a_condition_that_needs_a_read_notices_a_write_after_it(api, monkeypatch):
+    async def read_and_overwrite(space, key):
+        monkeypatch.undo()
+        record = await space.read(key)
+        await api.db.put(key, b"concurrent")
+        return record
+
+    headers = {"If-Match": (await api.put("default/keys/race", b"0")).headers["ETag"] + ', "other"'}
+    monkeypatch.setattr(AsyncSpace, "read", read_and_overwrite)
+    assert (await api.put("default/keys/race", b"1", headers=headers)).json["current"]["value"] == "concurrent"
 
 
 async def test_conditional_and_old_reads(api):
@@ -329,6 +341,12 @@ async def test_a_watch_has_a_snapshot_keeps_alive_and_ends_with_a_problem(api, m
             pass
         assert event["data"]["code"] == "UnknownKeyspace"
         assert await next_event() is None
+
+
+async def test_a_watch_may_include_expirations(api):
+    async with api.watch("default/watch?key=brief&expirations=true") as next_event:
+        await api.put("default/keys/brief?ttl=10ms", b"v")
+        assert [(await next_event())["event"] for _ in range(3)] == ["progress", "put", "expire"]
 
 
 async def test_a_watch_ends_when_its_client_disconnects(api):
