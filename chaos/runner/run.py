@@ -93,6 +93,8 @@ class Run:
             clients.push_async_callback(self.observer.close)
             reader, *others = [await caller(READER, number) for number in range(workload.config.readers)]
             await self.observer.create_keyspace(keyspace, mode=mode, if_absent=True, **workload.settings)
+            for idle in (reader, *others):
+                await idle.db.info()  # connects: the nodes of its URL may all have left at the end
             await workload.begin(reader)
             background_clients = [
                 await caller(f"w{number}", number) for number in range(1, workload.background_clients + 1)
