@@ -1,17 +1,19 @@
 """Counts the keys, bytes and conflicts of the keyspaces that open pages show, one at a time in the background.
 
 Nodes keep no counts. A scan with the client of the user gives exact ones for small keyspaces. For larger ones, the
-rows of one partition on this node show the size of the others, because keys are hashed.
+rows of a few partitions on this node show the size of the others, because keys are hashed.
 """
 
 import asyncio
 import time
 from collections.abc import Iterable
+from itertools import islice
 from typing import Final, Literal, NamedTuple
 
 import msgspec
 
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.errors import KvError
 from kvstore.core.ids import KeyspaceId
 from kvstore.core.rights import KeyRange
@@ -22,10 +24,14 @@ from kvstore.server.runtime import NodeRuntime
 from kvstore.storage.keys import VALUE
 
 ALL_KEYS: Final[tuple[KeyRange, ...]] = ((b"", b""),)
-SCANNED_KEYS_MAX: Final = 10_000
-SCANNED_KEYS_MAX_WITH_SIBLINGS: Final = 50_000
+SCANNED_KEYS_MAX: Final = 5_000
+SEARCHED_KEYS_MAX: Final = 10_000
+"""In the place of SCANNED_KEYS_MAX, where keys may have siblings."""
 SCANNED_BYTES_MAX: Final = 16 << 20
+SAMPLED_PARTITIONS_MAX: Final = 16
 SAMPLED_ROWS_MAX: Final = 1_000_000
+SAMPLED_BYTES_MAX: Final = 256 << 20
+SLICE_PAUSE_S: Final = 0.002
 SLICE_KEYS: Final = 250
 PAGE_TIMEOUT_S: Final = 2.0
 FRESH_S: Final = 1.5
@@ -45,9 +51,11 @@ class KeyCount(msgspec.Struct, frozen=True):
     keys: int
     bytes: int
     precision: Literal["exact", "about", "at least"]
-    conflicts: int
-    """Keys with siblings, among the `scanned` first keys."""
-    scanned: int
+    conflicts: int = 0
+    """Keys with siblings, among those that were scanned."""
+
+
+NO_KEYS: Final = KeyCount(0, 0, "about")
 
 
 class Subject(NamedTuple):
@@ -113,45 +121,45 @@ class KeyCounter:
         keyspace = self._runtime.node.groups.metadata.keyspaces.by_id(subject.keyspace)
         if keyspace is None:
             return None
-        count = await _scan(client, keyspace, subject.ranges)
-        if count.precision != "exact" and subject.ranges == ALL_KEYS:
-            return await self._estimate(keyspace, count)
-        return count
+        estimate = await self._estimate(keyspace) if subject.ranges == ALL_KEYS else NO_KEYS
+        if keeps_siblings(keyspace):
+            limit = SEARCHED_KEYS_MAX
+        else:  # a short scan shows whether the many rows are only tombstones
+            limit = SCANNED_KEYS_MAX // 10 if estimate.keys > SCANNED_KEYS_MAX else SCANNED_KEYS_MAX
+        count = await _scan(client.keyspace(keyspace.name), subject.ranges, limit)
+        if count.precision == "exact" or estimate.keys < count.keys:
+            return count
+        return msgspec.structs.replace(estimate, conflicts=count.conflicts)
 
-    async def _estimate(self, keyspace: Keyspace, scanned: KeyCount) -> KeyCount:
+    async def _estimate(self, keyspace: Keyspace) -> KeyCount:
         """Extrapolate from the rows on this node's disk. They include tombstones, and lack the latest writes."""
-        node, rows, size, measured = self._runtime.node, 0, 0, 0
-        for partition in keyspace.partitions:
-            if rows < SCANNED_KEYS_MAX and (data := data_of(node.groups, partition.group)) is not None:
-                measured += 1
-                for more_rows, more_bytes in measure_rows(node.engine, VALUE, data):
-                    rows, size = rows + more_rows, size + more_bytes
-                    await asyncio.sleep(0.002)
-                    if rows >= SAMPLED_ROWS_MAX or size >= 16 * SCANNED_BYTES_MAX or self._runtime.ended.done():
-                        return _extrapolated(scanned, rows, size, len(keyspace.partitions) / measured, "at least")
-        return _extrapolated(scanned, rows, size, len(keyspace.partitions) / max(1, measured), "about")
+        node, rows, size, estimate = self._runtime.node, 0, 0, NO_KEYS
+        found = (data_of(node.groups, partition.group) for partition in keyspace.partitions)
+        for measured, data in enumerate(
+            islice((data for data in found if data is not None), SAMPLED_PARTITIONS_MAX), 1
+        ):
+            factor = len(keyspace.partitions) / measured
+            for more_rows, more_bytes in measure_rows(node.engine, VALUE, data):
+                rows, size = rows + more_rows, size + more_bytes
+                await asyncio.sleep(SLICE_PAUSE_S if more_rows else 0)
+                if rows >= SAMPLED_ROWS_MAX or size >= SAMPLED_BYTES_MAX:
+                    return KeyCount(round(rows * factor), round(size * factor), "at least")
+            estimate = KeyCount(round(rows * factor), round(size * factor), "about")
+            if rows >= SCANNED_KEYS_MAX:
+                break
+        return estimate
 
 
-def _extrapolated(
-    scanned: KeyCount, rows: int, size: int, factor: float, precision: Literal["about", "at least"]
-) -> KeyCount:
-    if rows * factor < scanned.keys:
-        return scanned
-    return msgspec.structs.replace(scanned, keys=round(rows * factor), bytes=round(size * factor), precision=precision)
-
-
-async def _scan(client: AsyncClient, keyspace: Keyspace, ranges: Iterable[KeyRange]) -> KeyCount:
+async def _scan(space: AsyncSpace[bytes], ranges: Iterable[KeyRange], limit: int) -> KeyCount:
     """Read the first keys of the ranges."""
-    limit = SCANNED_KEYS_MAX_WITH_SIBLINGS if keeps_siblings(keyspace) else SCANNED_KEYS_MAX
     keys = size = conflicts = 0
-    space = client.keyspace(keyspace.name)
     for start, end in ranges:
         async for record in space.scan_records(start=start, end=end, limit=limit + 1 - keys, timeout=PAGE_TIMEOUT_S):
             if keys >= limit or size >= SCANNED_BYTES_MAX:
-                return KeyCount(keys, size, "at least", conflicts, keys)
+                return KeyCount(keys, size, "at least", conflicts)
             values = [each.value for each in record.concurrent] or [record.content or b""]
             keys, size = keys + 1, size + len(record.key) + sum(map(len, values))
             conflicts += len(values) > 1
             if keys % SLICE_KEYS == 0:
                 await asyncio.sleep(0)
-    return KeyCount(keys, size, "exact", conflicts, keys)
+    return KeyCount(keys, size, "exact", conflicts)

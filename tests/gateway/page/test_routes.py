@@ -113,8 +113,11 @@ async def test_keyspaces_are_counted_searched_and_paged(api, monkeypatch):
 
 async def test_a_large_keyspace_is_estimated(api, monkeypatch):
     monkeypatch.setattr(key_counter, "SCANNED_KEYS_MAX", 20)
-    row = await polled(api, "/page/keyspaces/users", lambda row: row["count"] and row["count"]["precision"] == "about")
-    assert row["count"]["scanned"] == 20 < row["count"]["keys"] < 300
+
+    def is_estimated(row):
+        return row["count"] and row["count"]["precision"] == "about" and row["count"]["keys"] > 150
+
+    assert (await polled(api, "/page/keyspaces/users", is_estimated))["count"]["keys"] < 250
 
 
 async def test_the_overview_explains_a_lost_node_and_a_lost_majority(api, monkeypatch):
