@@ -12,6 +12,7 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 
+from kvstore.client import codecs
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.errors import KvError
@@ -126,7 +127,7 @@ class KeyCounter:
             limit = SEARCHED_KEYS_MAX
         else:  # a short scan shows whether the many rows are only tombstones
             limit = SCANNED_KEYS_MAX // 10 if estimate.keys > SCANNED_KEYS_MAX else SCANNED_KEYS_MAX
-        count = await _scan(client.keyspace(keyspace.name), subject.ranges, limit)
+        count = await _scan(client.keyspace(keyspace.name).space(codec=codecs.stored), subject.ranges, limit)
         if count.precision == "exact" or estimate.keys < count.keys:
             return count
         return msgspec.structs.replace(estimate, conflicts=count.conflicts)

@@ -11,9 +11,11 @@ from typing import Annotated, Final
 
 import msgspec
 
+from kvstore.client import codecs
 from kvstore.core.rights import Right
+from kvstore.core.typed_values import ValueType, to_plain_value, type_of
 from kvstore.gateway.http.routing import Call, Route
-from kvstore.gateway.http.schema import Input, KeyspaceName
+from kvstore.gateway.http.schema import Data, Input, KeyspaceName, Record, bytes_of
 from kvstore.gateway.page.keyspaces import KeyspaceList, KeyspaceRow, KeyspaceSource
 from kvstore.gateway.page.overview import OverviewSource
 from kvstore.node.config_schema import split_address
@@ -130,10 +132,29 @@ async def get_keyspace(call: Call, keyspace: KeyspaceName) -> KeyspaceRow:
     return await _sources_of(call.runtime).keyspaces.describe(call.caller, call.client, keyspace)
 
 
+class Key(Input):
+    key: Data
+
+
+class OpenedKey(msgspec.Struct, frozen=True):
+    """A record with the type of its value. Only a string can be saved again: the other types are rendered as JSON."""
+
+    record: Record
+    type: ValueType
+
+
+async def open_key(call: Call, keyspace: KeyspaceName, body: Key) -> OpenedKey:
+    stored = await call.client.keyspace(keyspace).space(codec=codecs.stored).read(bytes_of(body.key))
+    types = (type_of(each.value) for each in stored.siblings)
+    record = Record.of(stored.decoded(to_plain_value, stored.key))
+    return OpenedKey(record, next((each for each in types if each != "string"), "string"))
+
+
 ROUTES: Final = (
     Route("GET", "/", get_index, public=True),
     Route("GET", "/page/static/{name}", get_file, public=True),
     Route("GET", "/page/overview", get_overview),
     Route("GET", "/page/keyspaces", list_keyspaces),
     Route("GET", "/page/keyspaces/{keyspace}", get_keyspace),
+    Route("POST", "/page/keyspaces/{keyspace}/open", open_key, only_reads=True),
 )

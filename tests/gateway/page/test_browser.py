@@ -8,6 +8,7 @@ import pytest
 from playwright.sync_api import expect
 
 from kvstore.client.sync.client import Client
+from kvstore.core.edits import SetFields
 from kvstore.core.errors import SiblingsExceeded
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.cluster_files import Topology
@@ -173,6 +174,14 @@ def test_values_are_never_damaged(new_tab, db, tmp_path):
         db.delete(f"v:{name}")
 
 
+def test_a_hash_is_not_saved_as_a_string(new_tab, db):
+    db.edit("profile", SetFields({b"name": b"Ada"}))
+    tab = new_tab("keys/default")
+    tab.press("profile")
+    tab.sees("Hash, as JSON")
+    expect(tab.dialog.get_by_role("button")).to_have_text(["Download", "Delete", "Close"])
+
+
 @pytest.mark.parametrize("viewport", [DESKTOP, PHONE], ids=["desktop", "phone"])
 def test_any_key_is_shown_as_text_and_can_be_edited(new_tab, db, viewport):
     db.create_keyspace("odd", partitions=1)
@@ -244,16 +253,78 @@ def test_failures_are_explained_and_the_page_recovers(new_tab, cluster, db):
 def test_moves_are_shown(new_tab, cluster, db):
     db.create_keyspace("moving", replicas=1, partitions=1)
     where = db.keyspace("moving").where("k")
-    target = "n3" if where.leader != "n3" else "n2"
+    source = where.replicas[0].id
+    target = "n3" if source != "n3" else "n2"
     tab = new_tab()
     tab.sees("All 3 nodes are up")
-    cluster.pause(target)
+    cluster.kill(target)
     try:
-        with Client(f"kv://{cluster.node('n1').client}", timeout=60) as direct:
-            direct.cluster.move(where.group, [where.leader, target])
+        tab.sees(f"{target} is down")
+        db.cluster.move(where.group, [source, target])
         tab.sees(f"→ {target}")
-        tab.sees(f"moves from {where.leader} to")
+        tab.sees(f"moves from {source} to")
         tab.look("moves")
     finally:
-        cluster.resume(target)
+        cluster.start(target)
     tab.sees("has ended")
+
+
+def test_a_node_that_cannot_start_gives_the_reason(new_tab, tmp_path):
+    with ProcessCluster.create(Topology.plain(2, name="new"), folder=tmp_path) as two:
+        tab = new_tab(of=two)
+        tab.sees("two nodes tolerates no failure")
+        two.kill("n1", "n2")
+        two.wipe("n1")
+        two.start("n1", wait=False)
+        tab.sees("This node is not ready: waiting for the founding")
+
+
+def test_login_and_rights(new_tab, tmp_path):
+    with ProcessCluster.create(Topology.plain(1, name="locked"), folder=tmp_path) as one, Client(one.url) as db:
+        fill_shop(db)
+        db.access.add_role("support")
+        db.access.grant("support", "read", "users", "user:001")
+        db.access.grant("support", "read", "users", "user:12")
+        db.access.grant("support", "write", "users", "user:0010")
+        db.access.add_user("root", "pässword of root", roles=["root"])
+        db.access.add_user("sam", "password of sam", roles=["support"])
+        token = db.access.create_token("root")
+        tab = new_tab(of=one)
+        tab.sees("The node is up")
+        db.access.enable()
+        tab.sees("This cluster requires a password")
+        assert "users" not in tab.page.locator("main").text_content()
+
+        def log_in(user, secret):
+            tab.fill("User", user)
+            tab.fill("Password or token", secret)
+            tab.page.keyboard.press("Enter")
+
+        log_in("sam", "wrong")
+        expect(tab.page.locator("#login-error")).not_to_be_empty()
+        tab.look("login")
+        log_in("sam", "password of sam")
+        expect(tab.page.get_by_role("row", name="users")).to_contain_text("59")
+        assert "carts" not in tab.page.content() and "password of" not in tab.page.evaluate(
+            "JSON.stringify(sessionStorage)"
+        )
+        tab.look("restricted")
+        tab.page.get_by_role("link", name="users").click()
+        tab.sees("user:1214")
+        for key, may_write in (("user:0011", 0), ("user:0010", 1)):
+            tab.press(key)
+            tab.sees("Download")
+            expect(tab.dialog.get_by_role("button", name="Save")).to_have_count(may_write)
+            tab.page.keyboard.press("Escape")
+        expect(tab.page.locator(".notice.bad")).to_have_count(0)
+
+        tab.press("Log out")
+        log_in("", token)
+        tab.sees("user:0001")
+        tab.page.reload()
+        tab.sees("user:0001")
+        with Client(one.url, user="root", password="pässword of root") as root:
+            root.access.delete_token(token)
+        tab.sees("This cluster requires a password")
+        log_in("root", "pässword of root")
+        tab.sees("user:0001")

@@ -7,6 +7,7 @@ from importlib.resources import files
 import pytest
 import pytest_asyncio
 
+from kvstore.core.edits import SetFields
 from kvstore.gateway.page import key_counter, keyspaces, overview
 from kvstore.node.config import StorageConfig
 from kvstore.server.grpc_api.admin import AdminApi
@@ -111,6 +112,15 @@ async def test_keyspaces_are_counted_searched_and_paged(api, monkeypatch):
     assert [(row["name"], row["count"]["conflicts"]) for row in second["conflicts"]] == [("carts", 1)]
 
 
+async def test_an_opened_key_has_the_type_of_its_value(api):
+    await api.db.edit("hash", SetFields({b"a": b"1"}))
+    await api.db.put("text", b'{"a":"1"}')
+    opened = [(await api.post("/page/keyspaces/default/open", json={"key": key})).json for key in ("hash", "text")]
+    assert [(each["type"], each["record"]["value"]) for each in opened] == [
+        (t, '{"a":"1"}') for t in ("hash", "string")
+    ]
+
+
 async def test_a_large_keyspace_is_estimated(api, monkeypatch):
     monkeypatch.setattr(key_counter, "SCANNED_KEYS_MAX", 20)
 
@@ -132,3 +142,33 @@ async def test_the_overview_explains_a_lost_node_and_a_lost_majority(api, monkey
     found = await polled(api, "/page/overview", lambda found: "3 keyspaces" in found["cluster"]["findings"][0]["text"])
     assert found["cluster"]["health"] == "unavailable"
     assert [row["is_available"] for row in (await api.get("/page/keyspaces")).json["keyspaces"]] == [False] * 3
+
+
+async def test_a_user_sees_and_counts_only_what_the_rights_allow(tmp_path):
+    async with running_cluster(tmp_path, 1) as cluster, api_of(cluster) as api:
+        access = api.db.access
+        await api.db.create_keyspace("secret", mode="leaderless", partitions=1)
+        await api.db.put_many({"a:1": b"", "a:2": b"", "b:1": b""})
+        for value in (b"1", b"2"):
+            await api.db.keyspace("secret").put("k", value)
+        await access.add_role("a")
+        await access.grant("a", "read", "default", "a:")
+        await access.add_user("root", "password of root", roles=["root"])
+        await access.add_user("sam", None, roles=["a"])
+        root, sam = [{"Authorization": f"Bearer {await access.create_token(user)}"} for user in ("root", "sam")]
+        await access.enable()
+        for path in ("overview", "keyspaces", "keyspaces/default"):
+            assert (await api.get(f"/page/{path}")).problem == (401, "Unauthenticated")
+        assert (await api.get("/", headers={"Accept": "text/html"})).status == 200
+        assert (await api.get("/page/overview", headers=root)).json["cluster"]["keyspaces"] == 2
+        assert len((await polled(api, "/page/keyspaces", is_counted, headers=root))["conflicts"]) == 1
+
+        own = (await api.get("/page/overview", headers=sam)).json
+        assert (own["user"], own["cluster"]) == ("sam", None)
+        listed = await polled(api, "/page/keyspaces", is_counted, headers=sam)
+        (row,) = listed["keyspaces"]
+        assert (row["count"]["keys"], row["readable"], row["writable"]) == (2, [["613a", "613b"]], [])
+        assert "secret" not in str(listed)
+        assert (await api.post("/page/keyspaces/default/open", json={"key": "b:1"}, headers=sam)).status == 403
+        hidden, missing = [await api.get(f"/page/keyspaces/{name}", headers=sam) for name in ("secret", "absent")]
+        assert hidden.status == 404 and hidden.body.replace(b"secret", b"absent") == missing.body

@@ -8,6 +8,7 @@ import { Changed, read, remainingTtl, siblingsOf, write } from "./records.js";
 import { button, notice, sentence, toast } from "./widgets.js";
 
 const PREVIEW_CHARACTERS = 4000;
+const TYPES = { string: "Value", hash: "Hash, as JSON", set: "Set, as JSON", crdt: "CRDT, as JSON" };
 const dialog = byId("editor");
 
 export function closeEditor() {
@@ -26,13 +27,11 @@ export async function openKey(keyspace, key, onChange) {
 export const openNewKey = (keyspace, prefix, onChange) => new Editor(keyspace, onChange).showNew(prefix);
 export const openLostValue = (keyspace, lost, mayWrite, onChange) => new Editor(keyspace, onChange).showLost(lost, mayWrite);
 
-/** Return a value that cannot be edited: its beginning, and a button that saves all of it. */
+/** Return the beginning of a value that is not edited: as text if possible, else in hexadecimal digits. */
 function preview(data) {
-  const bytes = bytesOf(data);
-  const text = isEditable(data.slice?.(0, PREVIEW_CHARACTERS).replaceAll("\r", ""))
-    ? data.slice(0, PREVIEW_CHARACTERS) + (data.length > PREVIEW_CHARACTERS ? "\n…" : "")
-    : null;
-  return h(text === null ? "pre.hex" : "pre", { tabindex: 0 }, text ?? hexDump(bytes));
+  const text = typeof data === "string" ? data.slice(0, PREVIEW_CHARACTERS) : null;
+  if (!isEditable(text?.replaceAll("\r", ""))) return h("pre.hex", { tabindex: 0 }, hexDump(bytesOf(data)));
+  return h("pre", { tabindex: 0 }, text, data.length > text.length && "\n…");
 }
 
 function downloadButton(data) {
@@ -125,20 +124,22 @@ class Editor {
     const [title, siblings] = [shown(record.key), siblingsOf(record)];
     const remove = mayWrite && button("Delete", () => this.#confirmDelete(record), { class: "danger" });
     if (!siblings.length) return this.#open(title, h("p", "This key does not exist any more."), this.#buttons());
-    if (siblings.length > 1) return this.#showConflict(record, mayWrite, remove);
-    if (!mayWrite || this.keyspace.conflicts.startsWith("crdt")) return this.#open(title, version("Value", siblings[0]), this.#buttons(null, remove));
+    if (!mayWrite || record.type !== "string") {
+      return this.#open(title, siblings.map((each) => version(TYPES[record.type], each)), this.#buttons(null, remove));
+    }
+    if (siblings.length > 1) return this.#showConflict(record, remove);
     const fields = new ValueFields(this.keyspace, siblings[0]);
     const facts = h("div.row", h("span.hint.grow", factsOf(siblings[0])), downloadButton(siblings[0].value));
     this.#open(title, [facts, fields.elements()], this.#buttons("Save", remove), () => this.#write(record, () => fields.change(), "Saved"));
   }
 
-  #showConflict(record, mayWrite, remove) {
+  #showConflict(record, remove) {
     const keep = (each) => this.#write(record, () => ({ op: "put", value: each.value, ttl: remainingTtl(each) }), "Decided");
     const versions = record.siblings.map((each, index) =>
-      version(`Value ${index + 1}`, each, mayWrite && button("Keep this one", () => keep(each), { "aria-label": `Keep this one: value ${index + 1}` })),
+      version(`Value ${index + 1}`, each, button("Keep this one", () => keep(each), { "aria-label": `Keep this one: value ${index + 1}` })),
     );
     const fields = new ValueFields(this.keyspace, {});
-    const other = mayWrite && h("details", h("summary", "Write another value instead"), fields.elements(), h("button.primary", "Replace all by this value"));
+    const other = h("details", h("summary", "Write another value instead"), fields.elements(), h("button.primary", "Replace all by this value"));
     const explanation = h("p.muted", "These values were written concurrently. The one that you keep replaces the others.");
     const replace = () => other.open && this.#write(record, () => fields.change(), "Decided");
     this.#open(shown(record.key), [explanation, versions, other], this.#buttons(null, remove), replace);

@@ -17,7 +17,18 @@ const login = byId("login");
 /** The last overview, and when it arrived. */
 let last = null;
 
-const overviews = new Poll(() => request("page/overview", { timeout: ANSWER_MS_MAX }), (overview, problem) => {
+async function loadOverview() {
+  try {
+    return await request("page/overview", { timeout: ANSWER_MS_MAX });
+  } catch (problem) {
+    // A node that is not ready admits no user, but gives the reason to all.
+    const answer = problem.code === "NotReady" && (await fetch("readyz", { signal: AbortSignal.timeout(ANSWER_MS_MAX) }).catch(() => null));
+    if (answer?.status === 503) problem.message = `this node is ${(await answer.text()).trim()}`;
+    throw problem;
+  }
+}
+
+const overviews = new Poll(loadOverview, (overview, problem) => {
   const isFirst = overview && !last;
   if (overview) last = { overview, at: Date.now() };
   document.body.classList.toggle("is-lost", Boolean(problem));

@@ -12,9 +12,10 @@ export class Changed extends Error {
 
 // Keys travel in the body, because a browser would remove the keys "." and ".." from a path.
 
+/** Return the record of a key, with the `type` of its value. */
 export async function read(keyspace, key) {
-  const { records } = await request(`${keyspacePath(keyspace.name)}/read`, { body: { keys: [key] } });
-  return records[0];
+  const { record, type } = await request(`page/keyspaces/${encodeURIComponent(keyspace.name)}/open`, { body: { key } });
+  return { ...record, type };
 }
 
 /** Apply `change` ({op, value, ttl}) to the key of the record `seen`, unless that has changed. Throws Changed or Problem. */

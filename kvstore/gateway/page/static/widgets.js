@@ -20,7 +20,8 @@ export const notice = (tone, ...content) => h("div.notice", { class: tone }, con
 
 export const empty = (title, ...content) => h("div.empty", h("strong", title), h("p", content));
 
-export const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}${/[.:]$/.test(text) ? "" : "."}`;
+/** Return a message as a sentence. A name at its beginning keeps its case. */
+export const sentence = (text) => `${text.replace(/^(the|there|this|a|no|user) /, (word) => word[0].toUpperCase() + word.slice(1))}${/[.:]$/.test(text) ? "" : "."}`;
 
 /** Return a panel. `command` shows the same on the command line. */
 export function card(title, command, ...content) {
