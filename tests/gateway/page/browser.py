@@ -28,9 +28,9 @@ def chromium():
 class Tab:
     """Collects what must never happen: script errors, violations of the policy, dialogs, requests to other hosts."""
 
-    def __init__(self, browser, address, viewport=DESKTOP, scheme="light"):
-        self.url, self.faults = f"http://{address}/", []
-        self.page = page = browser.new_page(viewport=viewport, color_scheme=scheme)
+    def __init__(self, browser, node, viewport=DESKTOP, scheme="light"):
+        self.url, self.faults = f"{'https' if node.ca else 'http'}://{node.http}/", []
+        self.page = page = browser.new_page(viewport=viewport, color_scheme=scheme, ignore_https_errors=True)
         page.set_default_timeout(WAIT_MS)
         page.on("pageerror", lambda error: self.faults.append(error.stack))
         page.on("dialog", lambda dialog: (self.faults.append(dialog.message), dialog.dismiss()))

@@ -2,6 +2,7 @@
 
 import re
 from contextlib import ExitStack
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -31,7 +32,8 @@ ODD_KEYS = [
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with ProcessCluster.create(Topology.plain(3, name="shop"), folder=tmp_path_factory.mktemp("page")) as cluster:
+    topology = Topology.plain(3, "shop", {"raft": {"move_bytes_per_s": 256 << 10}})
+    with ProcessCluster.create(topology, folder=tmp_path_factory.mktemp("page")) as cluster:
         yield cluster
 
 
@@ -54,7 +56,7 @@ def new_tab(browser, cluster, db):
     with ExitStack() as stack:
 
         def new_tab(view="", *settings, of=cluster):
-            tabs.append(Tab(browser, of.node("n1").http, *settings))
+            tabs.append(Tab(browser, of.node("n1"), *settings))
             stack.callback(tabs[-1].page.close)
             return tabs[-1].open(view)
 
@@ -250,22 +252,17 @@ def test_failures_are_explained_and_the_page_recovers(new_tab, cluster, db):
     expect(tab.page.get_by_text("lost its connection")).to_have_count(0)
 
 
-def test_moves_are_shown(new_tab, cluster, db):
+def test_moves_are_shown(new_tab, db):
     db.create_keyspace("moving", replicas=1, partitions=1)
-    where = db.keyspace("moving").where("k")
-    source = where.replicas[0].id
-    target = "n3" if source != "n3" else "n2"
+    db.keyspace("moving").put_many({f"k{number}": b"%04d" % number * 500 for number in range(2_000)})
     tab = new_tab()
-    tab.sees("All 3 nodes are up")
-    cluster.kill(target)
-    try:
-        tab.sees(f"{target} is down")
-        db.cluster.move(where.group, [source, target])
-        tab.sees(f"→ {target}")
-        tab.sees(f"moves from {source} to")
-        tab.look("moves")
-    finally:
-        cluster.start(target)
+    db.cluster.pause()
+    db.cluster.set_replicas("moving", 2)
+    db.cluster.commit()
+    tab.sees("done, paused")
+    db.cluster.resume()
+    tab.sees("new → n")
+    tab.look("moves")
     tab.sees("has ended")
 
 
@@ -279,8 +276,9 @@ def test_a_node_that_cannot_start_gives_the_reason(new_tab, tmp_path):
         tab.sees("This node is not ready: waiting for the founding")
 
 
-def test_login_and_rights(new_tab, tmp_path):
-    with ProcessCluster.create(Topology.plain(1, name="locked"), folder=tmp_path) as one, Client(one.url) as db:
+def test_login_and_rights_over_tls(new_tab, tmp_path):
+    topology = replace(Topology.plain(1, name="locked"), tls=True)
+    with ProcessCluster.create(topology, folder=tmp_path) as one, Client(one.url) as db:
         fill_shop(db)
         db.access.add_role("support")
         db.access.grant("support", "read", "users", "user:001")
@@ -308,6 +306,7 @@ def test_login_and_rights(new_tab, tmp_path):
         assert "carts" not in tab.page.content() and "password of" not in tab.page.evaluate(
             "JSON.stringify(sessionStorage)"
         )
+        tab.sees(f"kvs://{one.node('n1').client}")
         tab.look("restricted")
         tab.page.get_by_role("link", name="users").click()
         tab.sees("user:1214")

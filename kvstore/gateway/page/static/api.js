@@ -32,7 +32,11 @@ let receivedBytes = 0;
 export async function request(path, { body, timeout = TIMEOUT_MS } = {}) {
   const used = authorization;
   const headers = { "X-Requested-With": "page", ...(used && { Authorization: used }) };
-  const post = body && { method: "POST", body: JSON.stringify(body), headers: { ...headers, "Content-Type": "application/json" } };
+  const post = body && {
+    method: "POST",
+    body: JSON.stringify(body),
+    headers: { ...headers, "Content-Type": "application/json" },
+  };
   let response, text;
   try {
     response = await fetch(path, { headers, signal: AbortSignal.timeout(timeout), ...post });
@@ -42,7 +46,11 @@ export async function request(path, { body, timeout = TIMEOUT_MS } = {}) {
   }
   receivedBytes += text.length;
   if (!response.headers.get("Content-Type")?.includes("json")) {
-    throw new Problem({ status: response.status, detail: `the answer was HTTP ${response.status}`, maybe_applied: true });
+    throw new Problem({
+      status: response.status,
+      detail: `the answer was HTTP ${response.status}`,
+      maybe_applied: true,
+    });
   }
   if (response.ok) return JSON.parse(text);
   const problem = new Problem(JSON.parse(text));
@@ -68,7 +76,10 @@ export class Poll {
   async start() {
     this.stop();
     const [run, before] = [this.#run, receivedBytes];
-    const outcome = await this.load().then((result) => [result], (problem) => [null, problem]);
+    const outcome = await this.load().then(
+      (result) => [result],
+      (problem) => [null, problem],
+    );
     if (run !== this.#run) return;
     this.#schedule(Math.max(POLL_MS, (receivedBytes - before) / POLL_BYTES_PER_MS));
     this.show(...outcome);

@@ -8,7 +8,8 @@ const NOT_EDITABLE = /[\0-\x08\x0b-\x1f\x7f]/;
 const ESCAPES = { "\n": "\\n", "\t": "\\t", "\r": "\\r", " ": "␣" };
 
 export const encode = (text) => new TextEncoder().encode(text);
-export const hex = (bytes, before = "") => Array.from(bytes, (byte) => before + byte.toString(16).padStart(2, "0")).join("");
+export const hex = (bytes, before = "") =>
+  Array.from(bytes, (byte) => before + byte.toString(16).padStart(2, "0")).join("");
 
 export function bytesOf(data) {
   if (typeof data === "string") return encode(data);
@@ -25,7 +26,8 @@ export function dataOf(bytes) {
 }
 
 /** Return whether a text field gives this value back unchanged. It would turn CR into LF, for example. */
-export const isEditable = (data) => typeof data === "string" && data.length <= EDITED_BYTES_MAX && !NOT_EDITABLE.test(data);
+export const isEditable = (data) =>
+  typeof data === "string" && data.length <= EDITED_BYTES_MAX && !NOT_EDITABLE.test(data);
 
 /** Return the beginning of a key or value, on one line. Invisible characters and other bytes are marked escapes. */
 export function shown(data, most = 480) {
@@ -34,7 +36,9 @@ export function shown(data, most = 480) {
   if (typeof data !== "string") {
     const bytes = bytesOf({ b64: data.b64.slice(0, 4 * most) });
     const isPlain = (byte) => byte > 32 && byte < 127;
-    const parts = Array.from(bytes.subarray(0, most), (byte) => (isPlain(byte) ? String.fromCharCode(byte) : escape(hex([byte], "\\x"))));
+    const parts = Array.from(bytes.subarray(0, most), (byte) =>
+      isPlain(byte) ? String.fromCharCode(byte) : escape(hex([byte], "\\x")),
+    );
     return h("span.data", parts, bytes.length > most && "…");
   }
   const parts = data.slice(0, most).split(INVISIBLE);

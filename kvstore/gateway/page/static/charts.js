@@ -18,7 +18,8 @@ export function chart(points, series, format) {
       if (point[field] === null) return "";
       return index && points[index - 1][field] !== null ? `L${place(point, field)}` : `M${place(point, field)}h0`;
     });
-  const latest = ([name, field], index) => h("span.series", { class: `series-${index}` }, `${name} `, h("strong", format(points.at(-1)?.[field])));
+  const latest = ([name, field], index) =>
+    h("span.series", { class: `series-${index}` }, `${name} `, h("strong", format(points.at(-1)?.[field])));
   return h(
     "div.chart",
     h("div.legend", series.map(latest), h("span.hint.scale", format(top))),

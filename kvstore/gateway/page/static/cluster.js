@@ -13,19 +13,36 @@ export function clusterPanels(overview) {
   return [
     nodes(overview, colours),
     h("div.pair", traffic(cluster)),
-    h("div.stack", cluster.moves && moves(cluster.moves), cluster.offline_leaders.length > 0 && offlineLeaders(cluster)),
+    h(
+      "div.stack",
+      cluster.moves && moves(cluster.moves),
+      cluster.offline_leaders.length > 0 && offlineLeaders(cluster),
+    ),
     h("div.pair", partitions(cluster, colours), events(overview)),
   ];
 }
 
 function nodes(overview, colours) {
   const columns = [
-    ["Node"], ["State"], ["Zone", "wide"], ["Leads", "number"], ["Replicas", "number wide"], ["Ops/s", "number"],
-    ["Read p99", "number wide"], ["Write p99", "number wide"], ["Lag", "number"], ["Hints", "number wide"], ["Disk", "number wide"],
+    ["Node"],
+    ["State"],
+    ["Zone", "wide"],
+    ["Leads", "number"],
+    ["Replicas", "number wide"],
+    ["Ops/s", "number"],
+    ["Read p99", "number wide"],
+    ["Write p99", "number wide"],
+    ["Lag", "number"],
+    ["Hints", "number wide"],
+    ["Disk", "number wide"],
   ];
   const backlog = (value) => h("span", { class: value ? "behind" : "muted" }, number(value));
   const row = ({ view, traffic }) => [
-    [h("span.swatch", { class: colours.get(view.id) }), h("strong", view.id), view.id === overview.node && h("span.tag.wide", "this node")],
+    [
+      h("span.swatch", { class: colours.get(view.id) }),
+      h("strong", view.id),
+      view.id === overview.node && h("span.tag.wide", "this node"),
+    ],
     nodeState(view),
     view.zone || NONE,
     number(view.leads),
@@ -42,8 +59,30 @@ function nodes(overview, colours) {
 
 function traffic({ traffic: points }) {
   return [
-    card("Operations a second", "kvstore top", chart(points, [["reads", "reads"], ["writes", "writes"]], number)),
-    card("Latency, 99th percentile", "kvstore top", chart(points, [["reads", "read_p99_ms"], ["writes", "write_p99_ms"]], millis)),
+    card(
+      "Operations a second",
+      "kvstore top",
+      chart(
+        points,
+        [
+          ["reads", "reads"],
+          ["writes", "writes"],
+        ],
+        number,
+      ),
+    ),
+    card(
+      "Latency, 99th percentile",
+      "kvstore top",
+      chart(
+        points,
+        [
+          ["reads", "read_p99_ms"],
+          ["writes", "write_p99_ms"],
+        ],
+        millis,
+      ),
+    ),
   ];
 }
 
@@ -51,32 +90,55 @@ function moves(plan) {
   const row = ({ move, step, bytes_copied: copied, waits_for: waits }) => [
     move.what,
     `${move.source || "new"} → ${move.target || "removed"}`,
-    [step, waits.length > 0 && h("div.hint", `waits: ${waits.join(", ")}`)],
+    [step, waits.length > 0 && h("div.hint", waits.join(", "))],
     `${size(copied)} of ${size(move.bytes)}`,
   ];
   const all = plan.done + plan.running.length + plan.waiting;
-  const left = plan.is_paused ? "paused" : `${size(plan.bytes_left)} and about ${duration(1000 * plan.seconds_left)} left`;
+  const left = plan.is_paused
+    ? "paused"
+    : `${size(plan.bytes_left)} and about ${duration(1000 * plan.seconds_left)} left`;
   const progress = `${number(plan.done)} of ${count(all, "move")} done, ${left}`;
   return card(
     "Moves",
     "kvstore cluster plan",
-    h("div.card-body", h("p", progress), meter(plan.done / (all || 1), "", progress), plan.waits_for.map((text) => h("p", state("warn", text)))),
-    plan.running.length > 0 && table("Running moves", [["Replica"], ["Nodes"], ["Step"], ["Copied", "number wide"]], plan.running.map(row)),
+    h(
+      "div.card-body",
+      h("p", progress),
+      meter(plan.done / (all || 1), "", progress),
+      plan.waits_for.map((text) => h("p", state("warn", text))),
+    ),
+    plan.running.length > 0 &&
+      table("Running moves", [["Replica"], ["Nodes"], ["Step"], ["Copied", "number wide"]], plan.running.map(row)),
   );
 }
 
 function offlineLeaders(cluster) {
-  const row = (each) => [each.name, each.keyspace, each.connected ? state("good", "connected") : state("idle", "offline"), time(each.heard_ms), number(each.lag)];
+  const row = (each) => [
+    each.name,
+    each.keyspace,
+    each.connected ? state("good", "connected") : state("idle", "offline"),
+    time(each.heard_ms),
+    number(each.lag),
+  ];
   const columns = [["Name"], ["Keyspace"], ["State"], ["Last contact", "wide"], ["Lag", "number"]];
   return card("Offline leaders", "kvstore status", table("Offline leaders", columns, cluster.offline_leaders.map(row)));
 }
 
 function partitions(cluster, colours) {
   const rows = cluster.map.map(({ name, partitions: listed, more }) =>
-    h("div", h("dt", name), h("dd", listed.map((each) => cell(each, colours)), more > 0 && h("span.hint", `+${number(more)}`))),
+    h(
+      "div",
+      h("dt", name),
+      h(
+        "dd",
+        listed.map((each) => cell(each, colours)),
+        more > 0 && h("span.hint", `+${number(more)}`),
+      ),
+    ),
   );
   const hidden = cluster.keyspaces - rows.length;
-  const note = "Each box is a partition, with its leader, or “any” if every replica takes writes. ▲ a replica is down, ✕ no leader.";
+  const note =
+    "Each box is a partition, with its leader, or “any” if every replica takes writes. ▲ a replica is down, ✕ no leader.";
   return card(
     "Partitions and leaders",
     "kvstore status --detail",
@@ -86,15 +148,29 @@ function partitions(cluster, colours) {
 
 function cell({ number: index, mode, leader, up, down, lag }, colours) {
   const isLeaderless = mode === "leader" && !leader;
-  const facts = [isLeaderless ? "no leader" : leader && `leader ${leader}`, `up: ${up.join(" ")}`, down.length && `down: ${down.join(" ")}`, lag && `lag ${lag}`];
+  const facts = [
+    isLeaderless ? "no leader" : leader && `leader ${leader}`,
+    `up: ${up.join(" ")}`,
+    down.length && `down: ${down.join(" ")}`,
+    lag && `lag ${lag}`,
+  ];
   const label = `p${String(index).padStart(2, "0")}: ${facts.filter(Boolean).join(", ")}`;
   const name = leader && leader.length > 6 ? `…${leader.slice(-5)}` : leader;
   const text = isLeaderless ? "✕" : `${name ?? "any"}${down.length ? " ▲" : ""}`;
-  return h("span.cell", { class: isLeaderless ? "bad" : colours.get(leader), role: "img", title: label, "aria-label": label }, text);
+  return h(
+    "span.cell",
+    { class: isLeaderless ? "bad" : colours.get(leader), role: "img", title: label, "aria-label": label },
+    text,
+  );
 }
 
 function events({ cluster, node }) {
-  const item = ([at, isWarning, text]) => h("li", h("time.hint", time(at)), isWarning ? state("warn", text) : h("span", text));
+  const item = ([at, isWarning, text]) =>
+    h("li", h("time.hint", time(at)), isWarning ? state("warn", text) : h("span", text));
   const list = h("ol.events", { tabindex: 0, "aria-label": "Events, the newest first" }, cluster.events.map(item));
-  return card(`Events at ${node}`, null, cluster.events.length ? list : empty("No events yet", "Changes of nodes, leaders and keyspaces appear here."));
+  return card(
+    `Events at ${node}`,
+    null,
+    cluster.events.length ? list : empty("No events yet", "Changes of nodes, leaders and keyspaces appear here."),
+  );
 }

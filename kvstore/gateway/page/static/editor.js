@@ -25,7 +25,8 @@ export async function openKey(keyspace, key, onChange) {
 }
 
 export const openNewKey = (keyspace, prefix, onChange) => new Editor(keyspace, onChange).showNew(prefix);
-export const openLostValue = (keyspace, lost, mayWrite, onChange) => new Editor(keyspace, onChange).showLost(lost, mayWrite);
+export const openLostValue = (keyspace, lost, mayWrite, onChange) =>
+  new Editor(keyspace, onChange).showLost(lost, mayWrite);
 
 /** Return the beginning of a value that is not edited: as text if possible, else in hexadecimal digits. */
 function preview(data) {
@@ -35,11 +36,15 @@ function preview(data) {
 }
 
 function downloadButton(data) {
-  return button("Download", () => {
-    const href = URL.createObjectURL(new Blob([bytesOf(data)], { type: "application/octet-stream" }));
-    h("a", { href, download: "value.bin" }).click();
-    setTimeout(() => URL.revokeObjectURL(href), 60_000);
-  }, { class: "quiet" });
+  return button(
+    "Download",
+    () => {
+      const href = URL.createObjectURL(new Blob([bytesOf(data)], { type: "application/octet-stream" }));
+      h("a", { href, download: "value.bin" }).click();
+      setTimeout(() => URL.revokeObjectURL(href), 60_000);
+    },
+    { class: "quiet" },
+  );
 }
 
 function factsOf({ value, written, expires }) {
@@ -50,7 +55,11 @@ function factsOf({ value, written, expires }) {
 /** Return one of several values, with the buttons that apply to it. */
 function version(title, each, ...buttons) {
   if (each.value === undefined) return h("div.version", h("strong", title), h("p.muted", "A delete"));
-  return h("div.version", h("div.row", h("strong", title), h("span.hint.grow", factsOf(each)), downloadButton(each.value), buttons), preview(each.value));
+  return h(
+    "div.version",
+    h("div.row", h("strong", title), h("span.hint.grow", factsOf(each)), downloadButton(each.value), buttons),
+    preview(each.value),
+  );
 }
 
 /** The fields for a value and its expiry. A value that a text field would change can only be replaced by a file. */
@@ -59,7 +68,9 @@ class ValueFields {
 
   constructor(keyspace, seen) {
     this.seen = seen;
-    this.text = isEditable(seen.value ?? "") ? h("textarea", { rows: 9, spellcheck: "false", autocapitalize: "none" }) : null;
+    this.text = isEditable(seen.value ?? "")
+      ? h("textarea", { rows: 9, spellcheck: "false", autocapitalize: "none" })
+      : null;
     if (this.text) this.text.value = seen.value ?? "";
     this.place = h("div", this.text ? h("label", "Value", this.text) : this.#uneditable(seen.value));
     const usual = keyspace.ttl_ms ? `${duration(keyspace.ttl_ms)}, the default` : "never";
@@ -68,12 +79,22 @@ class ValueFields {
   }
 
   #uneditable(data) {
-    return [h("p.hint", "This value is binary, long, or has control characters. To change it, replace it by a file."), preview(data)];
+    return [
+      h("p.hint", "This value is binary, long, or has control characters. To change it, replace it by a file."),
+      preview(data),
+    ];
   }
 
   elements() {
     const file = h("input", { type: "file", onchange: () => this.#choose(file.files[0]) });
-    return [this.place, h("div.fields", h("label", "Expires in (such as 30s or 2h)", this.ttl), h("label", "Or take the value from a file", file))];
+    return [
+      this.place,
+      h(
+        "div.fields",
+        h("label", "Expires in (such as 30s or 2h)", this.ttl),
+        h("label", "Or take the value from a file", file),
+      ),
+    ];
   }
 
   #choose(file) {
@@ -82,8 +103,13 @@ class ValueFields {
   }
 
   async change() {
-    if (this.#file?.size > this.limit) throw new Error(`the file has ${size(this.#file.size)}, and the keyspace allows ${size(this.limit)}`);
-    const value = this.#file ? dataOf(new Uint8Array(await this.#file.arrayBuffer())) : this.text ? dataOf(encode(this.text.value)) : this.seen.value;
+    if (this.#file?.size > this.limit)
+      throw new Error(`the file has ${size(this.#file.size)}, and the keyspace allows ${size(this.limit)}`);
+    const value = this.#file
+      ? dataOf(new Uint8Array(await this.#file.arrayBuffer()))
+      : this.text
+        ? dataOf(encode(this.text.value))
+        : this.seen.value;
     return { op: "put", value, ttl: this.ttl.value.trim() || remainingTtl(this.seen) };
   }
 }
@@ -112,7 +138,13 @@ class Editor {
   }
 
   showNew(prefix) {
-    const key = h("input.data", { required: true, value: prefix, autocomplete: "off", autocapitalize: "none", spellcheck: "false" });
+    const key = h("input.data", {
+      required: true,
+      value: prefix,
+      autocomplete: "off",
+      autocapitalize: "none",
+      spellcheck: "false",
+    });
     const fields = new ValueFields(this.keyspace, {});
     const add = () => this.#write({ key: key.value, exists: false }, () => fields.change(), "Added");
     this.#open("Add a key", [h("label", "Key", key), fields.elements()], this.#buttons("Add"), add);
@@ -125,22 +157,41 @@ class Editor {
     const remove = mayWrite && button("Delete", () => this.#confirmDelete(record), { class: "danger" });
     if (!siblings.length) return this.#open(title, h("p", "This key does not exist any more."), this.#buttons());
     if (!mayWrite || record.type !== "string") {
-      return this.#open(title, siblings.map((each) => version(TYPES[record.type], each)), this.#buttons(null, remove));
+      return this.#open(
+        title,
+        siblings.map((each) => version(TYPES[record.type], each)),
+        this.#buttons(null, remove),
+      );
     }
     if (siblings.length > 1) return this.#showConflict(record, remove);
     const fields = new ValueFields(this.keyspace, siblings[0]);
     const facts = h("div.row", h("span.hint.grow", factsOf(siblings[0])), downloadButton(siblings[0].value));
-    this.#open(title, [facts, fields.elements()], this.#buttons("Save", remove), () => this.#write(record, () => fields.change(), "Saved"));
+    this.#open(title, [facts, fields.elements()], this.#buttons("Save", remove), () =>
+      this.#write(record, () => fields.change(), "Saved"),
+    );
   }
 
   #showConflict(record, remove) {
-    const keep = (each) => this.#write(record, () => ({ op: "put", value: each.value, ttl: remainingTtl(each) }), "Decided");
+    const keep = (each) =>
+      this.#write(record, () => ({ op: "put", value: each.value, ttl: remainingTtl(each) }), "Decided");
     const versions = record.siblings.map((each, index) =>
-      version(`Value ${index + 1}`, each, button("Keep this one", () => keep(each), { "aria-label": `Keep this one: value ${index + 1}` })),
+      version(
+        `Value ${index + 1}`,
+        each,
+        button("Keep this one", () => keep(each), { "aria-label": `Keep this one: value ${index + 1}` }),
+      ),
     );
     const fields = new ValueFields(this.keyspace, {});
-    const other = h("details", h("summary", "Write another value instead"), fields.elements(), h("button.primary", "Replace all by this value"));
-    const explanation = h("p.muted", "These values were written concurrently. The one that you keep replaces the others.");
+    const other = h(
+      "details",
+      h("summary", "Write another value instead"),
+      fields.elements(),
+      h("button.primary", "Replace all by this value"),
+    );
+    const explanation = h(
+      "p.muted",
+      "These values were written concurrently. The one that you keep replaces the others.",
+    );
     const replace = () => other.open && this.#write(record, () => fields.change(), "Decided");
     this.#open(shown(record.key), [explanation, versions, other], this.#buttons(null, remove), replace);
   }
@@ -157,12 +208,23 @@ class Editor {
   }
 
   #buttons(submit, remove) {
-    return [remove, h("span.grow"), button(submit ? "Cancel" : "Close", closeEditor), submit && h("button.primary", submit)];
+    return [
+      remove,
+      h("span.grow"),
+      button(submit ? "Cancel" : "Close", closeEditor),
+      submit && h("button.primary", submit),
+    ];
   }
 
   #confirmDelete(record) {
     const remove = () => this.#write(record, () => ({ op: "delete" }), "Deleted");
-    this.#ask("bad", "Delete this key?", null, button("Keep it", () => this.showRecord(record)), button("Delete it", remove, { class: "danger" }));
+    this.#ask(
+      "bad",
+      "Delete this key?",
+      null,
+      button("Keep it", () => this.showRecord(record)),
+      button("Delete it", remove, { class: "danger" }),
+    );
   }
 
   #ask(tone, question, details, ...buttons) {
@@ -173,9 +235,21 @@ class Editor {
   #write(seen, change, done) {
     const onChanged = ({ current }) => {
       const now = siblingsOf(current).map((each) => h("p", "Now: ", shown(each.value, 200)));
-      const what = !seen.exists ? "This key exists already" : current.exists ? "The key has changed since you opened it" : "The key is gone";
-      const insist = (done !== "Deleted" || current.exists) && button(done === "Deleted" ? "Delete it anyway" : "Write mine anyway", () => this.#write(current, change, done));
-      this.#ask("warn", `${what}. Nothing was written.`, now, button("Show the current value", () => this.showRecord(current)), insist);
+      const what = !seen.exists
+        ? "This key exists already"
+        : current.exists
+          ? "The key has changed since you opened it"
+          : "The key is gone";
+      const insist =
+        (done !== "Deleted" || current.exists) &&
+        button(done === "Deleted" ? "Delete it anyway" : "Write mine anyway", () => this.#write(current, change, done));
+      this.#ask(
+        "warn",
+        `${what}. Nothing was written.`,
+        now,
+        button("Show the current value", () => this.showRecord(current)),
+        insist,
+      );
     };
     return this.#run(async () => write(this.keyspace, seen, await change()), done, onChanged);
   }

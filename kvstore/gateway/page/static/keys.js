@@ -59,7 +59,8 @@ async function loadKeys(described) {
   return { records, next: range < ranges.length && { range, token } };
 }
 
-const loadLost = (described) => request(`${keyspacePath(described.name)}/conflicts?limit=${PAGE_KEYS}&prefix=${encodeURIComponent(prefix.value)}`);
+const loadLost = (described) =>
+  request(`${keyspacePath(described.name)}/conflicts?limit=${PAGE_KEYS}&prefix=${encodeURIComponent(prefix.value)}`);
 
 function show(result, failure) {
   const problem = failure ?? result.problem;
@@ -84,7 +85,12 @@ function heading(title, described) {
   const canAdd = described?.writable.length > 0 && !described.conflicts.startsWith("crdt");
   return h(
     "div.heading",
-    h("div", h("a.back", { href: "#/" }, "← Overview"), h("h1", { tabindex: -1 }, title), h("p.muted", facts?.filter(Boolean).join(" · "))),
+    h(
+      "div",
+      h("a.back", { href: "#/" }, "← Overview"),
+      h("h1", { tabindex: -1 }, title),
+      h("p.muted", facts?.filter(Boolean).join(" · ")),
+    ),
     canAdd && button("Add a key", () => openNewKey(described, prefix.value, refresh), { class: "primary" }),
   );
 }
@@ -97,15 +103,25 @@ function tabs() {
   return [
     link("keys", "Keys"),
     keyspace.keeps_siblings && link("conflicts", "Conflicts", waiting > 0 && h("span.tag.warn", waiting)),
-    keyspace.mode !== "leader" && link("lost", "Lost values"),
+    keyspace.mode !== "leader" && keyspace.readable.length > 0 && link("lost", "Lost values"),
   ];
 }
 
 function keys({ records, next }) {
-  const columns = [["Key", "key"], ["Value", "value"], ["Size", "number wide"], ["Written", "number wide"], ["Expires in", "number wide"]];
+  const columns = [
+    ["Key", "key"],
+    ["Value", "value"],
+    ["Size", "number wide"],
+    ["Written", "number wide"],
+    ["Expires in", "number wide"],
+  ];
   return [
     records.length ? table("Keys", columns, records.map(keyRow)) : nothing(next),
-    pager(`Page ${pages.length}`, pages.length > 1 && (() => turnTo(pages.slice(0, -1))), next && (() => turnTo([...pages, next]))),
+    pager(
+      `Page ${pages.length}`,
+      pages.length > 1 && (() => turnTo(pages.slice(0, -1))),
+      next && (() => turnTo([...pages, next])),
+    ),
   ];
 }
 
@@ -124,24 +140,41 @@ function keyRow(record) {
 function nothing(next) {
   if (!keyspace.readable.length) return empty("You may write keys here, but not read them");
   if (next) return empty("Nothing so far", "Next searches the following keys.");
-  if (tab === "conflicts") return empty("No conflicts", "Keys appear here when concurrent writes have left several values.");
+  if (tab === "conflicts")
+    return empty("No conflicts", "Keys appear here when concurrent writes have left several values.");
   if (prefix.value || pages.length > 1) return empty("No such keys");
   return empty("No keys yet", "Add one here, or run ", h("code", `kvstore put hello world -k ${name}`));
 }
 
 function lostValues({ values, more, silent }) {
-  const version = (each) => (each?.value === undefined ? h("span.muted", each ? "a delete" : NONE) : shown(each.value, PREVIEW_CHARACTERS));
+  const version = (each) =>
+    each?.value === undefined ? h("span.muted", each ? "a delete" : NONE) : shown(each.value, PREVIEW_CHARACTERS);
   const row = (lost) => [
-    button(shown(lost.key), () => openLostValue(keyspace, lost, covers(keyspace.writable, bytesOf(lost.key)), refresh), { class: "link" }),
+    button(
+      shown(lost.key),
+      () => openLostValue(keyspace, lost, covers(keyspace.writable, bytesOf(lost.key)), refresh),
+      { class: "link" },
+    ),
     version(lost.loser),
     version(lost.winner),
     lost.reason,
     time(lost.noted),
   ];
-  const columns = [["Key", "key"], ["Lost value", "value"], ["Lost to", "value wide"], ["Reason", "wide"], ["Dropped", "number wide"]];
-  const notes = [more && "There are older ones: narrow the prefix.", silent.length > 0 && `No answer from ${silent.join(", ")}: values may be missing.`];
+  const columns = [
+    ["Key", "key"],
+    ["Lost value", "value"],
+    ["Lost to", "value wide"],
+    ["Reason", "wide"],
+    ["Dropped", "number wide"],
+  ];
+  const notes = [
+    more && "There are older ones: narrow the prefix.",
+    silent.length > 0 && `No answer from ${silent.join(", ")}: values may be missing.`,
+  ];
   return [
-    values.length ? table("Lost values", columns, values.map(row)) : empty("No lost values", "Values that lose against a concurrent write are kept here for a while."),
+    values.length
+      ? table("Lost values", columns, values.map(row))
+      : empty("No lost values", "Values that lose against a concurrent write are kept here for a while."),
     notes.map((text) => text && h("p.card-body.hint", text)),
   ];
 }

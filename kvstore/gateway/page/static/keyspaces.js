@@ -5,12 +5,23 @@ import { byId, h, render } from "./dom.js";
 import { NONE, count, number, rounded, size } from "./format.js";
 import { empty, notice, pager, sentence, state, table } from "./widgets.js";
 
-const COLUMNS = [["Name"], ["Mode", "wide"], ["Keys", "number"], ["Size", "number"], ["Replicas", "number wide"], ["Partitions", "number wide"], ["State", "wide"]];
+const COLUMNS = [
+  ["Name"],
+  ["Mode", "wide"],
+  ["Keys", "number"],
+  ["Size", "number"],
+  ["Replicas", "number wide"],
+  ["Partitions", "number wide"],
+  ["State", "wide"],
+];
 const SIGNS = { exact: "", about: "≈ ", "at least": "≥ " };
 const search = byId("keyspace-search");
 let offset = 0;
 
-export const keyspaceList = new Poll(() => request(`page/keyspaces?${new URLSearchParams({ search: search.value.trim(), offset })}`), show);
+export const keyspaceList = new Poll(
+  () => request(`page/keyspaces?${new URLSearchParams({ search: search.value.trim(), offset })}`),
+  show,
+);
 
 search.oninput = () => turnTo(0);
 
@@ -20,27 +31,39 @@ function turnTo(first) {
 }
 
 export const linkTo = (name, tab = "keys") => `#/${tab}/${encodeURIComponent(name)}`;
-export const keysText = ({ keys, precision }) => SIGNS[precision] + (precision === "about" ? rounded(keys) : number(keys));
+export const keysText = ({ keys, precision }) =>
+  SIGNS[precision] + (precision === "about" ? rounded(keys) : number(keys));
 export const sizeText = ({ bytes, precision }) => SIGNS[precision] + size(bytes);
 
 function show(list, problem) {
-  if (problem) return problem.status && render(byId("keyspaces"), h("div.card-body", notice("bad", sentence(problem.message))));
+  if (problem)
+    return problem.status && render(byId("keyspaces"), h("div.card-body", notice("bad", sentence(problem.message))));
   const { keyspaces, total, page_size: step } = list;
   if (offset && !keyspaces.length) return turnTo(0);
   const end = offset + keyspaces.length;
-  const nothing = search.value ? empty("No keyspace has such a name") : empty("No keyspaces", "An administrator can create one, or grant you rights.");
+  const nothing = search.value
+    ? empty("No keyspace has such a name")
+    : empty("No keyspaces", "An administrator can create one, or grant you rights.");
   render(
     byId("keyspaces"),
     h("div.conflicts", list.conflicts.map(conflictNotice)),
     total ? table("Keyspaces", COLUMNS, keyspaces.map(row)) : nothing,
-    pager(`${number(offset + 1)}–${number(end)} of ${number(total)}`, offset > 0 && (() => turnTo(offset - step)), end < total && (() => turnTo(end))),
+    pager(
+      `${number(offset + 1)}–${number(end)} of ${number(total)}`,
+      offset > 0 && (() => turnTo(offset - step)),
+      end < total && (() => turnTo(end)),
+    ),
   );
 }
 
 function conflictNotice({ name, count: { conflicts, precision } }) {
   const keys = `${precision === "exact" ? "" : "At least "}${count(conflicts, "key")} in ${name}`;
   const text = `${keys} ${conflicts === 1 ? "waits" : "wait"} for a decision between concurrent values`;
-  return notice("warn", state("warn", text), h("a", { href: linkTo(name, "conflicts"), "aria-label": `Decide the conflicts of ${name}` }, "Decide"));
+  return notice(
+    "warn",
+    state("warn", text),
+    h("a", { href: linkTo(name, "conflicts"), "aria-label": `Decide the conflicts of ${name}` }, "Decide"),
+  );
 }
 
 function row(keyspace) {

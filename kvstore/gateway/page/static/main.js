@@ -22,7 +22,9 @@ async function loadOverview() {
     return await request("page/overview", { timeout: ANSWER_MS_MAX });
   } catch (problem) {
     // A node that is not ready admits no user, but gives the reason to all.
-    const answer = problem.code === "NotReady" && (await fetch("readyz", { signal: AbortSignal.timeout(ANSWER_MS_MAX) }).catch(() => null));
+    const answer =
+      problem.code === "NotReady" &&
+      (await fetch("readyz", { signal: AbortSignal.timeout(ANSWER_MS_MAX) }).catch(() => null));
     if (answer?.status === 503) problem.message = `this node is ${(await answer.text()).trim()}`;
     throw problem;
   }
@@ -44,7 +46,12 @@ function showOverview(overview, problem) {
   render(byId("cluster-name"), overview.name);
   render(
     byId("session"),
-    h("span", problem ? state("bad", `no update for ${duration(Date.now() - last.at)}`) : state(verdict?.tone ?? "good", verdict && verdict.tone !== "good" ? verdict.title : "Live")),
+    h(
+      "span",
+      problem
+        ? state("bad", `no update for ${duration(Date.now() - last.at)}`)
+        : state(verdict?.tone ?? "good", verdict && verdict.tone !== "good" ? verdict.title : "Live"),
+    ),
     overview.user && h("span.muted.wide", overview.user),
     hasCredentials() && button("Log out", logOut, { class: "quiet" }),
   );
@@ -59,7 +66,12 @@ function lostNotice(problem) {
     "bad",
     state("bad", problem.status ? sentence(problem.message) : `This page has lost its connection to ${node}.`),
     h("p", last && `What you see is from ${time(last.at)}. `, "The page keeps trying."),
-    others.length > 0 && h("p.row", "Other nodes: ", others.map(([name, href]) => h("a", { href }, name))),
+    others.length > 0 &&
+      h(
+        "p.row",
+        "Other nodes: ",
+        others.map(([name, href]) => h("a", { href }, name)),
+      ),
   );
 }
 
@@ -95,7 +107,8 @@ refusals.addEventListener("unauthenticated", ({ detail: problem }) => {
   setCredentials(null);
   last = null;
   document.body.classList.remove("is-lost");
-  for (const id of ["lost", "session", "summary", "details", "keyspaces", "keyspace-head", "tabs", "keys"]) render(byId(id));
+  for (const id of ["lost", "session", "summary", "details", "keyspaces", "keyspace-head", "tabs", "keys"])
+    render(byId(id));
   showOnly("login");
   render(byId("login-error"), reason);
   login.elements[login.elements.user.value ? "secret" : "user"].focus();
@@ -104,8 +117,11 @@ refusals.addEventListener("unauthenticated", ({ detail: problem }) => {
 login.onsubmit = (event) => {
   event.preventDefault();
   const [user, secret] = [login.elements.user.value.trim(), login.elements.secret.value];
-  if (!user && !/^[!-~]+$/.test(secret.trim())) return render(byId("login-error"), notice("bad", "That is no token. A password needs its user."));
-  setCredentials(user ? `Basic ${dataOf(encode(`${user}:${secret}`)).b64}` : `Bearer ${secret.trim()}`, { keep: !user });
+  if (!user && !/^[!-~]+$/.test(secret.trim()))
+    return render(byId("login-error"), notice("bad", "That is no token. A password needs its user."));
+  setCredentials(user ? `Basic ${dataOf(encode(`${user}:${secret}`)).b64}` : `Bearer ${secret.trim()}`, {
+    keep: !user,
+  });
   login.elements.secret.value = "";
   render(byId("login-error"));
   overviews.start();

@@ -24,7 +24,8 @@ export async function write(keyspace, seen, change) {
   if (keyspace.mode !== "leader") {
     // These modes have no conditions. A write after this read becomes a sibling, or a lost value that can be restored.
     const current = await read(keyspace, seen.key);
-    if (current.exists !== seen.exists || (current.exists && current.version !== seen.version)) throw new Changed(current);
+    if (current.exists !== seen.exists || (current.exists && current.version !== seen.version))
+      throw new Changed(current);
     condition = { context: current.version };
   }
   const writes = [{ key: seen.key, ...change, ...condition }];

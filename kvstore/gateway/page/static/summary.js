@@ -23,9 +23,12 @@ export function summary(overview, isLost) {
 
 function welcome(overview) {
   return h(
-    "div",
+    "div.welcome",
     h("h1", { tabindex: -1 }, `Welcome, ${overview.user}`),
-    h("p.muted", "These are the keyspaces that you have rights to. Administrators also see the nodes here."),
+    h(
+      "p.muted",
+      "Below are the keyspaces that you have rights in. The health of the cluster is shown to users that may read all of it.",
+    ),
   );
 }
 
@@ -43,14 +46,25 @@ function verdict(cluster, isLost) {
     "div.verdict",
     h("svg.emblem", { class: tone, viewBox: "0 0 32 32", "aria-hidden": "true" }, h("path", { d: sign })),
     h("div", h("h1", { tabindex: -1 }, title), h("p.muted", text)),
-    !isLost && nodes <= CHIPS_MAX && h("ul.chips", members(cluster).map(({ view }) => h("li", h("strong", view.id), nodeState(view)))),
+    !isLost &&
+      nodes <= CHIPS_MAX &&
+      h(
+        "ul.chips",
+        members(cluster).map(({ view }) => h("li", h("strong", view.id), nodeState(view))),
+      ),
   );
 }
 
 function findings(cluster) {
   const item = ({ health, text, advice, command }) => {
     const tone = health === "unavailable" ? "bad" : "warn";
-    return h("li.notice", { class: tone }, state(tone, text), advice && h("p", sentence(advice)), command && copyable(command, "command"));
+    return h(
+      "li.notice",
+      { class: tone },
+      state(tone, text),
+      advice && h("p", sentence(advice)),
+      command && copyable(command, "command"),
+    );
   };
   return cluster.findings.length > 0 && h("ul.findings", cluster.findings.map(item));
 }
@@ -61,7 +75,11 @@ function figures(cluster) {
   const figure = (name, value, ...notes) => h("div", h("dt", name), h("dd.figure", value), h("dd.hint", notes));
   return h(
     "dl.figures",
-    figure("Nodes up", `${running(cluster).length} of ${members(cluster).length}`, count(cluster.partitions, "partition")),
+    figure(
+      "Nodes up",
+      `${running(cluster).length} of ${members(cluster).length}`,
+      count(cluster.partitions, "partition"),
+    ),
     figure("Operations/s", number(now && now.reads + now.writes), slowest ? `p99 ${millis(slowest)}` : "idle"),
     figure("Disk used", ...capacity(cluster)),
   );
@@ -83,6 +101,11 @@ function addresses({ kv_url: kv, redis_url: redis }) {
   return h(
     "div.hero-side",
     h("h2", "Connect"),
-    h("dl.addresses", row("Python and the shell", kv), row("Redis clients", redis), row("HTTP and JSON", new URL("v1/keyspaces", location).href)),
+    h(
+      "dl.addresses",
+      row("Python and the shell", kv),
+      row("Redis clients", redis),
+      row("HTTP and JSON", new URL("v1/keyspaces", location).href),
+    ),
   );
 }

@@ -6,7 +6,8 @@ const SIGNS = { good: "●", warn: "▲", bad: "✕", idle: "○" };
 let toastTimer;
 
 /** Return a state with a sign beside its colour. */
-export const state = (tone, text) => h("span.state", { class: tone }, h("span.sign", { "aria-hidden": "true" }, SIGNS[tone]), text);
+export const state = (tone, text) =>
+  h("span.state", { class: tone }, h("span.sign", { "aria-hidden": "true" }, SIGNS[tone]), text);
 
 export function nodeState({ state: answer, membership, is_drained: isDrained }) {
   if (membership === "dead") return state("idle", "dead");
@@ -21,18 +22,41 @@ export const notice = (tone, ...content) => h("div.notice", { class: tone }, con
 export const empty = (title, ...content) => h("div.empty", h("strong", title), h("p", content));
 
 /** Return a message as a sentence. A name at its beginning keeps its case. */
-export const sentence = (text) => `${text.replace(/^(the|there|this|a|no|user) /, (word) => word[0].toUpperCase() + word.slice(1))}${/[.:]$/.test(text) ? "" : "."}`;
+export const sentence = (text) =>
+  `${text.replace(/^(the|there|this|a|no|user) /, (word) => word[0].toUpperCase() + word.slice(1))}${/[.:]$/.test(text) ? "" : "."}`;
 
 /** Return a panel. `command` shows the same on the command line. */
 export function card(title, command, ...content) {
-  return h("section.card", { "aria-label": title }, h("div.card-head", h("h2", title), command && h("code.same", command)), content);
+  return h(
+    "section.card",
+    { "aria-label": title },
+    h("div.card-head", h("h2", title), command && h("code.same", command)),
+    content,
+  );
 }
 
 /** Return a table. A column is [title, class]; the class "wide" hides it on small screens. */
 export function table(name, columns, rows) {
   const cells = (row) => row.map((cell, index) => h("td", { class: columns[index][1] }, cell));
-  const head = h("thead", h("tr", columns.map(([title, kind]) => h("th", { scope: "col", class: kind }, title))));
-  return h("div.table", h("table", { "aria-label": name }, head, h("tbody", rows.map((row) => h("tr", cells(row))))));
+  const head = h(
+    "thead",
+    h(
+      "tr",
+      columns.map(([title, kind]) => h("th", { scope: "col", class: kind }, title)),
+    ),
+  );
+  return h(
+    "div.table",
+    h(
+      "table",
+      { "aria-label": name },
+      head,
+      h(
+        "tbody",
+        rows.map((row) => h("tr", cells(row))),
+      ),
+    ),
+  );
 }
 
 export function meter(share, tone, label) {
@@ -43,7 +67,9 @@ export function meter(share, tone, label) {
 /** Return buttons to the previous and the next page; a missing function disables its button. */
 export function pager(text, previous, next) {
   const step = (title, go) => button(title, go, { "aria-disabled": String(!go) });
-  return Boolean(previous || next) && h("div.pager", h("span.muted", text), step("Previous", previous), step("Next", next));
+  return (
+    Boolean(previous || next) && h("div.pager", h("span.muted", text), step("Previous", previous), step("Next", next))
+  );
 }
 
 export function toast(text) {
@@ -57,10 +83,18 @@ export function copyable(text, name) {
   async function copy(event) {
     getSelection().selectAllChildren(event.currentTarget.previousSibling);
     // The clipboard API exists only on HTTPS and on loopback.
-    const copied = (await navigator.clipboard?.writeText(text).then(() => true, () => false)) || document.execCommand("copy");
+    const copied =
+      (await navigator.clipboard?.writeText(text).then(
+        () => true,
+        () => false,
+      )) || document.execCommand("copy");
     if (copied) getSelection().removeAllRanges();
     toast(copied ? `Copied the ${name}` : "Selected: press Ctrl+C to copy");
   }
   const breakable = text.split(/(?<=,|\d\/)/).map((part) => [part, h("wbr")]);
-  return h("div.copyable", h("code", breakable), button("Copy", copy, { class: "quiet", "aria-label": `Copy the ${name}` }));
+  return h(
+    "div.copyable",
+    h("code", breakable),
+    button("Copy", copy, { class: "quiet", "aria-label": `Copy the ${name}` }),
+  );
 }
