@@ -5,7 +5,7 @@
     add        input a unique member of a set, output the number of new members
     read       output the value and its expiry; the first reads come before the faults
 
-An edit whose outcome was looked up after the run has no output.
+An edit whose outcome was looked up after the run has no output, or `REFUSED`: a transaction had a conflict.
 """
 
 from collections import Counter
@@ -24,6 +24,7 @@ from kvstore.core import typed_values
 COUNTERS: Final = ("n0", "n1")
 TOKEN, MEMBERS = "token", "members"
 TTL: Final = "30d"
+REFUSED: Final = "refused"
 
 
 class Edits(Workload):
@@ -60,7 +61,11 @@ class Edits(Workload):
     async def finish(self, me: RecordingClient) -> None:
         await read_back(me, (*COUNTERS, MEMBERS), _read)
 
+    def looked_up_output(self, operation: Operation, written: bool) -> Hashable:
+        return None if written else REFUSED
+
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
+        history = [each for each in history if each.output != REFUSED]
         yield from check_readable(history)
         final = final_reads(history)
         findings = [each for key in COUNTERS if key in final for each in _wrong_sums(history, final[key])]
