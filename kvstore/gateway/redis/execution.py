@@ -14,6 +14,7 @@ from kvstore.gateway.redis.keys import Keys, NoKeys, TransactionKeys
 from kvstore.gateway.redis.replies import WRONG_TYPE, RedisError, Reply
 from kvstore.gateway.redis.session import Session
 from kvstore.gateway.redis.table import Call, Command, Flag, find_command
+from kvstore.server.access.audit import client_address
 
 TRANSACTION_S_MAX: Final = 10.0
 """Seconds for a transaction with all its attempts. Its locks outlive a killed node by as much."""
@@ -50,6 +51,7 @@ class KeyTurns:
 async def run_command(session: Session, command: Command, words: list[bytes]) -> Reply:
     """Run a command of a connection. Raises RedisError or KvError."""
     arguments, keys, flags = words[command.name_words :], words[command.keys], command.flags
+    client_address.set(session.origin.address)
     if Flag.BEFORE_LOGIN in flags:
         return await command.run(Call(session, NoKeys()), *arguments)
     if Flag.TRANSACTION in flags or (Flag.MANY_KEYS in flags and len(keys) > 1):
