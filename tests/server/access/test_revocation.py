@@ -115,7 +115,7 @@ async def test_a_token_that_expires_ends_its_watch(cluster):
     caller = next(each for each in cluster.one.gate._callers.values() if each.login.token == token_id(token))
     caller._wall_ms = lambda: now().wall + 60_000
     reading = asyncio.ensure_future(watch.read())
-    assert (await asyncio.wait([reading], timeout=10))[0], "the watch goes on"
+    assert (await asyncio.wait([reading], timeout=5))[0], "the watch goes on"
     async with unauthenticated():
         await reading
 
