@@ -1,7 +1,7 @@
 """Shares of a node's time and queues, so that one client cannot starve the others.
 
 A connection may add a *quantum* of work to each step, and may have a *window* of work unanswered. Beyond that its calls
-wait, and it is not read; nothing is refused. So a step stays short, and a quiet client's request has little ahead of
+wait, and it is not read; they are not refused. So a step stays short, and a quiet client's request has little ahead of
 it. The busy connections of one user, or of one host without a user, divide one quantum and one window among them.
 
 Work is measured in units that cost about as much as one key.
@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import prometheus_client as prometheus
 
@@ -23,6 +23,7 @@ from kvstore.node.requests import Answer, DataRequest, FeedRequest, Found, PageF
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime, Reply
 
+T = TypeVar("T")
 CALL_UNITS: Final = 16
 BYTES_PER_UNIT: Final = 64
 QUANTUM: Final = 2_048
@@ -150,7 +151,7 @@ class Share:
         """Wait until `take_turn` succeeds."""
         while not self.take_turn():
             woken: Future[None] = self._runtime.loop.create_future()
-            self.wait(partial(_resolve, woken))
+            self.wait(partial(resolve, woken, None))
             await woken
 
     def _on_stall_timer(self) -> None:
@@ -175,6 +176,7 @@ def _count_down(counts: Counter[str], owner: str) -> None:
         counts[owner] = left
 
 
-def _resolve(future: "Future[None]") -> None:
+def resolve(future: "Future[T]", result: T) -> None:
+    """Set the result of a future, unless its call was cancelled."""
     if not future.done():
-        future.set_result(None)
+        future.set_result(result)

@@ -4,8 +4,10 @@ A read may wait for minutes: for a change, a lock or a position. So waiting read
 and fail at once. A write that was accepted goes on.
 """
 
+from asyncio import Future
 from functools import partial
 from itertools import count
+from time import monotonic
 from typing import TYPE_CHECKING
 
 from kvstore.core.errors import KvError
@@ -13,6 +15,7 @@ from kvstore.core.rights import ALL_RIGHTS
 from kvstore.node.requests import Answer, DataRequest, Failure, FeedRequest, WriteRequest
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.data_rules import DataRules
+from kvstore.server.access.fairness import Share, resolve
 from kvstore.server.access.limits import Rates, operations_of
 from kvstore.server.access.operation_ids import with_ids_of
 
@@ -40,6 +43,19 @@ class Guard:
             number = next(self._numbers)
             self._waiting[number], reply = (caller, request, reply), partial(self._reply, number)
         self._runtime.submit_request(with_ids_of(caller.name, request), deadline_ms, reply)
+
+    async def request(self, caller: Caller, share: Share, request: DataRequest, deadline_ms: int) -> Answer:
+        """Submit a request when its connection has a turn, and wait for the answer. A refusal is a Failure."""
+        answer: Future[Answer] = self._runtime.loop.create_future()
+        reply: Reply = partial(resolve, answer)
+        began = monotonic()
+        await share.turn()
+        try:
+            reply = share.track(request, reply)
+            self.submit(caller, request, deadline_ms - int((monotonic() - began) * 1000), reply)
+        except KvError as error:
+            reply(Failure.of(error))
+        return await answer
 
     def check(self, caller: Caller, request: DataRequest) -> None:
         """Raise KvError unless the caller may make the request."""

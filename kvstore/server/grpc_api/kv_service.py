@@ -54,7 +54,7 @@ from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms,
 from kvstore.server.grpc_api.record_encoding import KeyState, RecordEncoder, decode_update, split_messages
 from kvstore.server.grpc_api.retry import first_known, retry
 from kvstore.server.grpc_api.watch import WatchBackend, WatchCall
-from kvstore.server.runtime import NodeRuntime, Reply
+from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.session import ServerSession, SessionStream
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import kv_pb2_grpc
@@ -317,19 +317,8 @@ class KvService(kv_pb2_grpc.KvServicer):
     # ── requests to the node ──────────────────────────────────────────────────────────────────────────────────────────
 
     async def _submit(self, request: DataRequest, deadline_ms: int) -> Answer:
-        """Submit a request of the current call when its connection has a turn, and wait for the answer."""
-        caller, share = current_call().caller, current_call().share
-        answer: asyncio.Future[Answer] = self._runtime.loop.create_future()
-        began = time.perf_counter()
-        await share.turn()
-        reply: Reply = partial(_resolve, answer)
-        try:
-            reply = share.track(request, reply)
-            waited_ms = int((time.perf_counter() - began) * 1000)
-            self._runtime.gate.guard.submit(caller, request, deadline_ms - waited_ms, reply)
-        except KvError as error:
-            reply(Failure.of(error))
-        return await answer
+        call = current_call()
+        return await self._runtime.gate.guard.request(call.caller, call.share, request, deadline_ms)
 
     def _ring(self) -> Ring:
         ring = self._runtime.node.ring
@@ -474,11 +463,6 @@ class KvService(kv_pb2_grpc.KvServicer):
         elif key and result.context:
             version = encoder.version(key, result.stamp, result.context)
         return pb.OutcomeReply(outcome=pb.OutcomeReply.OUTCOME_WRITTEN, version=version)
-
-
-def _resolve(future: "asyncio.Future[Answer]", answer: Answer) -> None:
-    if not future.done():
-        future.set_result(answer)
 
 
 def _without_values(request: pb.ScanRequest, record: pb.Record) -> pb.Record:
