@@ -86,5 +86,24 @@ class ExpiryFeed(LogFeed):
             yield _row_of(change.key, stamp, expires)
 
 
+def without_foreign_key(position: bytes, prefix: bytes, *, is_key: bool) -> bytes:
+    """Return a position with the same meaning for a watch of this prefix or key, but without any other key.
+
+    The user of the watch may have no right to the key of a mark. The mark moves on over keys that cannot match.
+    """
+    at = decode_context(position)
+    if EXPIRY_MARK + 1 not in at:
+        return position
+    time, key = Mark.of(at, at[EXPIRY_MARK])
+    if key == prefix or (not is_key and key.startswith(prefix)):
+        return position
+    mark = Mark(time, _last_key_before(prefix)) if key < prefix else Mark(time)
+    return encode_context(mark.added_to({actor: number for actor, number in at.items() if actor < EXPIRY_MARK}))
+
+
+def _last_key_before(key: bytes) -> bytes:
+    return (key[:-1] + bytes([key[-1] - 1])).ljust(KEY_BYTES_MAX, b"\xff") if key[-1] else key[:-1]
+
+
 def _row_of(key: bytes, stamp: int, expires: int) -> tuple[bytes, msgspec.Raw]:
     return key, encode_row(FeedChange(key, stamp, None, expires))

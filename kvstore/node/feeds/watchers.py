@@ -19,7 +19,7 @@ from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
-from kvstore.node.feeds.expiry_feed import ExpiryFeed
+from kvstore.node.feeds.expiry_feed import ExpiryFeed, without_foreign_key
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.liveness import Liveness
@@ -308,6 +308,8 @@ class Feeds:
                 self.changes_sent += len(rows)
             if size >= FEED_BYTES_MAX or examined >= EXAMINED_MAX:
                 upto, last = together.position, together.stamp
+                if isinstance(feed, ExpiryFeed):
+                    upto = without_foreign_key(upto, prefix, is_key=is_key)
                 break
         behind_ms = max(1, wall_of(Stamp(feed.stamp)) - wall_of(Stamp(last))) if upto else 0
         return FeedFound(encode_feed(batches), upto or encode_context(feed.end_position), behind_ms, feed.receipt())

@@ -8,6 +8,8 @@ import msgspec
 import pytest
 
 from kvstore.core import edits
+from kvstore.core.causality import decode_context
+from kvstore.core.change_feed import decode_changes
 from kvstore.core.commands import Command, CommandBatch, Condition, Kind, PutBatch, decode_results, encode
 from kvstore.core.crdt import updates
 from kvstore.core.errors import NotReady, PermissionDenied, TransactionExpired, UnknownKeyspace
@@ -24,6 +26,8 @@ from kvstore.core.transaction_messages import (
     RangeCheck,
     Release,
 )
+from kvstore.node.feeds import watchers
+from kvstore.node.feeds.expiry_feed import Mark
 from kvstore.node.requests import DataRequest, StatusRequest
 from kvstore.server.access import data_rules
 from kvstore.server.access.operation_ids import client_id_of
@@ -282,6 +286,27 @@ async def test_the_cursor_of_a_wider_watch_gives_no_further_keys(cluster):
     async with denied():
         watch = narrow.kv.Watch(pb.WatchRequest(keyspace="leader", since=cursor))
         assert not [event async for reply in watch for event in reply.events]
+
+
+@pytest.mark.parametrize(("prefix", "is_key"), [(b"mine:", False), (b"mine:1", True)])
+async def test_the_position_of_a_watch_of_expirations_contains_no_foreign_key(cluster, monkeypatch, prefix, is_key):
+    name = f"expiring-{is_key}".lower()
+    await cluster.root.create_keyspace(name, partitions=1)
+    user, root = await add_user(cluster, *may("r", name, b"mine:")), cluster.root.keyspace(name)
+    group, feed = cluster.group_of(b"k", name), {"prefix": prefix, "is_key": is_key, "expirations": True}
+    position = (await user.call(group, feed=pb.Feed(**feed))).feed.position
+    keys = [b"ahead:1", b"ahead:2", b"mine:1", b"mine:2", b"theirs:1", b"theirs:2"]
+    await asyncio.gather(*(root.edit(key, edits.Assign(b"", ttl_ms=1)) for key in keys))
+    await asyncio.sleep(0.01)
+    await root.put("later", b"")  # the time of the log passes the expiry
+    monkeypatch.setattr(watchers, "EXAMINED_MAX", 1)
+    expired = []
+    for _ in range(16):
+        found = (await user.call(group, feed=pb.Feed(after=position, **feed))).feed
+        position = found.position
+        assert Mark.of(decode_context(position), 0).key not in (*keys[:2], *keys[4:])
+        expired += [row.key for _, rows in decode_changes(found.feed) for row in rows if row.value is None]
+    assert expired == keys[2 : 3 if is_key else 4]
 
 
 async def test_errors_name_no_other_keyspace(cluster):
