@@ -40,6 +40,29 @@ def test_commands_that_share_a_transaction_fail_one_by_one(nodes, redis):
     assert [first, second, fourth, redis("GET n")] == [11, 12, 13, b"13"] and third.startswith("ERR")
 
 
+def test_a_command_does_not_share_a_snapshot_from_before_its_arrival(nodes, redis):
+    redis("SET k old")
+    server = nodes.listeners["n1"].frontend.redis
+    session = max((each.session for each in list(server.connections)), key=lambda each: each.id)
+    late = []
+
+    async def read(call):
+        return (await call.keys.read(b"k")).value
+
+    async def read_and_pause(call):
+        await read(call)
+        if not late:
+            await session.database.put(b"k", b"new")
+            late.append(asyncio.create_task(server.commits.run(session, read, [b"k"], True)))
+            await asyncio.sleep(0)
+
+    async def both():
+        await server.commits.run(session, read_and_pause, [b"k"], True)
+        return await late[0]
+
+    assert nodes.run(both()) == b"new"
+
+
 def test_a_node_knows_the_scripts_that_it_was_sent(nodes, redis):
     other, digest = nodes.connect("n2"), redis("SCRIPT", "LOAD", "return ARGV[1]")
     assert redis("EVALSHA", digest.upper(), 0, "a") == b"a"
