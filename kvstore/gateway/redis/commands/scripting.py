@@ -6,7 +6,7 @@ from kvstore.core.errors import TransactionTooLarge
 from kvstore.gateway.redis.execution import run_nested
 from kvstore.gateway.redis.keys import TransactionKeys
 from kvstore.gateway.redis.lua.pool import ScriptStopped
-from kvstore.gateway.redis.replies import OK, SYNTAX, NullArray, RedisError, Reply
+from kvstore.gateway.redis.replies import OK, SYNTAX, RedisError, Reply
 from kvstore.gateway.redis.scripts import SCRIPT_BYTES_MAX, digest_of
 from kvstore.gateway.redis.table import NO_KEYS, Call, Flag, command, find_command, integer_of
 
@@ -25,8 +25,6 @@ def _for_lua(reply: Reply) -> Any:
             return {"ok": reply.encode()}
         case RedisError():
             return {"err": str(reply).encode(errors="backslashreplace")}
-        case NullArray():
-            return None
         case dict():
             return [_for_lua(each) for pair in reply.items() for each in pair]
     return [_for_lua(each) for each in reply]
