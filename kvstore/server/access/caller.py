@@ -28,8 +28,10 @@ class Caller:
         self._grants: list[Grant] | None = None
         self._rights = NO_RIGHTS
         self._expires_ms = 0
-        self._whole: set[str] = set()
-        """Keyspaces for which `has_all_keys` was true with these rights."""
+        self.open_partitions: set[int] = set()
+        """Partitions in which the user may read and write all keys, as far as looked up. Valid after `rights`."""
+        self.operations_per_s = 0
+        """That of `limits`. Valid after `rights`."""
 
     @property
     def rights(self) -> Rights:
@@ -41,7 +43,8 @@ class Caller:
 
     def _follow(self, access: Access | None) -> None:
         login, before = self.login, (self._grants, self._rights)
-        self._access, self._rights, self._grants, self._expires_ms, self._whole = access, NO_RIGHTS, None, 0, set()
+        self._access, self._rights, self._grants, self._expires_ms = access, NO_RIGHTS, None, 0
+        self.open_partitions, self.operations_per_s = set(), self.limits.operations_per_s
         if access is not None and not access.enabled:
             self._rights = ALL_RIGHTS
         elif access is not None and login is not None and access.is_valid(login, self._wall_ms()):
@@ -99,9 +102,7 @@ class Caller:
     def has_all_keys(self, keyspace: str) -> bool:
         """Return whether the user may read and write the whole keyspace."""
         rights = self.rights
-        if keyspace not in self._whole and rights.allows(Right.READ, keyspace) and rights.allows(Right.WRITE, keyspace):
-            self._whole.add(keyspace)
-        return keyspace in self._whole
+        return rights.allows(Right.READ, keyspace) and rights.allows(Right.WRITE, keyspace)
 
     def require(self, right: Right, keyspace: str = CLUSTER, prefix: bytes = b"") -> None:
         """Raise PermissionDenied unless the user has the right, or the errors of `check`."""

@@ -15,7 +15,7 @@ from typing import Any, Final
 from kvstore.core.commands import Command, CommandBatch, Kind, PutBatch
 from kvstore.core.errors import InvalidRequest, PermissionDenied
 from kvstore.core.ids import GroupId, KeyspaceId
-from kvstore.core.rights import ALL_RIGHTS, Right
+from kvstore.core.rights import ALL_RIGHTS, NO_RIGHTS, Right
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import CommitBatch, CommitRequest, PrepareRequest, Release, decode_any
 from kvstore.core.watch_groups import WATCH_GROUPS
@@ -41,6 +41,7 @@ COMMAND_READS: Final[dict[int, bool]] = {
     Kind.EDIT: True,
 }
 """For each kind of command, whether its result depends on the stored value."""
+_ALL_KEYS: Final = ((b"", b""),)
 _GROUP_STATE: Final = re.compile(rb"(\d{1,10})/([^/]+)/")
 """The id of the watched keyspace and the name of the group."""
 
@@ -48,32 +49,33 @@ _GROUP_STATE: Final = re.compile(rb"(\d{1,10})/([^/]+)/")
 class DataRules:
     """Checks the requests of one caller. All methods raise PermissionDenied, or another KvError."""
 
-    __slots__ = ("_caller", "_groups")
+    __slots__ = ("_caller", "_groups", "_rights")
 
     def __init__(self, caller: Caller, groups: Replicas) -> None:
-        self._caller, self._groups = caller, groups
+        self._caller, self._groups, self._rights = caller, groups, caller.rights
 
     def check(self, request: DataRequest) -> None:
-        if self._caller.rights is ALL_RIGHTS:
+        if self._rights is ALL_RIGHTS:
             return
-        self._caller.check()
-        rule, keyspace = _rule_for(REQUEST_RULES, request), self._keyspace_of(request.group)
-        may_span_keyspaces = type(request) is WriteRequest and not is_plain_batch(request.commands)
-        if may_span_keyspaces or not self._caller.has_all_keys(keyspace):
-            rule(self, keyspace, request)
+        if self._rights is NO_RIGHTS:
+            self._caller.check()
+        _rule_for(REQUEST_RULES, request)(self, self._keyspace_of(request.group), request)
 
     def _keyspace_of(self, partition: int) -> str:
         """Return the keyspace of a partition. The error does not name a keyspace that the caller has no rights in."""
         name = self._groups.place_of(GroupId(partition)).keyspace.name
-        if not (self._caller.has_all_keys(name) or self._caller.sees(name) or name == WATCH_GROUPS):
+        readable, writable = self._rights.ranges(READ, name), self._rights.ranges(WRITE, name)
+        if readable == writable == _ALL_KEYS:
+            self._caller.open_partitions.add(partition)
+        elif not (readable or writable or name == WATCH_GROUPS):
             raise self._caller.denied(f"a right in the keyspace of partition {partition}")
         return name
 
     # ── keys and ranges ──
 
     def _keys(self, right: Right, keyspace: str, keys: Iterable[bytes]) -> None:
-        allows = self._caller.rights.allows
-        if allows(right, keyspace):
+        allows = self._rights.allows
+        if self._rights.ranges(right, keyspace) == _ALL_KEYS:
             return
         for key in keys:
             if not allows(right, keyspace, key) and not self._is_own_group(keyspace, key):
@@ -164,6 +166,13 @@ BATCH_RULES: Final[dict[type, Rule]] = {
     Release: DataRules.own_operation,
 }
 """The other batches are sent only by nodes."""
+
+
+def is_in_open_partition(caller: Caller, request: DataRequest) -> bool:
+    """Return whether a request needs no check, because it stays in a keyspace whose keys are all allowed."""
+    if request.group not in caller.open_partitions:
+        return False
+    return is_plain_batch(request.commands) if type(request) is WriteRequest else type(request) in REQUEST_RULES
 
 
 def _rule_for(rules: dict[type, Rule], message: object) -> Rule:

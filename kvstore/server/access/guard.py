@@ -14,7 +14,7 @@ from kvstore.core.errors import KvError
 from kvstore.core.rights import ALL_RIGHTS
 from kvstore.node.requests import Answer, DataRequest, Failure, FeedRequest, WriteRequest
 from kvstore.server.access.caller import Caller
-from kvstore.server.access.data_rules import DataRules
+from kvstore.server.access.data_rules import DataRules, is_in_open_partition
 from kvstore.server.access.fairness import Share, resolve
 from kvstore.server.access.limits import Rates, operations_of
 from kvstore.server.access.operation_ids import with_ids_of
@@ -33,11 +33,12 @@ class Guard:
 
     def submit(self, caller: Caller, request: DataRequest, deadline_ms: int, reply: "Reply") -> None:
         """Like `NodeRuntime.submit_request`. Raises KvError in place of a reply if the request is refused."""
-        if caller.login is None and caller.rights is ALL_RIGHTS and type(request) is not FeedRequest:
+        if caller.rights is ALL_RIGHTS and caller.login is None and type(request) is not FeedRequest:
             self._runtime.submit_request(request, deadline_ms, reply)  # authentication is off
             return
-        self.check(caller, request)
-        if rate := caller.limits.operations_per_s:
+        if not is_in_open_partition(caller, request):  # `rights` has brought the caller up to date
+            self.check(caller, request)
+        if rate := caller.operations_per_s:
             self._rates.take(caller.name, rate, operations_of(request))
         if type(request) is not WriteRequest:
             number = next(self._numbers)

@@ -72,6 +72,13 @@ async def test_a_revoked_right_ends_watches_and_polls_and_leaves_the_others(clus
     assert b"kept:key" in (await session.answers(1))[0].feed.feed
 
 
+async def test_a_right_on_a_whole_keyspace_is_not_remembered(cluster):
+    user, group = await add_user(cluster, *may("rw")), cluster.group_of(b"k", "leader")
+    assert not is_denied(await user.call(group, read=pb.Read(keys=[b"k"])))
+    await change(cluster, AlterRole(user.name, revoke=may("r")))
+    assert is_denied(await user.call(group, read=pb.Read(keys=[b"k"])))
+
+
 async def test_a_scan_does_not_send_the_rest_of_a_page_to_a_slow_reader(cluster, monkeypatch):
     user = await add_user(cluster, *may("r", "multileader"))
     await cluster.root.keyspace("multileader").put_many({"scan:1": b"", "scan:2": b""})
