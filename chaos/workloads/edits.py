@@ -56,7 +56,9 @@ class Edits(Workload):
         elif kind == "increment":
             await me.call(kind, key, 1, _result(me.db.increment(key)))
         else:
-            await me.call("increment", key, 1, _result(me.db.run_transaction(_increment_with_other, key, retries=2)))
+            await me.call(
+                "increment", key, 1, _result(me.db.run_transaction(_increment_with_other, key, retries=2, timeout=2))
+            )
 
     async def finish(self, me: RecordingClient) -> None:
         await read_back(me, (*COUNTERS, MEMBERS), _read)
