@@ -10,6 +10,8 @@ versions.py               version tokens, for compare-and-set and as context
 session_token.py          the writes that a session has seen, as a token
 commands.py               writes of clients to a partition, their results, and log entries
 transaction_messages.py   the same for transactions
+edits.py                  atomic changes of one key: increments, expiry, hashes and sets
+typed_values.py           the stored form of hashes and sets
 format_levels.py          which rows and log entries a cluster may write
 log_entries.py            Raft's persistent records: entries, their payload, hard state
 change_feed.py            changes for watches, cursors, and the replicas that a watch reads from

@@ -3,6 +3,7 @@
 `client`, `space`, `session`    a cluster; a keyspace or a prefix; a space with session guarantees
 `view`                          keyspace, prefix, codec and options: the base class of spaces, transactions and batches
 `batch`                         writes sent together
+`edits`, `range_delete`         atomic edits of one key, hashes and sets; deleting many keys
 `transaction`, `lock`           transactions; locks with fencing numbers
 `crdt_values`, `conflicts`      handles of CRDTs; values that were dropped in conflicts
 `watch`, `group_watch`          streams of changes, for one consumer or a group
