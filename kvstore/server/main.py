@@ -6,9 +6,11 @@ import asyncio
 import faulthandler
 import gc
 import logging
+import resource
 import signal
 import sys
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -94,6 +96,7 @@ def run(config: NodeConfig, frontend: FrontendFactory | None = None) -> int:
     if not __debug__:
         raise SystemExit("kvstore refuses to run with python -O: its assertions are safety checks")
     set_up_logs(config.log, config.node.id)
+    _raise_file_limit()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.freeze()  # objects created by imports are never garbage
     gc.set_threshold(*GC_THRESHOLDS)
@@ -102,6 +105,13 @@ def run(config: NodeConfig, frontend: FrontendFactory | None = None) -> int:
     except KvError as error:
         log.critical("%s", error)
         return 1
+
+
+def _raise_file_limit() -> None:
+    """Allow as many open files as the system does. With the usual 1,024, idle clients could take all of them."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with suppress(ValueError, OSError):  # the hard limit may exceed that of the kernel
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def _run_loop(main: Coroutine[Any, Any, int]) -> int:
