@@ -77,7 +77,7 @@ class HttpConnection:
         Beyond the limit of the node one quick request is answered, so that health checks pass during a flood.
         """
         try:
-            self._slot = connections.open("http")
+            self._slot = connections.open("http", abort=self._writer.transport.abort)
         except Overloaded as error:
             self._slot = error
             with suppress(TimeoutError):

@@ -33,7 +33,9 @@ class Gate:
         self._watchers: dict[Callable[[], None], None] = {}
         self._access: Access | None = None
         self._timer: TimerHandle | None = None
-        self.connections = Connections(runtime.config.limits.connections_max, refusals, runtime.metrics.registry)
+        self.connections = Connections(
+            runtime.config.limits.connections_max, self.anonymous, refusals, runtime.metrics.registry
+        )
         self.scheduler = Scheduler(runtime)
         self.guard = Guard(runtime, Rates(refusals))
         self.watch(self.guard.check_waiting)

@@ -1,6 +1,7 @@
 """Limits of connections and of operations per second. Each node counts for itself."""
 
 from collections import Counter
+from collections.abc import Callable
 from math import ceil
 from time import monotonic
 from typing import Final
@@ -21,6 +22,8 @@ from kvstore.node.requests import DataRequest, ReadRequest, WriteRequest
 from kvstore.server.access.caller import Caller
 
 CONNECTION_RETRY_MS: Final = 1_000
+LOGIN_GRACE_S: Final = 2.0
+"""Seconds in which a connection without a login keeps its place on a node that is at its limit."""
 PROTOCOLS: Final = ("grpc", "http", "redis")
 
 
@@ -87,28 +90,44 @@ def _writes_in(batch: object) -> int:
 
 
 class Connections:
-    """The client connections of a node, in all protocols."""
+    """The client connections of a node, in all protocols. Those that lack a login cannot keep users out."""
 
-    def __init__(self, connections_max: int, refusals: Refusals, registry: prometheus.CollectorRegistry) -> None:
-        self._connections_max, self._refusals = connections_max, refusals
+    def __init__(
+        self, connections_max: int, anonymous: Caller, refusals: Refusals, registry: prometheus.CollectorRegistry
+    ) -> None:
+        self._connections_max, self._anonymous, self._refusals = connections_max, anonymous, refusals
+        self.without_login: dict[Connection, float] = {}
+        """Since when each has had no user, the oldest first."""
         self.by_protocol: Counter[str] = Counter()
         self.by_user: Counter[str] = Counter()
         gauge = prometheus.Gauge("kvstore_connections", "Open connections of clients.", ["protocol"], registry=registry)
         for protocol in PROTOCOLS:
             gauge.labels(protocol).set_function(lambda protocol=protocol: self.by_protocol[protocol])  # type: ignore[misc]
 
-    def open(self, protocol: str, caller: Caller | None = None) -> "Connection":
+    def open(
+        self, protocol: str, caller: Caller | None = None, *, abort: Callable[[], None] | None = None
+    ) -> "Connection":
         """Count a new connection, and assign it to its caller if that is known. Raises Overloaded.
 
-        A known administrator is admitted beyond the limit of the node, to be able to end a flood.
+        A known administrator is admitted beyond the limit of the node, to be able to end a flood. `abort` closes the
+        socket, if the connection has no login and another one needs its place.
         """
         is_administrator = caller is not None and bool(caller.name) and caller.allows(Right.ADMIN)
-        if self.by_protocol.total() >= self._connections_max and not is_administrator:
+        if self.by_protocol.total() >= self._connections_max and not (is_administrator or self._make_room()):
             self._refusals.node_connections.inc()
             raise _too_many("this node", self._connections_max, " (limits.connections_max)")
         user = self.add_to_user(caller) if caller is not None else ""
         self.by_protocol[protocol] += 1
-        return Connection(self, protocol, user)
+        return Connection(self, protocol, user, abort)
+
+    def _make_room(self) -> bool:
+        """Close the connection that has lacked a required login for the longest time. Return False if there is none."""
+        oldest, since = next(iter(self.without_login.items()), (None, 0.0))
+        if oldest is None or not self._anonymous.is_refused or monotonic() - since < LOGIN_GRACE_S:
+            return False
+        self._refusals.node_connections.inc()
+        oldest.abort()
+        return True
 
     def add_to_user(self, caller: Caller) -> str:
         """Count a connection for the user of a caller, and return its name. Raises Overloaded."""
@@ -128,22 +147,38 @@ class Connections:
 class Connection:
     """One counted connection."""
 
-    __slots__ = ("_connections", "_protocol", "_user")
+    __slots__ = ("_abort", "_connections", "_protocol", "_user")
 
-    def __init__(self, connections: Connections, protocol: str, user: str) -> None:
-        self._connections, self._protocol, self._user = connections, protocol, user
+    def __init__(self, connections: Connections, protocol: str, user: str, abort: Callable[[], None] | None) -> None:
+        self._connections, self._protocol, self._abort = connections, protocol, abort
+        self._set_user(user)
+
+    def _set_user(self, user: str) -> None:
+        self._user = user
+        if user or self._abort is None:
+            self._connections.without_login.pop(self, None)
+        else:
+            self._connections.without_login[self] = monotonic()
 
     def assign(self, caller: Caller) -> None:
         """Count the connection for this caller from now on. If that raises Overloaded, nothing has changed."""
         if self._protocol and caller.name != self._user:
-            before, self._user = self._user, self._connections.add_to_user(caller)
-            self._connections.remove_from_user(before)
+            user = self._connections.add_to_user(caller)
+            self._connections.remove_from_user(self._user)
+            self._set_user(user)
+
+    def abort(self) -> None:
+        """Stop counting the connection, and close its socket."""
+        assert self._abort is not None, "it is among those without a login"
+        self.close()
+        self._abort()
 
     def close(self) -> None:
         """Stop counting the connection. May be repeated."""
         if self._protocol:
             self._connections.by_protocol[self._protocol] -= 1
             self._connections.remove_from_user(self._user)
+            self._connections.without_login.pop(self, None)
             self._protocol = ""
 
 

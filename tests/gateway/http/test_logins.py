@@ -1,5 +1,6 @@
 """The HTTP port of a cluster with TLS and users."""
 
+import asyncio
 import logging
 import os
 import ssl
@@ -16,7 +17,7 @@ from kvstore.core.access.tokens import RANDOM_BYTES, format_token, token_id
 from kvstore.gateway.http import watch
 from kvstore.gateway.http.api import API_ROUTES
 from kvstore.gateway.http.routing import Call
-from kvstore.server.access import authentication
+from kvstore.server.access import authentication, limits
 from kvstore.server.access.passwords import hash_token
 from tests.gateway.http.api_client import Api
 from tests.server.access.locked_cluster import MODES, PASSWORD, SECRET, add_user, change, locked_cluster, may
@@ -153,6 +154,19 @@ async def test_connections_are_limited_for_users_and_nodes_but_health_checks_pas
     monkeypatch.setattr(connections, "_connections_max", 0)
     assert "limits.connections_max" in (await api.get("leader", headers=login)).json["detail"]
     assert (await api.get("/healthz")).status == 200
+
+
+async def test_idle_connections_without_a_login_give_way_to_users(api, monkeypatch, authority):
+    connections, tls = api.cluster.one.gate.connections, ssl.create_default_context(cafile=authority.ca)
+    await until(lambda: not connections.by_protocol["http"], "a connection is still counted")
+    monkeypatch.setattr(connections, "_connections_max", connections.by_protocol.total() + 1)
+    monkeypatch.setattr(limits, "LOGIN_GRACE_S", 0)
+    reader, writer = await asyncio.open_connection(*api.address.split(":"), ssl=tls)
+    await until(lambda: connections.without_login, "the connection is not counted")
+    async with api.watch("leader/watch", headers=basic("root")):
+        await until(reader.at_eof, "the idle connection stays open")
+        assert (await api.get("leader", headers=basic("root"))).problem == (429, "Overloaded")  # a user keeps its place
+    writer.close()
 
 
 async def test_administration_is_audited_with_user_and_address(api, monkeypatch, caplog):
