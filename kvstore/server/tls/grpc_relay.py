@@ -182,8 +182,13 @@ class _ClientSide(_Side):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._relay.connections.discard(self)
-        del self._relay.origins[_SCHEME + self._name]
+        self._relay.origins.pop(_SCHEME + self._name, None)
         super().connection_lost(exc)
+
+    def finish(self) -> None:
+        """The local socket is closed: any process can take its name now, and must not get this origin."""
+        self._relay.origins.pop(_SCHEME + self._name, None)
+        super().finish()
 
 
 class _GrpcSide(_Side):

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import ssl
 
 import grpc
 import pytest
@@ -147,6 +148,19 @@ async def test_calls_that_skip_the_relay_are_refused(cluster):
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await admin_pb2_grpc.AdminStub(channel).GetRing(admin_pb2.GetRingRequest())
     assert METADATA_KEY in caught.value.trailing_metadata() and type(error_of(caught.value)) is NotConnected
+
+
+async def test_the_name_of_a_closed_local_socket_leads_to_no_origin(cluster, authority, address):
+    relay, context = cluster.listeners["n1"]._relay, ssl.create_default_context(cafile=authority.ca)
+    before = set(relay.connections)
+    reader, writer = await asyncio.open_connection(*address.split(":"), ssl=context)
+    await reader.read(1)
+    (connection,) = relay.connections - before
+    assert connection._name in str(relay.origins)
+    connection.other.transport.abort()
+    await asyncio.sleep(0)  # the client's side stays open until TLS has ended
+    assert connection._name not in str(relay.origins)
+    writer.transport.abort()
 
 
 async def test_an_offline_leader_keeps_its_files(authority, address, tmp_path):
