@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from kvstore.cli.terminal import Terminal
     from kvstore.tls.credentials import ClientCredentials
 
-_SECRET: Final = re.compile(r"kvs?://[^\s:@]*:\S*@|kvt_[0-9a-f]{12}_|^\s*\\c\w*\s.*:.*@", re.IGNORECASE | re.MULTILINE)
+_SECRET: Final = re.compile(r"://[^\s:/]*:\S*@|kvt_[0-9a-f]{12}_|^\s*\\c\w*\s.*:.*@", re.IGNORECASE | re.MULTILINE)
 
 
 def has_secret(line: str) -> bool:
@@ -20,6 +20,8 @@ def has_secret(line: str) -> bool:
 
     >>> has_secret("\\\\c kv://ada:x@db"), has_secret("\\\\c kv://ada@db:7401"), has_secret("get user:ada@db")
     (True, False, False)
+    >>> has_secret("get k -c kv://ada@example.com:x@db"), has_secret("backup list s3://id:secret@bucket")
+    (True, True)
     """
     return _SECRET.search(line) is not None
 
