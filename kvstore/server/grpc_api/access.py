@@ -49,6 +49,9 @@ class AccessApi:
     @abstractmethod
     async def _commit(self, request: Request, deadline_ms: int) -> Ring: ...
 
+    @abstractmethod
+    async def _wait_for_latest_ring(self, deadline_ms: int) -> None: ...
+
     async def who_am_i(self, request: pb.WhoAmIRequest, deadline_ms: int) -> pb.WhoAmIReply:
         identity = identity_of(self._host.node.groups.metadata.access, self._caller.login if self._caller else None)
         return pb.WhoAmIReply(identity_json=msgspec.json.encode(identity))
@@ -64,7 +67,8 @@ class AccessApi:
     async def change_access(self, request: pb.ChangeAccessRequest, deadline_ms: int) -> pb.ChangeAccessReply:
         if self._caller is None:
             raise InvalidRequest("an embedded or simulated database has no users: its program has all rights")
-        return await AccessChange(cast("NodeRuntime", self._host), self._caller).run(request, self._commit, deadline_ms)
+        change = AccessChange(cast("NodeRuntime", self._host), self._caller)
+        return await change.run(request, self._wait_for_latest_ring, self._commit, deadline_ms)
 
 
 class AccessChange:
@@ -74,15 +78,24 @@ class AccessChange:
         self._runtime, self._caller = runtime, caller
 
     async def run(
-        self, request: pb.ChangeAccessRequest, commit: Callable[[Request, int], Awaitable[Ring]], deadline_ms: int
+        self,
+        request: pb.ChangeAccessRequest,
+        catch_up: Callable[[int], Awaitable[None]],
+        commit: Callable[[Request, int], Awaitable[Ring]],
+        deadline_ms: int,
     ) -> pb.ChangeAccessReply:
-        """`commit` submits a change, and returns the ring that has it."""
+        """`catch_up` waits for the latest metadata. `commit` submits a change, and returns the ring that has it.
+
+        The rights are checked again with the latest metadata: on a node that lags, a user who has lost them could
+        otherwise take them back.
+        """
         ends_at = self._runtime.now().monotonic + deadline_ms
         if self._runtime.node.groups.metadata.level < GROUPS_LEVEL:  # the leader may be a version that drops it
             raise NotYetAvailable(ACCESS_NEEDS_LEVEL)
         token = format_token(secrets.token_bytes(RANDOM_BYTES)) if request.HasField("create_token") else ""
         action = await self._action_of(request, token)
-        check_admin_call(self._caller, self._runtime.node, request)  # again: a hash may have waited for seconds
+        await catch_up(ends_at - self._runtime.now().monotonic)
+        check_admin_call(self._caller, self._runtime.node, request)
         ring = await commit(AccessRequest(action), ends_at - self._runtime.now().monotonic)
         left_ms = min(CONFIRM_MS_MAX, (ends_at - self._runtime.now().monotonic) // 2)
         return pb.ChangeAccessReply(unconfirmed=await self._unconfirmed(ring, left_ms), token=token)
