@@ -116,8 +116,8 @@ class SyncService(sync_pb2_grpc.SyncServicer):
         self, hello: pb.SyncHello, sent: HomeTable, context: grpc.aio.ServicerContext[Any, Any]
     ) -> None:
         """Exchange messages until the leader disconnects or its session is no longer the current one."""
-        caller, groups = self._caller_of_call(), self._runtime.node.groups
-        check = partial(check_sync_messages, caller, hello.keyspace, groups)
+        caller = self._caller_of_call()
+        check = partial(check_sync_messages, caller, self._runtime)
         stream = SyncStream(self._runtime, NodeId(hello.name), hello.keyspace, check)
 
         def check_session() -> None:

@@ -7,18 +7,16 @@ Both may get the same records again without harm.
 
 from collections.abc import Iterator
 
-import msgspec
 from msgspec.structs import replace
 
-from kvstore.core import causality
 from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions
-from kvstore.core.commands import check_key
 from kvstore.core.crdt import deltas
 from kvstore.core.crdt.maps import Fields
 from kvstore.core.crdt.state import merge_states
 from kvstore.core.crdt.updates import Type
-from kvstore.core.errors import Corruption, InvalidRequest, WrongMode
-from kvstore.core.hybrid_clock import STAMP_MAX, stamp_at
+from kvstore.core.errors import InvalidRequest, WrongMode
+from kvstore.core.hybrid_clock import stamp_at
+from kvstore.node.client_records import ROWS, decode_rows
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.open_requests import check_partition
@@ -27,8 +25,6 @@ from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.change_sets import Change
-
-_RECORDS = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
 
 
 def load(out: StepOutput, host: AnyPartition, place: Place, rows: bytes) -> None:
@@ -41,27 +37,8 @@ def load(out: StepOutput, host: AnyPartition, place: Place, rows: bytes) -> None
     if isinstance(host, MultileaderPartition):
         _write_anew(out, host, decoded, merges=merges)
     else:
-        host.replica.merge(_RECORDS.decode(rows))
+        host.replica.merge(ROWS.decode(rows))
     host.step_replica(out, TimePassed())  # the end of a step logs the changes
-
-
-def decode_rows(rows: bytes, *, merges: bool) -> dict[bytes, Versions]:
-    """Decode and check records from a client. `merges`: their values are CRDTs. Raises InvalidRequest."""
-    try:
-        return {key: _checked(key, record, merges=merges) for key, record in _RECORDS.decode(rows)}
-    except (msgspec.DecodeError, Corruption) as error:
-        raise InvalidRequest(f"these are not the rows of a backup of this keyspace: {error}") from error
-
-
-def _checked(key: bytes, record: bytes, *, merges: bool) -> Versions:
-    check_key(key)
-    versions = causality.decode(record)
-    for each in versions.siblings:
-        if min(each.client, each.sequence, each.stamp) < 0 or each.stamp > STAMP_MAX:
-            raise Corruption("a sibling has a number out of range")
-    if merges:
-        merge_states(versions)
-    return versions
 
 
 def _write_anew(out: StepOutput, host: MultileaderPartition, records: dict[bytes, Versions], *, merges: bool) -> None:

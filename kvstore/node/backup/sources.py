@@ -22,7 +22,7 @@ from kvstore.core.ids import Index, NodeId
 from kvstore.core.log_entries import Entry, shares_of
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.core.transaction_messages import PLAIN_BATCHES, Decision, LogBatch, PrepareRequest, decode_logged
-from kvstore.node.backup.loading import decode_rows
+from kvstore.node.client_records import decode_rows
 from kvstore.node.cluster_requests import BackupPageRequest
 from kvstore.node.feeds.causal_feeds import ENTRIES_AT_ONCE
 from kvstore.node.feeds.leader_feed import LogFeed

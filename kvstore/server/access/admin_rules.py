@@ -1,17 +1,20 @@
 """The rights that the calls of the service Admin need. A call without a rule is refused, also without users."""
 
 from collections.abc import Callable
+from time import time_ns
 from typing import Any, Final
 
 from google.protobuf.message import Message
 
 from kvstore.core.errors import PermissionDenied
-from kvstore.core.ids import METADATA_GROUP, GroupId
+from kvstore.core.ids import METADATA_GROUP, GroupId, Millis
 from kvstore.core.rights import Right
 from kvstore.core.text_format import quoted
 from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.node.client_records import decode_rows
 from kvstore.node.node import Node
 from kvstore.server.access.caller import Caller
+from kvstore.server.access.sync_rules import check_stamps
 from kvstore.v1 import access_pb2
 from kvstore.v1 import admin_pb2 as pb
 
@@ -79,11 +82,21 @@ def _partition_admin(caller: Caller, node: Node, request: Any) -> None:
         raise caller.denied(f"admin on the keyspace of partition {group}")
 
 
+def _restore_page(caller: Caller, node: Node, request: pb.RestorePageRequest) -> None:
+    """Restored stamps advance the clock that all keyspaces share."""
+    _partition_admin(caller, node, request)
+    if not caller.allows(ADMIN):
+        records = decode_rows(request.rows, merges=False).values()
+        check_stamps(node.clock, Millis(time_ns() // 1_000_000), (each for one in records for each in one.siblings))
+
+
 def _backup_mark(caller: Caller, node: Node, request: pb.BackupMarkRequest) -> None:
     """For group 0 the call returns only the time, which every backup needs."""
     keyspaces = node.groups.metadata.keyspaces
-    if request.group != METADATA_GROUP or not any(caller.allows(ADMIN, keyspace.name) for keyspace in keyspaces):
+    if request.group != METADATA_GROUP or caller.allows(ADMIN):
         _partition_admin(caller, node, request)
+    elif not any(caller.allows(ADMIN, keyspace.name) for keyspace in keyspaces):
+        raise caller.denied("admin on the keyspaces of the backup")
 
 
 def _read_key(caller: Caller, node: Node, request: pb.WhyNotGcRequest) -> None:
@@ -136,7 +149,7 @@ RULES: Final[dict[str, Callable[[Caller, Node, Any], None]]] = {
     "BackupMark": _backup_mark,
     "BackupPage": _partition_admin,
     "BackupLog": _partition_admin,
-    "RestorePage": _partition_admin,
+    "RestorePage": _restore_page,
     "Plan": _plan,
     "TransferLeader": _cluster_admin,
     "MoveReplicas": _cluster_admin,

@@ -5,22 +5,33 @@ import json
 from contextlib import suppress
 
 import grpc
+import msgspec
 import pytest
 from google.protobuf import descriptor_pool
 from google.protobuf.message_factory import GetMessageClass
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
-from kvstore.core.access.actions import AlterRole
-from kvstore.core.causality import Sibling
+from kvstore.core.access.actions import AlterRole, DeleteUser
+from kvstore.core.causality import Sibling, encode_single
 from kvstore.core.commands import PutBatch
-from kvstore.core.errors import PermissionDenied, Unauthenticated
+from kvstore.core.errors import (
+    ClockTooFarAhead,
+    Corruption,
+    KeyTooLarge,
+    MalformedFrame,
+    PermissionDenied,
+    Unauthenticated,
+)
+from kvstore.core.hybrid_clock import STAMP_MAX
+from kvstore.node.client_records import checked_commit
 from kvstore.node.status import NodeStatus
 from kvstore.replication.multileader.change_sets import Change, Commit, encode_commit
 from kvstore.server.access import admin_rules, views
 from kvstore.server.grpc_api import admission
+from kvstore.server.grpc_api.admin import AdminApi
 from kvstore.server.main import _SERVICES
+from kvstore.v1 import access_pb2, coordination_pb2, kv_pb2, peer_pb2, sync_pb2, testing_pb2
 from kvstore.v1 import admin_pb2 as pb
-from kvstore.v1 import coordination_pb2, kv_pb2, peer_pb2, sync_pb2, testing_pb2
 from kvstore.wire.client_messages import decode_failure
 from tests.server.access.locked_cluster import SECRET, User, add_user, change, denied, may, shares_the_loop
 from tests.server.real_nodes import refused, until
@@ -32,6 +43,7 @@ OWN_SERVICES = [
     for service in module.DESCRIPTOR.services_by_name.values()
 ]
 FOR_ANY_USER = {"GetRing", "Status", "ListAccess", "WhoAmI"}
+FUTURE_RECORD = encode_single(Sibling(5, 1, STAMP_MAX, b"v"))
 
 
 def path_of(method):
@@ -172,8 +184,8 @@ async def refusal_of(stream):
     return None
 
 
-def commit(key, origin=99, left_out=0):
-    change = Change(key, Sibling(origin, 1, 1, b"offline"))
+def commit(key, origin=99, left_out=0, stamp=1, **fields):
+    change = Change(key, Sibling(origin, 1, stamp, b"offline", **fields))
     return {
         "commits": peer_pb2.Commits(
             id=1, commits=[encode_commit(Commit(origin, 1, 1 + left_out, {}, [change], left_out))]
@@ -200,6 +212,51 @@ async def test_an_offline_leader_exchanges_only_the_keys_of_its_prefix(cluster):
     ):
         assert isinstance(await refusal_of(await lead(user, b"mine:", message)), PermissionDenied), message
     assert await root.get("theirs:key") == b"secret"
+
+
+@pytest.mark.parametrize("prefix", [b"mine:", b""])
+async def test_an_offline_leader_can_neither_stop_a_node_nor_advance_its_clock(cluster, prefix):
+    user = await add_user(cluster, *may("rw", "multileader", prefix))
+    refusals = [
+        (commit(b"mine:" + b"k" * 600, 201), KeyTooLarge),
+        (commit(b"mine:k", 202, client=-1), MalformedFrame),
+        (commit(b"mine:k", 203, expires=1 << 60), MalformedFrame),
+        (commit(b"mine:k", -204), MalformedFrame),
+        (commit(b"mine:k", 205, stamp=STAMP_MAX), ClockTooFarAhead),
+    ]
+    if not prefix:
+        page = peer_pb2.StateFetched(id=1, vector=b"\x90", keys=[b"k"], versions=[FUTURE_RECORD])
+        refusals.append(({"state_fetched": page}, ClockTooFarAhead))
+    for message, kind in refusals:
+        assert type(await refusal_of(await lead(user, prefix, message))) is kind, message
+    assert cluster.one.node.clock.latest < STAMP_MAX
+
+
+@pytest.mark.parametrize("value", [None, b"no delta"])
+async def test_a_commit_of_a_keyspace_with_crdts_has_only_deltas(value):
+    data = encode_commit(Commit(9, 1, 1, {}, [Change(b"k", Sibling(9, 1, 1, value))]))
+    assert checked_commit(data, merges=False)
+    with pytest.raises(Corruption):
+        checked_commit(data, merges=True)
+
+
+async def test_the_administrator_of_a_keyspace_cannot_restore_writes_of_the_future(cluster):
+    user, rows = await add_user(cluster, *may("a", "multileader")), msgspec.msgpack.encode([(b"k", FUTURE_RECORD)])
+    async with refused(ClockTooFarAhead, grpc.StatusCode.UNAVAILABLE):
+        await user.admin.RestorePage(pb.RestorePageRequest(group=cluster.group_of(b"k", "multileader"), rows=rows))
+
+
+async def test_a_node_that_lags_changes_no_user_for_a_deleted_administrator(cluster, monkeypatch):
+    user, latest_ring = await add_user(cluster, *may("a", "")), AdminApi._wait_for_latest_ring
+
+    async def catch_up(api, deadline_ms):
+        await change(cluster, DeleteUser(user.name))
+        await latest_ring(api, deadline_ms)
+
+    monkeypatch.setattr(AdminApi, "_wait_for_latest_ring", catch_up)
+    async with refused(Unauthenticated, grpc.StatusCode.UNAUTHENTICATED):
+        await user.admin.ChangeAccess(access_pb2.ChangeAccessRequest(add_role="too-late"))
+    assert "too-late" not in cluster.one.node.groups.metadata.access.roles
 
 
 @pytest.mark.parametrize(("rights", "prefix"), [("rw", b""), ("r", b"mine:"), ("w", b"mine:")])

@@ -1,0 +1,68 @@
+"""Checks of records that clients bring with their own dots and stamps: in a restore, or as offline leaders.
+
+Replicas store such records as they store those of other replicas, without further checks.
+"""
+
+from typing import Final
+
+import msgspec
+
+from kvstore.core import causality
+from kvstore.core.causality import Sibling, Versions
+from kvstore.core.commands import check_key
+from kvstore.core.crdt import deltas
+from kvstore.core.crdt.state import merge_states
+from kvstore.core.errors import Corruption, InvalidRequest
+from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
+from kvstore.core.ids import CLIENT_ID_MAX
+from kvstore.core.limits import VALUE_BYTES_MAX
+from kvstore.replication.multileader.change_sets import Commit, decode_commit
+
+ROWS: Final = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
+DOT_MAX: Final = 1 << 63
+"""Of an actor and of a counter. A context has some actors as negative numbers."""
+
+
+def decode_rows(rows: bytes, *, merges: bool) -> dict[bytes, Versions]:
+    """Decode and check the rows of a backup. `merges`: their values are CRDTs. Raises InvalidRequest."""
+    try:
+        return {key: checked_record(key, record, merges=merges) for key, record in ROWS.decode(rows)}
+    except (msgspec.DecodeError, Corruption) as error:
+        raise InvalidRequest(f"these are not the rows of a backup of this keyspace: {error}") from error
+
+
+def checked_record(key: bytes, record: bytes, *, merges: bool) -> Versions:
+    """Decode and check the record of a key. Raises Corruption or InvalidRequest."""
+    check_key(key)
+    versions = causality.decode(record)
+    for sibling in versions.siblings:
+        _check_sibling(sibling)
+    if merges:
+        merge_states(versions)
+    return versions
+
+
+def checked_commit(data: bytes, *, merges: bool) -> Commit:
+    """Decode and check a commit. Raises Corruption or InvalidRequest."""
+    commit = decode_commit(data)
+    _check_dot(commit.origin, commit.last)
+    for change in commit.changes:
+        check_key(change.key)
+        _check_dot(*change.sibling.dot)
+        _check_sibling(change.sibling)
+        if merges:
+            deltas.decode(change.sibling.value or b"")
+        elif len(change.sibling.value or b"") > VALUE_BYTES_MAX:
+            raise Corruption(f"a value has more than {VALUE_BYTES_MAX} bytes")
+    return commit
+
+
+def _check_sibling(one: Sibling) -> None:
+    is_negative = min(one.client, one.sequence, one.stamp, one.expires) < 0
+    if is_negative or one.client > CLIENT_ID_MAX or max(one.stamp, one.expires << COUNTER_BITS) > STAMP_MAX:
+        raise Corruption("a sibling has a number out of range")
+
+
+def _check_dot(actor: int, counter: int) -> None:
+    if not (0 <= actor <= DOT_MAX and 0 <= counter <= DOT_MAX):
+        raise Corruption("a dot has a number out of range")
