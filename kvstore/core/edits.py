@@ -321,6 +321,14 @@ def decode(data: bytes) -> Edit:
     return edit
 
 
+def passes_of(edit: Edit) -> int:
+    """Return about how often an edit has to search the whole value."""
+    match edit:
+        case SetFields(names) | DeleteFields(names) | AddMembers(names) | RemoveMembers(names):
+            return min(len(names), typed_values.SEARCHES_MAX) or 1
+    return 1
+
+
 def returns_string(edit: Edit) -> bool:
     """Return whether the result may have a whole value. A batch has one such edit at most, so that its reply fits."""
     return isinstance(edit, Take) or (isinstance(edit, Assign | Expire) and edit.returns_value)

@@ -29,7 +29,7 @@ _HEADS: Final[dict[Container, bytes]] = {"hash": MARK + b"h", "set": MARK + b"s"
 _TYPES: Final = {head: kind for kind, head in _HEADS.items()}
 _HEAD_BYTES: Final = len(_ESCAPED)
 _ENTRY, _VALUE = b"\xff", b"\xfe"
-_SEARCHES_MAX: Final = 8
+SEARCHES_MAX: Final = 8
 """For more names than this, it is faster to split all entries than to search for each."""
 
 
@@ -111,8 +111,9 @@ def entries_of(stored: bytes | None, kind: Container, names: Collection[bytes] |
     if stored is None:
         return {}
     if names is None:
-        return {_unquote(name): _unquote(value) for name, value in _split(stored).items()}
-    if len(names) > _SEARCHES_MAX:
+        entries = _split(stored)
+        return {_unquote(name): _unquote(value) for name, value in entries.items()} if b"\xfd" in stored else entries
+    if len(names) > SEARCHES_MAX:
         entries = _split(stored)
         return {name: _unquote(value) for name in names if (value := entries.get(_quote(name))) is not None}
     places = ((name, _find(stored, name)) for name in names)
@@ -122,11 +123,14 @@ def entries_of(stored: bytes | None, kind: Container, names: Collection[bytes] |
 def with_entries(stored: bytes | None, kind: Container, changes: Mapping[bytes, bytes | None]) -> bytes | None:
     """Return a value of this type with entries set, or removed (None). Return None if it is empty then."""
     data = _HEADS[kind] if stored is None else stored
-    if len(changes) > _SEARCHES_MAX:
-        entries: dict[bytes, bytes | None] = {**_split(data)}
-        entries.update({_quote(name): value and _quote(value) for name, value in changes.items()})
-        parts = [name + _VALUE + value for name, value in entries.items() if value is not None]
-        data = _ENTRY.join([_HEADS[kind], *parts])
+    if len(changes) > SEARCHES_MAX:
+        entries = _split(data)
+        for name, value in changes.items():
+            if value is None:
+                entries.pop(_quote(name), None)
+            else:
+                entries[_quote(name)] = _quote(value)
+        data = _ENTRY.join([_HEADS[kind], *map(_VALUE.join, entries.items())])
     else:
         for name, value in changes.items():
             start, _, end = _find(data, name) or (len(data), 0, len(data))
@@ -147,7 +151,8 @@ def _find(stored: bytes, name: bytes) -> tuple[int, int, int] | None:
 
 def _split(stored: bytes) -> dict[bytes, bytes]:
     """Return all entries, still quoted."""
-    return {name: value for name, _, value in [entry.partition(_VALUE) for entry in stored.split(_ENTRY)[1:]]}
+    parts = stored.replace(_VALUE, _ENTRY).split(_ENTRY)
+    return dict(zip(parts[1::2], parts[2::2], strict=False))
 
 
 def _quote(data: bytes) -> bytes:

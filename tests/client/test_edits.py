@@ -175,6 +175,18 @@ def test_edits_of_large_values_are_spread_over_entries(shared, monkeypatch):
     assert sorted(lengths) == list(range(1_001, 1_031)) and len({each.written for each in history}) > 2
 
 
+def test_an_edit_with_many_names_counts_each_search_of_its_value(shared, monkeypatch):
+    monkeypatch.setattr(edit_commands, "ENTRY_BYTES_MAX", 5_000)
+
+    async def add():
+        db = shared.async_client()
+        await db.members("wide").add("x" * 1_000)
+        await asyncio.gather(*(db.members("wide").add(*(first + last for last in "123456789")) for first in "abc"))
+        return await db.history("wide")
+
+    assert len({each.written for each in shared.run(add())}) == 4
+
+
 def test_a_range_is_deleted_in_steps_or_at_once(db):
     db.put_many(
         {f"{kind}{number}": b"v" for kind, count in (("a", 1_100), ("b", 20), ("c", 2)) for number in range(count)}

@@ -3,7 +3,7 @@
 The time of an edit is that of its own stamp, so a redo and a restore compute the same expiry.
 
 An edit of a few bytes may write a large value. So a partition executes the edits of one log entry only until they have
-handled `ENTRY_BYTES_MAX`. It refuses the others with Overloaded, and their clients send them again.
+searched `ENTRY_BYTES_MAX`. It refuses the others with Overloaded, and their clients send them again.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -94,8 +94,8 @@ def _execute(state: "PartitionState", command: Command, stamp: int) -> edits.Edi
             raise
         return error
     value, expires = (None, 0) if row is None else (row[1], row[2] if len(row) > 2 else 0)
-    state.edited_bytes(len(value or b""))
     edit, now = edits.decode(command.value), stamp >> COUNTER_BITS
+    state.edited_bytes(len(value or b"") * edits.passes_of(edit))
     try:
         after = edits.apply_edit(
             value, expires, now, edit, bytes_max=state.value_bytes_max, default_ttl_ms=command.ttl_ms
