@@ -217,6 +217,7 @@ class Channels:
         source = Source.of(session.caller, topic)
         has_messages = source.keyspace == CHANNELS
         database = await (open_channels(session) if has_messages else session.database_named(source.keyspace))
+        await database.route()  # creates a database at its first use
         feed = self._feeds.get(source)
         if feed is None or feed.has_ended:
             feed = Feed(source, database)

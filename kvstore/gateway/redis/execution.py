@@ -3,19 +3,20 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Sequence
 from contextlib import asynccontextmanager
-from typing import Final
+from typing import Final, TypeVar
 
 from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.deadlines import timeout
 from kvstore.client.options import TransactionStrategy
 from kvstore.core.commands import StoredValue
-from kvstore.core.errors import KvError, TransactionConflict, TransactionExpired, WrongType
+from kvstore.core.errors import KvError, PermissionDenied, TransactionConflict, TransactionExpired, WrongType
 from kvstore.gateway.redis.keys import Keys, NoKeys, TransactionKeys
 from kvstore.gateway.redis.replies import WRONG_TYPE, RedisError, Reply
 from kvstore.gateway.redis.session import Session
 from kvstore.gateway.redis.table import Call, Command, Flag, find_command
 from kvstore.server.access.audit import client_address
 
+T = TypeVar("T")
 TRANSACTION_S_MAX: Final = 10.0
 """Seconds for a transaction with all its attempts. Its locks outlive a killed node by as much."""
 RETRIES: Final = 200
@@ -74,20 +75,29 @@ async def run_in_transaction(
     await database.require_leader()
     written: dict[int, bytes] | None = None
     """Set while the attempt commits."""
+    access: TransactionKeys | None = None
 
     async def attempt(transaction: AsyncTransaction[bytes]) -> Reply:
-        nonlocal written
+        nonlocal written, access
         written, access = None, TransactionKeys(database, transaction, writes)
         reply = await work(Call(session, access))
         written = access.written
         return reply
 
+    async def run(strategy: TransactionStrategy | None) -> Reply:
+        try:
+            return await database.run_transaction(
+                attempt, retries=RETRIES, strategy=strategy, timeout=TRANSACTION_S_MAX
+            )
+        except PermissionDenied:
+            if access is None or not access.takes_locks:
+                raise
+        return await run("optimistic")  # a lock needs both rights, also on a key that is only read or only written
+
     async with session.server.turns.turn((session.caller, database.name, key) for key in keys if writes):
         try:
             with timeout(TRANSACTION_S_MAX):
-                reply = await database.run_transaction(
-                    attempt, retries=RETRIES, strategy=strategy, timeout=TRANSACTION_S_MAX
-                )
+                reply = await run(strategy)
         except KvError as error:
             if isinstance(error, TransactionExpired) or (written is None and not error.definite):
                 raise TransactionConflict(f"the transaction did not reach its commit: {error}") from error
@@ -113,15 +123,23 @@ async def run_nested(call: Call, words: list[bytes]) -> Reply:
         return RedisError(WRONG_TYPE)
 
 
-async def read_all(keys: Keys, names: Sequence[bytes]) -> list[StoredValue | None]:
-    """Read many keys with few round trips, and return their rows."""
+async def read_all(keys: Keys, names: Sequence[bytes], part_of: Callable[[StoredValue | None], T]) -> list[T]:
+    """Read many keys with few round trips. Return only a part of each row, because all rows may not fit in memory."""
+
+    async def read(name: bytes) -> T:
+        return part_of(await keys.read(name))
+
     if len(names) == 1:
-        return [await keys.read(names[0])]
-    rows: list[Reply] = []
+        return [await read(names[0])]
+    parts: list[T] = []
     for start in range(0, len(names), PREFETCH_KEYS):
-        reads = map(keys.read, names[start : start + PREFETCH_KEYS])
-        rows += await asyncio.gather(*reads, return_exceptions=True)
-        for row in rows[start:]:
-            if isinstance(row, BaseException):
-                raise row
-    return rows
+        for part in await asyncio.gather(*map(read, names[start : start + PREFETCH_KEYS]), return_exceptions=True):
+            if isinstance(part, BaseException):
+                raise part
+            parts.append(part)
+    return parts
+
+
+async def count_existing(keys: Keys, names: Sequence[bytes]) -> int:
+    """Return the number of keys that exist. A transaction keeps their rows for its further commands."""
+    return sum(await read_all(keys, names, lambda row: row is not None))

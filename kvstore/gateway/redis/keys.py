@@ -7,8 +7,8 @@ import re
 from asyncio import Future, sleep
 from collections.abc import AsyncIterator, Sequence
 from datetime import timedelta
-from functools import cached_property
 from itertools import count
+from time import monotonic
 from typing import Any, Final
 
 from kvstore.client import codecs
@@ -19,6 +19,7 @@ from kvstore.client.options import Options
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, ScanCursor
+from kvstore.client.transactions.attempt import Attempt, Strategy
 from kvstore.core.commands import Kind, StoredValue
 from kvstore.core.edits import Edit, EditResult
 from kvstore.core.errors import (
@@ -40,7 +41,8 @@ CHANNELS: Final = "redis-channels"
 """The keyspace of published messages, which is created at its first use, too."""
 PAGE_KEYS_MAX: Final = 500
 READ_BYTES_MAX: Final = 64 << 20
-CALLS_PER_TURN: Final = 100
+TURN_S: Final = 0.002
+"""Seconds after which the commands of a transaction let the node run."""
 _PUT: Final = int(Kind.PUT)
 
 
@@ -49,6 +51,14 @@ def within_limit(values: Sequence[bytes | None]) -> Sequence[bytes | None]:
     if sum(map(len, filter(None, values))) > READ_BYTES_MAX:
         raise RedisError(f"ERR a reply has at most {READ_BYTES_MAX} bytes: ask for fewer values")
     return values
+
+
+def check_bytes_read(size: int) -> None:
+    """Raise TransactionTooLarge if the values or the replies of a transaction have too many bytes."""
+    if size > READ_BYTES_MAX:
+        raise TransactionTooLarge(
+            f"one command or transaction reads at most {READ_BYTES_MAX} bytes; nothing was written: split it"
+        )
 
 
 class _ShortPages(ScanCursor):
@@ -63,15 +73,21 @@ class _ShortPages(ScanCursor):
 class _CachingTransaction(AsyncTransaction[bytes]):
     """A transaction that reads each key once. So the keys of many commands can be read together before they run."""
 
-    @cached_property
-    def _rows(self) -> dict[bytes, StoredValue | None]:
-        return {}
+    def __init__(self, database: "Database", attempt: Attempt) -> None:
+        super().__init__(database, database.name, b"", codecs.stored, attempt)
+        self._rows: dict[bytes, StoredValue | None] = {}
+        self._bytes_read = 0
+        attempt.check(self._known_route())  # applies the default strategy of the keyspace
 
     async def _read_stored(self, key: bytes, deadline: float, for_update: bool) -> StoredValue | None:
         if (self._known_route(), key) in self._attempt.read_write_set.writes:
             return await super()._read_stored(key, deadline, for_update)
         if key not in self._rows:
-            self._rows[key] = await super()._read_stored(key, deadline, for_update)
+            row = await super()._read_stored(key, deadline, for_update)
+            if row is not None and key not in self._rows:
+                self._bytes_read += len(row.value)
+                check_bytes_read(self._bytes_read)
+            self._rows[key] = row
         return self._rows[key]
 
 
@@ -136,7 +152,7 @@ class Database(AsyncSpace[bytes]):
         return await super()._route(deadline)
 
     def begin_transaction(self, *settings: Any) -> AsyncTransaction[bytes]:
-        return _CachingTransaction(self, self.name, b"", codecs.stored, begin_attempt(self, *settings))
+        return _CachingTransaction(self, begin_attempt(self, *settings))
 
     def _open_scan(self, what: Range, options: Options) -> ScanCursor:
         return _ShortPages(self._runtime, self._route, what, options, lambda: self._deadline(None))
@@ -214,7 +230,11 @@ class TransactionKeys(Keys):
         self.transaction, self._writes = transaction, writes
         self.written: dict[int, bytes] = {}
         """Added to `Database.written` after the commit."""
-        self._calls = self._bytes_read = 0
+        self._turn_ends = monotonic() + TURN_S
+
+    @property
+    def takes_locks(self) -> bool:
+        return self.transaction._attempt.strategy is Strategy.PESSIMISTIC
 
     def within(self, database: Database) -> "TransactionKeys":
         """Return the keys of a database in the same transaction."""
@@ -225,7 +245,7 @@ class TransactionKeys(Keys):
 
     async def read(self, key: bytes) -> StoredValue | None:
         row = await self.transaction.read_stored(key, for_update=self._writes)
-        await self._count(None if row is None else row.value)
+        await self._share_loop()
         return row
 
     async def put(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
@@ -241,9 +261,7 @@ class TransactionKeys(Keys):
 
     async def edit(self, key: bytes, edit: Edit) -> EditResult:
         await self._before_write(key)
-        result = await self.transaction.edit(key, edit)
-        await self._count(result.value)
-        return result
+        return await self.transaction.edit(key, edit)
 
     async def clear(self) -> None:
         async for key in self.scan_keys():
@@ -255,15 +273,10 @@ class TransactionKeys(Keys):
 
     async def _before_write(self, key: bytes) -> None:
         self.written[(await self.database.route()).group_of(key)] = key
-        await self._count(None)
+        await self._share_loop()
 
-    async def _count(self, value: bytes | None) -> None:
-        """Bound the size of the reply, and let the node run between calls that need no request."""
-        self._calls += 1
-        self._bytes_read += len(value or b"")
-        if self._bytes_read > READ_BYTES_MAX:
-            raise TransactionTooLarge(
-                f"one command or transaction reads at most {READ_BYTES_MAX} bytes; nothing was written: split it"
-            )
-        if not self._calls % CALLS_PER_TURN:
+    async def _share_loop(self) -> None:
+        """Let the node run between calls that need no request."""
+        if monotonic() > self._turn_ends:
             await sleep(0)
+            self._turn_ends = monotonic() + TURN_S

@@ -2,7 +2,7 @@ r"""Patterns of keys and channels: `*`, `?`, `[a-c]`, `[^a]`, and `\` before a c
 
 import re
 from asyncio import sleep
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from kvstore.core.limits import KEY_BYTES_MAX
@@ -15,12 +15,16 @@ _TOKEN: Final = re.compile(rb"\[(\^?)((?:\\.|[^\]]-.|[^\]])*+)\]?|\\?(.)", re.DO
 _MEMBER: Final = re.compile(rb"\\(.)|(.)-(.)|(.)", re.DOTALL)
 
 
-def compile_pattern(pattern: bytes) -> Callable[[bytes], object]:
-    """Return a function that tests a name. Its time is at most the product of both lengths. Raises RedisError."""
+def _tokens_of(pattern: bytes) -> Iterator[re.Match[bytes]]:
     if len(pattern) > PATTERN_BYTES_MAX:
         raise RedisError(f"ERR a pattern has at most {PATTERN_BYTES_MAX} bytes")
+    return _TOKEN.finditer(pattern)
+
+
+def compile_pattern(pattern: bytes) -> Callable[[bytes], object]:
+    """Return a function that tests a name. Its time is at most the product of both lengths. Raises RedisError."""
     parts = [b""]  # between the stars
-    for token in _TOKEN.finditer(pattern):
+    for token in _tokens_of(pattern):
         if token[0] == b"*":
             parts.append(b"")
         elif token[3] is not None:
@@ -34,19 +38,26 @@ def compile_pattern(pattern: bytes) -> Callable[[bytes], object]:
     return re.compile(first + middle + (b".*" + others[-1] if others else b""), re.DOTALL).fullmatch
 
 
-async def filter_names(pattern: bytes, names: Iterable[bytes]) -> list[bytes]:
-    """Return the names that match, and let the node run meanwhile. Raises RedisError."""
-    matches, found, work = compile_pattern(pattern), [], 0
-    for name in names:
-        if len(name) * len(pattern) > MATCH_STEPS_MAX:
+class Matcher:
+    """Tests many names, and lets the node run meanwhile. Raises RedisError."""
+
+    def __init__(self, pattern: bytes) -> None:
+        self._test, self._length, self._steps = compile_pattern(pattern), len(pattern), 0
+
+    async def matches(self, name: bytes) -> bool:
+        if len(name) * self._length > MATCH_STEPS_MAX:
             raise RedisError(f"ERR a name of {len(name)} bytes is too long for this pattern: use a shorter one")
-        if matches(name):
-            found.append(name)
-        work += (len(name) + 100) * len(pattern)
-        if work > MATCH_STEPS_MAX:
-            work = 0
+        self._steps += (len(name) + 100) * self._length
+        if self._steps > MATCH_STEPS_MAX:
+            self._steps = 0
             await sleep(0)
-    return found
+        return bool(self._test(name))
+
+
+async def filter_names(pattern: bytes, names: Iterable[bytes]) -> list[bytes]:
+    """Return the names that match. Raises RedisError."""
+    matcher = Matcher(pattern)
+    return [name for name in names if await matcher.matches(name)]
 
 
 def _class_of(members: bytes, is_negated: bool) -> bytes:
@@ -60,13 +71,13 @@ def _class_of(members: bytes, is_negated: bool) -> bytes:
 
 
 def prefix_of(pattern: bytes) -> bytes:
-    """Return bytes with which every match begins, short enough for a scan.
+    """Return bytes with which every match begins, short enough for a scan. Raises RedisError.
 
     >>> prefix_of(b"user:\\\\*:?*")
     b'user:*:'
     """
     prefix = b""
-    for token in _TOKEN.finditer(pattern):
+    for token in _tokens_of(pattern):
         if token[3] is None or token[0] in (b"*", b"?"):
             break
         prefix += token[3]

@@ -2,6 +2,7 @@
 
     None: null    int: integer    bytes: bulk string    str: status, such as OK    float: double
     list: array   dict: map       set: set              RedisError: error, which may also be raised
+    bytearray: a reply that is already encoded
 
 The first word of an error selects the exception of a client. It also says whether a write may have happened: only after
 UNKNOWN. No client library repeats a command after that word, whereas cluster clients repeat it after TRYAGAIN.
@@ -23,6 +24,7 @@ SYNTAX: Final = "ERR syntax error"
 NOT_AN_INTEGER: Final = "ERR value is not an integer or out of range"
 WRONG_TYPE: Final = "WRONGTYPE Operation against a key holding the wrong kind of value"
 NO_AUTH: Final = "NOAUTH Authentication required."
+_UNWRITTEN: Final = "nothing was written"
 
 
 class RedisError(Exception):
@@ -56,6 +58,8 @@ def encode(reply: Reply, protocol: int) -> bytes:
             return b"_\r\n" if protocol == 3 else b"$-1\r\n"
         case RedisError():
             return b"-%b\r\n" % _line(str(reply))
+        case bytearray():
+            return bytes(reply)
         case NullArray():
             return b"_\r\n" if protocol == 3 else b"*-1\r\n"
         case float():
@@ -105,5 +109,5 @@ def error_reply(error: KvError, command: str, writes: bool) -> RedisError:
         case errors.Overloaded():
             return RedisError(f"TRYAGAIN in {error.retry_after_ms} ms: {error}")
         case KvError(retryable=True) | errors.ClientClosed():
-            return RedisError(f"TRYAGAIN {str(error).removesuffix('; nothing was written')}; nothing was written")
+            return RedisError(f"TRYAGAIN {error}{'' if _UNWRITTEN in str(error) else '; ' + _UNWRITTEN}")
     return RedisError(f"ERR {error}")

@@ -6,7 +6,10 @@ import ssl
 import pytest
 import redis as redis_py
 
-from kvstore.core.access.actions import AlterUser
+from kvstore.client.aio import transaction
+from kvstore.client.transactions import attempt
+from kvstore.core.access.actions import AlterRole, AlterUser
+from kvstore.core.errors import TransactionConflict
 from kvstore.node.config import LimitsConfig
 from kvstore.server.access.passwords import hash_password
 from tests.gateway.redis.nodes import RedisNodes, packed, wait_until
@@ -100,6 +103,24 @@ def test_the_right_to_write_reveals_no_value(nodes):
     for command in ("GET theirs:a", "GETSET theirs:a 1", "GETEX theirs:a PERSIST", "APPEND theirs:a x"):
         assert redis(command).startswith("NOPERM"), command
         assert redis.pipeline(["MULTI", command, "EXEC"])[2].startswith("NOPERM"), command
+
+
+def test_a_flush_needs_the_rights_for_all_that_it_clears(nodes):
+    name, redis = logged_in(nodes)
+    nodes.run(change(nodes, AlterRole(name, grant=may("r", "redis-0"))))
+    assert redis("FLUSHDB").startswith("NOPERM") and redis("EXISTS mine:a") == 1
+    assert logged_in(nodes, "")[1]("FLUSHALL").startswith("NOPERM")
+
+
+def test_a_reader_needs_no_right_to_lock_after_conflicts(nodes, monkeypatch):
+    conflicts = iter(range(transaction.LOCKS_AFTER_CONFLICTS))
+
+    async def validate_reads(*_):
+        if next(conflicts, None) is not None:
+            raise TransactionConflict("a key has changed")
+
+    monkeypatch.setattr(attempt, "validate_reads", validate_reads)
+    assert logged_in(nodes, "r", b"")[1]("MGET theirs:a missing") == [b"secret", None]
 
 
 def test_a_connection_ends_with_its_login(nodes):

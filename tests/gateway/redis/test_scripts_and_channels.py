@@ -6,6 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from kvstore.gateway.redis import channels, connection, keys
+from kvstore.gateway.redis.lua.pool import WORKERS_MAX
 from tests.gateway.redis.nodes import packed, wait_until
 
 NAMES = ("n1", "n2", "n3")
@@ -23,6 +24,20 @@ def test_scripts_of_many_connections_on_one_key_all_succeed(nodes, redis):
         replies = pool.map(hit, [nodes.connect(NAMES[number % 3]) for number in range(12)])
     assert sorted(each for pair in replies for each in pair) == list(range(1, 25))
     assert redis("HGET undeclared hits") == b"24"
+
+
+def test_scripts_that_wait_for_locks_occupy_no_process(nodes, redis):
+    db, add = nodes.client(keyspace="locking"), "return redis.call('incr', KEYS[1])"
+    db.create_keyspace("locking", partitions=1, transactions="pessimistic")
+    waiting = [nodes.connect() for _ in range(WORKERS_MAX)]
+    assert redis.pipeline(["SELECT locking", ("EVAL", add, 1, "free")])[1] == 1
+    with db.transaction() as tx:
+        for key, client in enumerate(waiting):
+            tx.put(str(key), b"1")
+            client("SELECT locking")
+            client.send(packed("EVAL", add, 1, key))
+        assert redis("EVAL", add, 1, "free") == 2
+    assert [client.reply() for client in waiting] == [2] * WORKERS_MAX
 
 
 def test_commands_that_share_a_transaction_fail_one_by_one(nodes, redis):
@@ -127,6 +142,10 @@ def test_a_reply_that_repeats_values_is_bounded(redis, monkeypatch):
 
 
 # ── channels ──
+
+
+def test_expired_keys_can_be_subscribed_before_their_database_is_used(redis):
+    assert redis("SUBSCRIBE __keyevent@9__:expired") == [b"subscribe", b"__keyevent@9__:expired", 1]
 
 
 def test_subscribers_of_all_nodes_get_all_messages_in_order(nodes, redis):

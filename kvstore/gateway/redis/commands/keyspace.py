@@ -2,8 +2,9 @@
 
 from kvstore.core.commands import StoredValue
 from kvstore.core.errors import KvError, OutcomeUnknown, UnknownKeyspace
+from kvstore.core.rights import Right
 from kvstore.core.typed_values import type_of
-from kvstore.gateway.redis.execution import read_all
+from kvstore.gateway.redis.execution import count_existing
 from kvstore.gateway.redis.keys import DATABASES, NUMBERED, Keys
 from kvstore.gateway.redis.replies import OK, SYNTAX, RedisError, Reply, shown
 from kvstore.gateway.redis.table import ALL_KEYS, NO_KEYS, Call, Flag, command, integer_of
@@ -15,14 +16,14 @@ async def delete(call: Call, key: bytes, *keys: bytes) -> Reply:
     if not keys:
         return await call.keys.delete(key)
     names = list(dict.fromkeys((key, *keys)))
-    await read_all(call.keys, names)
+    await count_existing(call.keys, names)  # together, not one by one
     return sum([await call.keys.delete(name) for name in names])
 
 
 @command("EXISTS", Flag.READ | Flag.MANY_KEYS, ALL_KEYS)
 @command("TOUCH", Flag.READ | Flag.MANY_KEYS, ALL_KEYS)
 async def exists(call: Call, key: bytes, *keys: bytes) -> Reply:
-    return sum(row is not None for row in await read_all(call.keys, (key, *keys)))
+    return await count_existing(call.keys, (key, *keys))
 
 
 def type_name(row: StoredValue | None) -> str:
@@ -51,25 +52,30 @@ async def select(call: Call, database: bytes) -> Reply:
     return OK
 
 
-async def _clear(keys: Keys, mode: bytes) -> None:
+def _check_flush(call: Call, mode: bytes, keyspaces: list[str]) -> None:
+    """Refuse a flush that the caller's rights would end halfway. Raises RedisError or PermissionDenied."""
     if mode.upper() not in (b"SYNC", b"ASYNC"):
         raise RedisError(SYNTAX)
-    await keys.clear()
+    for keyspace in keyspaces:
+        call.session.caller.require(Right.READ, keyspace)
+        call.session.caller.require(Right.WRITE, keyspace)
 
 
 @command("FLUSHDB", Flag.WRITE, NO_KEYS)
 async def flushdb(call: Call, mode: bytes = b"SYNC") -> Reply:
-    await _clear(call.keys, mode)
+    _check_flush(call, mode, [call.keys.database.name])
+    await call.keys.clear()
     return OK
 
 
 @command("FLUSHALL", Flag.WRITE | Flag.NOT_NESTED, NO_KEYS)
 async def flushall(call: Call, mode: bytes = b"SYNC") -> Reply:
     """Clear the numbered databases, and no other keyspace."""
+    _check_flush(call, mode, [f"redis-{number}" for number in range(DATABASES)])
     names = [info.name for info in await (await call.session.client()).list_keyspaces()]
     for cleared, name in enumerate(filter(NUMBERED.fullmatch, names)):
         try:
-            await _clear(Keys(await call.session.database_named(name)), mode)
+            await Keys(await call.session.database_named(name)).clear()
         except KvError as error:
             if cleared:
                 raise OutcomeUnknown(f"the databases before {name} were cleared: {error}") from error

@@ -4,9 +4,9 @@ from typing import Final
 
 from kvstore.core.commands import StoredValue
 from kvstore.core.transaction_messages import OPERATIONS_MAX
-from kvstore.gateway.redis.execution import read_all, run_in_transaction, run_nested
-from kvstore.gateway.redis.keys import Database, TransactionKeys
-from kvstore.gateway.redis.replies import OK, NullArray, RedisError, Reply
+from kvstore.gateway.redis.execution import count_existing, read_all, run_in_transaction, run_nested
+from kvstore.gateway.redis.keys import Database, TransactionKeys, check_bytes_read
+from kvstore.gateway.redis.replies import OK, NullArray, RedisError, Reply, encode
 from kvstore.gateway.redis.session import OpenMulti, WatchedKey
 from kvstore.gateway.redis.table import ALL_KEYS, NO_KEYS, Call, Flag, command, find_command
 
@@ -47,10 +47,13 @@ async def watch(call: Call, key: bytes, *keys: bytes) -> Reply:
         raise RedisError(f"ERR a connection watches at most {OPERATIONS_MAX} keys; all watches have ended")
     session.watched.update(((database.name, name), UNREAD) for name in names)
     await database.require_leader()
-    for name, row in zip(names, await read_all(call.keys, names), strict=True):
-        stamp = await _last_stamp(database, name) if row is None else row.stamp
-        session.watched[database.name, name] = WatchedKey(row is not None, stamp)
+    for name, state in zip(names, await read_all(call.keys, names, _state_of), strict=True):
+        session.watched[database.name, name] = state or WatchedKey(False, await _last_stamp(database, name))
     return OK
+
+
+def _state_of(row: StoredValue | None) -> WatchedKey | None:
+    return None if row is None else WatchedKey(True, row.stamp)
 
 
 async def _last_stamp(database: Database, key: bytes) -> int:
@@ -58,9 +61,9 @@ async def _last_stamp(database: Database, key: bytes) -> int:
     return max((each.version.stamp for each in await database.history(key, limit=1) if each.version), default=0)
 
 
-async def _has_changed(database: Database, key: bytes, row: StoredValue | None, watched: WatchedKey) -> bool:
-    if row is not None:
-        return watched != (True, row.stamp)
+async def _has_changed(database: Database, key: bytes, state: WatchedKey | None, watched: WatchedKey) -> bool:
+    if state is not None:
+        return watched != state
     return watched.exists or await _last_stamp(database, key) > watched.stamp
 
 
@@ -72,8 +75,8 @@ async def _is_unchanged(call: Call, watched: dict[tuple[str, bytes], WatchedKey]
     for keyspace in {keyspace for keyspace, _ in watched}:
         keys = call.keys.within(await call.session.database_named(keyspace))
         names = [key for each, key in watched if each == keyspace]
-        for key, row in zip(names, await read_all(keys, names), strict=True):
-            if await _has_changed(keys.database, key, row, watched[keyspace, key]):
+        for key, state in zip(names, await read_all(keys, names, _state_of), strict=True):
+            if await _has_changed(keys.database, key, state, watched[keyspace, key]):
                 return False
     return True
 
@@ -95,8 +98,12 @@ async def execute(call: Call) -> Reply:
     async def run_all(inner: Call) -> Reply:
         if not await _is_unchanged(inner, watched):
             return NullArray()
-        await read_all(inner.keys, read)  # together, not one by one
-        return [await run_nested(inner, words) for words in queued.commands]
+        await count_existing(inner.keys, read)  # together, not one by one
+        replies = bytearray(b"*%d\r\n" % len(commands))  # as objects, the members of sets would need much more memory
+        for words in queued.commands:
+            replies += encode(await run_nested(inner, words), session.protocol)
+            check_bytes_read(len(replies))
+        return replies
 
     run = run_in_transaction if watched else session.server.commits.run
     return await run(session, run_all, keys, any(Flag.WRITE in each.flags for each, _ in commands))

@@ -11,7 +11,7 @@ from typing import Final
 from kvstore.core.ranges import range_after
 from kvstore.gateway.redis.commands.keyspace import type_name
 from kvstore.gateway.redis.execution import read_all
-from kvstore.gateway.redis.patterns import compile_pattern, prefix_of
+from kvstore.gateway.redis.patterns import Matcher, filter_names, prefix_of
 from kvstore.gateway.redis.replies import SYNTAX, RedisError, Reply
 from kvstore.gateway.redis.table import NO_KEYS, Call, Flag, command, integer_of
 from kvstore.placement.hashing import HASH_BITS, key_hash
@@ -65,23 +65,23 @@ def parse_scan(cursor: bytes, words: Sequence[bytes], *other_options: bytes) -> 
 async def scan(call: Call, cursor: bytes, *words: bytes) -> Reply:
     options, count = parse_scan(cursor, words, b"TYPE")
     pattern = options.get(b"MATCH", b"*")
-    matches, prefix = compile_pattern(pattern), prefix_of(pattern)
+    prefix = prefix_of(pattern)
     start, passed = await _find_cursor(call, int(cursor), prefix) if int(cursor) else (prefix, 0)
     count = min(max(count, passed), COUNT_MAX)  # a longer page makes up for the search
     keys = [key async for key in call.keys.scan_keys(start, range_after(prefix), count + 1)]
     following = _keep_cursor(call, keys.pop()) if len(keys) > count else 0
-    keys = list(filter(matches, keys))
+    keys = await filter_names(pattern, keys)
     if b"TYPE" in options:
-        rows = zip(keys, await read_all(call.keys, keys), strict=True)
-        keys = [key for key, row in rows if type_name(row).encode() == options[b"TYPE"].lower()]
+        types = zip(keys, await read_all(call.keys, keys, type_name), strict=True)
+        keys = [key for key, name in types if name.encode() == options[b"TYPE"].lower()]
     return [b"%d" % following, keys]
 
 
 @command("KEYS", Flag.READ, NO_KEYS)
 async def keys(call: Call, pattern: bytes) -> Reply:
-    matches, prefix, found = compile_pattern(pattern), prefix_of(pattern), []
+    matcher, prefix, found = Matcher(pattern), prefix_of(pattern), []
     async for key in call.keys.scan_keys(prefix, range_after(prefix)):
-        if matches(key):
+        if await matcher.matches(key):
             found.append(key)
             if len(found) > KEYS_MAX:
                 raise RedisError(f"ERR more than {KEYS_MAX} keys match: use SCAN")

@@ -11,8 +11,8 @@ from kvstore.core.limits import TTL_MS_MAX
 from kvstore.core.typed_values import escape, string_of
 from kvstore.core.versions import Version
 from kvstore.gateway.redis.commands.expiry import UNITS_MS, Expiry, expiry_of
-from kvstore.gateway.redis.execution import read_all
-from kvstore.gateway.redis.keys import Database
+from kvstore.gateway.redis.execution import count_existing, read_all
+from kvstore.gateway.redis.keys import Database, within_limit
 from kvstore.gateway.redis.replies import NOT_AN_INTEGER, OK, SYNTAX, RedisError, Reply
 from kvstore.gateway.redis.table import ALL_KEYS, Call, Flag, Shortcut, arity_error, command, integer_of
 
@@ -21,6 +21,13 @@ from kvstore.gateway.redis.table import ALL_KEYS, Call, Flag, Shortcut, arity_er
 
 def _string_in(row: StoredValue | None) -> bytes | None:
     return None if row is None else string_of(row.value)
+
+
+def _string_or_none(row: StoredValue | None) -> bytes | None:
+    try:
+        return _string_in(row)
+    except WrongType:
+        return None
 
 
 _GET = Shortcut(lambda database, words: database.start_get(words[1]), lambda database, words, row: _string_in(row))
@@ -33,13 +40,9 @@ async def get(call: Call, key: bytes) -> Reply:
 
 @command("MGET", Flag.READ | Flag.MANY_KEYS, ALL_KEYS)
 async def mget(call: Call, key: bytes, *keys: bytes) -> Reply:
-    values: list[bytes | None] = []
-    for row in await read_all(call.keys, (key, *keys)):
-        try:
-            values.append(_string_in(row))
-        except WrongType:
-            values.append(None)
-    return values
+    names = list(dict.fromkeys((key, *keys)))
+    values = dict(zip(names, await read_all(call.keys, names, _string_or_none), strict=True))
+    return within_limit([values[name] for name in (key, *keys)])
 
 
 @command("STRLEN", Flag.READ)
@@ -164,7 +167,7 @@ async def mset(call: Call, key: bytes, value: bytes, *more: bytes) -> Reply:
 @command("MSETNX", Flag.WRITE | Flag.TRANSACTION, slice(1, None, 2))
 async def msetnx(call: Call, key: bytes, value: bytes, *more: bytes) -> Reply:
     pairs = pairs_of("msetnx", (key, value, *more))
-    if any(row is not None for row in await read_all(call.keys, list(pairs))):
+    if await count_existing(call.keys, list(pairs)):
         return 0
     await mset(call, key, value, *more)
     return 1
