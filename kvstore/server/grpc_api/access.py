@@ -86,8 +86,8 @@ class AccessChange:
     ) -> pb.ChangeAccessReply:
         """`catch_up` waits for the latest metadata. `commit` submits a change, and returns the ring that has it.
 
-        The rights are checked again with the latest metadata: on a node that lags, a user who has lost them could
-        otherwise take them back.
+        The rights are checked again with the latest metadata: on a node that lags, a deleted administrator could
+        otherwise add a user.
         """
         ends_at = self._runtime.now().monotonic + deadline_ms
         if self._runtime.node.groups.metadata.level < GROUPS_LEVEL:  # the leader may be a version that drops it
