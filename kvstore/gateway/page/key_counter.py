@@ -6,7 +6,7 @@ rows of a few partitions on this node show the size of the others, because keys 
 
 import asyncio
 import time
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
 from itertools import islice
 from typing import Final, Literal, NamedTuple
 
@@ -15,6 +15,7 @@ import msgspec
 from kvstore.client import codecs
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.records import Record
 from kvstore.core.errors import KvError
 from kvstore.core.ids import KeyspaceId
 from kvstore.core.rights import KeyRange
@@ -33,7 +34,7 @@ SAMPLED_PARTITIONS_MAX: Final = 16
 SAMPLED_ROWS_MAX: Final = 1_000_000
 SAMPLED_BYTES_MAX: Final = 256 << 20
 SLICE_PAUSE_S: Final = 0.002
-SLICE_KEYS: Final = 250
+SLICE_KEYS: Final = 500
 PAGE_TIMEOUT_S: Final = 2.0
 FRESH_S: Final = 1.5
 FRESH_FACTOR: Final = 30
@@ -122,15 +123,12 @@ class KeyCounter:
         keyspace = self._runtime.node.groups.metadata.keyspaces.by_id(subject.keyspace)
         if keyspace is None:
             return None
-        estimate = await self._estimate(keyspace) if subject.ranges == ALL_KEYS else NO_KEYS
-        if keeps_siblings(keyspace):
-            limit = SEARCHED_KEYS_MAX
-        else:  # a short scan shows whether the many rows are only tombstones
-            limit = SCANNED_KEYS_MAX // 10 if estimate.keys > SCANNED_KEYS_MAX else SCANNED_KEYS_MAX
+        limit = SEARCHED_KEYS_MAX if keeps_siblings(keyspace) else SCANNED_KEYS_MAX
         count = await _scan(client.keyspace(keyspace.name).space(codec=codecs.stored), subject.ranges, limit)
-        if count.precision == "exact" or estimate.keys < count.keys:
+        if count.precision == "exact" or subject.ranges != ALL_KEYS:
             return count
-        return msgspec.structs.replace(estimate, conflicts=count.conflicts)
+        estimate = await self._estimate(keyspace)
+        return count if estimate.keys < count.keys else msgspec.structs.replace(estimate, conflicts=count.conflicts)
 
     async def _estimate(self, keyspace: Keyspace) -> KeyCount:
         """Extrapolate from the rows on this node's disk. They include tombstones, and lack the latest writes."""
@@ -155,12 +153,20 @@ async def _scan(space: AsyncSpace[bytes], ranges: Iterable[KeyRange], limit: int
     """Read the first keys of the ranges."""
     keys = size = conflicts = 0
     for start, end in ranges:
-        async for record in space.scan_records(start=start, end=end, limit=limit + 1 - keys, timeout=PAGE_TIMEOUT_S):
+        async for record in _in_slices(space, start, end):
             if keys >= limit or size >= SCANNED_BYTES_MAX:
                 return KeyCount(keys, size, "at least", conflicts)
             values = [each.value for each in record.concurrent] or [record.content or b""]
             keys, size = keys + 1, size + len(record.key) + sum(map(len, values))
             conflicts += len(values) > 1
-            if keys % SLICE_KEYS == 0:
-                await asyncio.sleep(0)
     return KeyCount(keys, size, "exact", conflicts)
+
+
+async def _in_slices(space: AsyncSpace[bytes], start: bytes, end: bytes) -> AsyncIterator[Record[bytes]]:
+    """Read a range by short scans. The first pages of a long one, from all partitions, would block the event loop."""
+    found = SLICE_KEYS
+    while found == SLICE_KEYS and (not end or start < end):
+        found = 0
+        async for record in space.scan_records(start=start, end=end, limit=SLICE_KEYS, timeout=PAGE_TIMEOUT_S):
+            found, start = found + 1, record.key + b"\0"
+            yield record

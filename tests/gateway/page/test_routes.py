@@ -123,19 +123,20 @@ async def test_an_opened_key_has_the_type_of_its_value(api):
 
 async def test_a_large_keyspace_is_estimated(api, monkeypatch):
     monkeypatch.setattr(key_counter, "SCANNED_KEYS_MAX", 20)
+    monkeypatch.setattr(key_counter, "SLICE_KEYS", 5)
 
     def is_estimated(row):
         return row["count"] and row["count"]["precision"] == "about" and row["count"]["keys"] > 150
 
     assert (await polled(api, "/page/keyspaces/users", is_estimated))["count"]["keys"] < 250
+    await api.db.keyspace("users").delete_range(start="user:015", end="v")  # their rows remain as tombstones
+    assert (await polled(api, "/page/keyspaces/users", lambda row: not is_estimated(row)))["count"]["keys"] == 15
 
 
 async def test_the_overview_explains_a_lost_node_and_a_lost_majority(api, monkeypatch):
     monkeypatch.setattr(overview, "ANSWER_MS_MAX", 300)
     await api.cluster.stop("n3")
-    found = await polled(
-        api, "/page/overview", lambda found: found["cluster"]["findings"][0]["text"].startswith("n3 is down")
-    )
+    found = await polled(api, "/page/overview", lambda found: "n3 is down" in str(found["cluster"]["findings"][:1]))
     assert found["cluster"]["health"] == "degraded"
     await api.cluster.stop("n2")
     await until(lambda: not any(peer.up for peer in api.cluster.one.node.liveness.peers.values()), "peers stay up")
