@@ -13,6 +13,7 @@ from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats import redis_commands
 from kvstore.cli.file_formats.pairs import BadLine, Note, Pair, ReadOptions
 from kvstore.cli.file_formats.reading import read_pairs
+from kvstore.core.typed_values import fields_of, members_of, to_plain_value
 
 EXPORTS = Path(__file__).parent / "exports"
 """Files that the programs of other stores wrote, all with similar keys."""
@@ -42,8 +43,8 @@ def read_export(name: str, expiring: bytes = b"") -> tuple[dict[bytes, Any], lis
     values, texts = {}, []
     for entry in read((EXPORTS / name).read_bytes()):
         if isinstance(entry, Pair):
-            is_json = entry.value[:1] in (b"{", b"[")
-            values[entry.key] = msgspec.json.decode(entry.value) if is_json else entry.value
+            value = to_plain_value(entry.value)
+            values[entry.key] = msgspec.json.decode(value) if value[:1] in (b"{", b"[") else value
             assert entry.expires == (YEAR_2100 if entry.key == expiring else None)
         else:
             texts.append(entry.text if isinstance(entry, Note) else entry.reason)
@@ -100,6 +101,11 @@ SET e "
         Pair(4, b"d", b"2"),
     ]
     assert isinstance(bad, BadLine) and bad.line == 6 and "not closed" in bad.detail
+
+
+def test_hashes_and_sets_of_redis_keep_their_type() -> None:
+    fields, members = read(b'HSET h a 1 "\\xff" ""\nSADD s x y\n')
+    assert fields_of(fields.value) == {b"a": b"1", b"\xff": b""} and members_of(members.value) == [b"x", b"y"]
 
 
 def test_copies_and_values_that_are_not_known() -> None:

@@ -222,6 +222,9 @@ def test_level_one_refuses_edits_in_the_client_and_in_the_node(monkeypatch):
             with pytest.raises(NotYetAvailable), db.transaction() as tx:
                 for key in "abcdef":
                     tx.increment(key)
+        db._inner._runtime.cluster_map.level = 1
+        with pytest.raises(NotYetAvailable):  # as an import would
+            db.space(codec=codecs.stored).put("hash", typed_values.with_entries(None, "hash", {b"a": b"1"}))
         assert dict(db.scan()) == {b"a": b"1"}
 
 

@@ -3,8 +3,8 @@ r"""Reads commands of Redis: append-only files, files for redis-cli --pipe, and 
 RESP      *3\r\n$3\r\nSET\r\n$1\r\na\r\n$5\r\nhello\r\n
 a line    SET a "hello\n"
 
-The values that commands and dumps (`redis_dump.py`) leave become pairs. A string is stored as it is, a hash as a JSON
-object, a list or set as an array, a sorted set as {member: score}.
+The values that commands and dumps (`redis_dump.py`) leave become pairs. Strings, hashes and sets keep their type. A
+list is stored as a JSON array, a sorted set as {member: score}.
 """
 
 import re
@@ -23,6 +23,7 @@ from kvstore.cli.file_formats.pairs import BadLine, Entries, Note, Pair
 from kvstore.cli.file_formats.redis_dump import STRING_BYTES_MAX, DamagedDump, DumpReader, RedisKey, Value
 from kvstore.cli.formats import format_count, json_bytes
 from kvstore.core.quoted_words import split_words
+from kvstore.core.typed_values import escape, with_entries
 
 _RESP = re.compile(rb"(?:#TS:\d+\r\n)?\*\d+\r?\n\$\d+\r?\n")
 _MEMORY_BYTES = 16 << 20
@@ -305,7 +306,6 @@ class Replay:
 _EXPIRY_MS_MAX = 253_402_300_799_000
 """The end of the year 9999."""
 _PLURALS = {
-    "hash": "hashes",
     "expiry time of a field": "expiry times of fields in hashes",
     "value of a module": "values of modules",
 }
@@ -358,14 +358,23 @@ class _Converter:
     def pair(self, found: RedisKey) -> Pair:
         self.count += 1
         self._databases.add(found.database)
-        value = found.value
-        if not isinstance(value, bytes):
-            name, plain = _plain(value)
-            self._types[name] += 1
-            value = msgspec.json.encode(plain)
         expires = found.expires_ms
         until = None if expires is None else datetime.fromtimestamp(min(max(expires, 0), _EXPIRY_MS_MAX) / 1000, UTC)
-        return Pair(self.count, found.key, value, until)
+        return Pair(self.count, found.key, self._stored(found.value), until)
+
+    def _stored(self, value: Any) -> bytes:
+        if isinstance(value, bytes):
+            return escape(value)
+        if isinstance(value, list):
+            self._types["list"] += 1
+            return msgspec.json.encode(list(map(json_bytes, value)))
+        example = next(iter(value.values()), b"")
+        if isinstance(example, float):
+            self._types["sorted set"] += 1
+            return msgspec.json.encode({_text(member): _score(score) for member, score in value.items()})
+        if example is None:
+            return with_entries(None, "set", dict.fromkeys(value, b"")) or b""
+        return with_entries(None, "hash", value) or b""
 
     def notes(self, skipped: Counter[str]) -> list[str]:
         notes = []
@@ -380,18 +389,6 @@ class _Converter:
 
 def _counts(counts: Counter[str]) -> str:
     return ", ".join(format_count(count, name, _PLURALS.get(name, "")) for name, count in counts.items() if count)
-
-
-def _plain(value: Any) -> tuple[str, Any]:
-    """Return the name of a collection's type, and its JSON."""
-    if isinstance(value, list):
-        return "list", list(map(json_bytes, value))
-    example = next(iter(value.values()), b"")
-    if example is None:
-        return "set", list(map(json_bytes, value))
-    if isinstance(example, float):
-        return "sorted set", {_text(member): _score(score) for member, score in value.items()}
-    return "hash", {_text(name): json_bytes(cell) for name, cell in value.items()}
 
 
 def _text(name: bytes) -> str:

@@ -28,7 +28,7 @@ from kvstore.client.rpc.transport import DirectNode
 from kvstore.client.rpc.write_requests import SingleWrites
 from kvstore.client.siblings import record_of, resolve_value
 from kvstore.core.causality import Versions
-from kvstore.core.commands import PutBatch, StampRun, StoredVersion, decode_response, encode
+from kvstore.core.commands import EDITS_LEVEL, PutBatch, StampRun, StoredVersion, decode_response, encode
 from kvstore.core.errors import (
     DeadlineExceeded,
     InvalidRequest,
@@ -42,7 +42,7 @@ from kvstore.core.errors import (
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.ranges import range_after
-from kvstore.core.typed_values import MARK, escape_marked, to_plain_value
+from kvstore.core.typed_values import MARK, escape_marked, to_plain_value, type_of
 from kvstore.core.versions import Version
 
 
@@ -316,9 +316,18 @@ class KeyspaceView(Generic[V]):
         return stored_key(self._prefix, key)
 
     def _encode(self, value: V) -> bytes:
-        """Return the stored form of a value. Raises InvalidRequest or CodecError."""
+        """Return the stored form of a value. Raises InvalidRequest, NotYetAvailable or CodecError."""
         data = self._codec.encode(value)
-        return escape_marked(data) if data.startswith(MARK) and not isinstance(self._codec, codecs.AsStored) else data
+        if not data.startswith(MARK):
+            return data
+        if not isinstance(self._codec, codecs.AsStored):
+            return escape_marked(data)
+        if type_of(data) != "string" and 0 < self._runtime.cluster_map.level < EDITS_LEVEL:
+            raise NotYetAvailable(
+                f"hashes and sets need format level {EDITS_LEVEL}; nothing was written: upgrade all nodes, and do not "
+                "hold the level back"
+            )
+        return data
 
     def _encode_checked(self, value: V, key: bytes, route: Route) -> bytes:
         """Encode a value. Raises InvalidRequest, CodecError, ValueTooLarge."""
