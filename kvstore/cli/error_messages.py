@@ -50,7 +50,8 @@ REMEDIES = {
     "UnknownKeyspace": "kvstore keyspace list shows all keyspaces; kvstore keyspace create creates one",
     "KeyspaceExists": "choose another name, or add --if-absent",
     "WrongMode": "kvstore keyspace describe shows the keyspace's mode",
-    "WrongType": "get KEY shows the value; explain KEYSPACE shows which types the keyspace accepts",
+    "WrongType": "get KEY shows the value. The verbs increment, hash and members are for the types of Redis; "
+    "counter, map and set for CRDTs",
     "NotYetAvailable": "this version does not support it; kvstore version shows the version",
     "UnknownMergeFunction": "kvstore merge list shows all merge functions; kvstore merge check NAME tests one",
     "WrongCluster": "check the addresses given with -c or KVSTORE_URL",

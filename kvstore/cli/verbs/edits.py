@@ -148,7 +148,8 @@ COMMANDS = (
     _command(
         "increment",
         "add to a number that is stored as text",
-        "Prints the sum. A key that does not exist counts as 0. The key keeps its expiry.",
+        "Prints the sum. A key that does not exist counts as 0. The key keeps its expiry.\n"
+        "The verb counter is for another type: a CRDT, which also works without a leader.",
         ["increment visits", "increment price -0.5", "increment user:1 --field visits"],
         Argument("amount", metavar="N", required=False, help="an integer or a decimal number (default 1)"),
         options=(Option("field", metavar="NAME", help="add to this field of a hash"),),
@@ -188,7 +189,7 @@ COMMANDS = (
     _command(
         "members",
         "show a set of Redis, or add and remove members",
-        f"M is a member.\n{_CONTAINER}",
+        f"M is a member.\n{_CONTAINER}\nThe verb set is for another type: a CRDT, which also works without a leader.",
         ["members online add ada bob", "members online remove bob", "members online"],
         *_changes(("add", "remove"), "M"),
     ),

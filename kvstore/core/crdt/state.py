@@ -208,7 +208,7 @@ def error_of(refusal: Refusal, key: bytes) -> KvError | None:
     """Return the error for the client; None if the status is none of these."""
     match refusal.status:
         case Status.WRONG_TYPE:
-            there = f"a {updates.Type(refusal.detail).word}" if refusal.detail else "a plain value: use put and get"
+            there = f"a {updates.Type(refusal.detail).word}" if refusal.detail else "a plain value, not a CRDT"
             return WrongType(f"{quoted(key)} holds {there}", key=key)
         case Status.TOO_LARGE:
             return ValueTooLarge(
