@@ -23,6 +23,7 @@ from kvstore.server.tls.origin import origin_of
 HEAD_BYTES_MAX: Final = 48 << 10
 """Leaves room for the cursor of a watch, which grows with the number of partitions."""
 READ_BYTES: Final = 64 << 10
+WRITE_BYTES: Final = 256 << 10
 SMALL_BYTES: Final = 64 << 10
 """Requests up to this size are served even if large ones have taken all the memory."""
 WAIT_S_MAX: Final = 120.0
@@ -208,13 +209,24 @@ class HttpConnection:
     async def _send(self, response: Response, *, has_body: bool) -> None:
         body, head = response.body, self._head_of(response)
         if isinstance(body, bytes):
-            await self._write(head, *[h11.Data(body)] * bool(has_body and body), h11.EndOfMessage())
+            await self._send_whole(head, body if has_body else b"")
             return
         self.is_busy = False
         async with aclosing(body):
             await self._write(head)
             if has_body:
                 await self._stream(body)
+            await self._write(h11.EndOfMessage())
+
+    async def _send_whole(self, head: h11.Response, body: bytes) -> None:
+        """Send a large body in pieces: the transport would keep a copy of all that the client has not read."""
+        if len(body) <= WRITE_BYTES:
+            await self._write(head, *[h11.Data(body)] * bool(body), h11.EndOfMessage())
+            return
+        async with asyncio.timeout(WAIT_S_MAX):
+            await self._write(head)
+            for start in range(0, len(body), WRITE_BYTES):
+                await self._write(h11.Data(body[start : start + WRITE_BYTES]))
             await self._write(h11.EndOfMessage())
 
     def _head_of(self, response: Response) -> h11.Response:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import logging
+import os
 
 import pytest
 
@@ -79,6 +80,13 @@ async def test_bodies_share_a_limited_memory(api, monkeypatch):
         assert (await api.put("default/keys/small", b"v")).status == 200
     await until(lambda: limits.free_bytes == 300_000, "the memory was not released")
     assert (await api.get("default/keys/large")).body == large
+
+
+async def test_a_large_response_is_not_copied_into_the_transport(api, monkeypatch):
+    sizes, write, value = [], asyncio.StreamWriter.write, os.urandom(600_000)
+    await api.db.put("pieces", value)
+    monkeypatch.setattr(asyncio.StreamWriter, "write", lambda self, data: sizes.append(len(data)) or write(self, data))
+    assert (await api.get("default/keys/pieces")).body == value and max(sizes) == http_connection.WRITE_BYTES
 
 
 async def test_a_body_of_unknown_length_ends_at_the_limit(api, monkeypatch):
