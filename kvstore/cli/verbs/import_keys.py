@@ -369,9 +369,11 @@ def _result(summary: ImportSummary, spent: float) -> CliResult:
 
 def _checked_result(summary: ImportSummary, is_dry_run: bool) -> CliResult:
     """Return the result of an import that only checked the lines."""
+    from kvstore.core.typed_values import to_plain_value
+
     if is_dry_run:
         for pair in summary.examples:
-            key, value = summary.context.key_text(pair.key), summary.context.value_text(pair.value)
+            key, value = summary.context.key_text(pair.key), summary.context.value_text(to_plain_value(pair.value))
             summary.context.note(f"line {pair.line}: {key} = {value}")
     count = format_count(summary.written, "key")
     message = f"would import {count}{_others(summary)}" if is_dry_run else f"imported nothing{_others(summary)}"
