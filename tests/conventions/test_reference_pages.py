@@ -26,7 +26,8 @@ SIZES = {
     "one request": [REQUEST],
     "an HTTP request": [f"{HEAD_BYTES_MAX // KIB} KiB", f"{ITEMS_MAX:,}", REQUEST, f"{WAIT_S_MAX:.0f} seconds"],
     "large HTTP bodies in a node's memory": [f"{config.LimitsConfig().queue_bytes_max // MIB} MiB"],
-    "element of a set, register in a map": [f"{limits.ELEMENT_BYTES_MAX // KIB} KiB"],
+    "connections of clients to a node": [f"{config.LimitsConfig().connections_max:,}"],
+    "element of a CRDT set, register in a map": [f"{limits.ELEMENT_BYTES_MAX // KIB} KiB"],
     "siblings of a key": [f"{SIBLINGS_MAX}", f"{limits.RECORD_BYTES_MAX // MIB} MiB"],
     "partitions in mode `leader`": [f"{limits.PARTITIONS_MAX:,}", f"{limits.SHARED_PARTITIONS_MAX:,}"],
     "other partitions, and all at format level 1": [
