@@ -17,9 +17,13 @@ check() {
     "$@" || failed="${failed:+$failed, }$name"
 }
 
+# The checks use one core. Meanwhile the other one compiles the tests, which each worker would do by itself.
+"$kvstore_bin/python" -m pytest --collect-only -q "$@" >/dev/null 2>&1 &
 check "ruff format" "$kvstore_bin/python" -m ruff format --check .
 check "ruff check" "$kvstore_bin/python" -m ruff check .
 check "mypy --strict" "$kvstore_bin/python" -m mypy
+
+wait
 
 echo "== pytest"
 KVSTORE_FAILED_CHECKS="$failed" "$kvstore_bin/python" -m pytest -n 2 -m "not heavy" "$@"

@@ -31,6 +31,7 @@ from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.session_token import UNKNOWN_WRITES
 from kvstore.node.requests import HandOverRequest
 from kvstore.placement.keyspaces import Keyspace, Settings
+from kvstore.sim.scheduler import SECOND
 
 NEVER_VALID_ERRORS: Final = (
     "InvalidRequest", "MalformedFrame", "WrongPartition", "UnknownKeyspace", "Corruption", "ConflictError", "WrongType",
@@ -40,6 +41,8 @@ QUIET_KEYS: Final = ("quiet0", "quiet1", "quiet2", "quiet3")
 """Keys that only scenarios write, so that a delete can be the last write."""
 READER_TIMEOUT_S: Final = 0.3
 CREATE_TIMEOUT_S: Final = 2.0
+DETECTION_S: Final = 0.5
+"""Time in which a node that has started on an older disk gets a heartbeat (`kvstore/node/storage/rollback.py`)."""
 SEARCH_CHECKS_MAX: Final = 1_200
 """How often a search may check its budget, every few hundred steps: a limit that does not depend on real time."""
 SEARCHES: Final = ("linearizable", "strictly serializable", "snapshot-isolation")
@@ -332,11 +335,17 @@ class Traffic:
         """Check what the clients saw. Raises Violation. Return the number of checks without a result."""
         unchecked = 0
         for workload in self._calls:
-            history = self.history(workload)
+            history = [each for each in self.history(workload) if not self._precedes_detection(each)]
             for result in workload.check_history(history, _limit(SEARCH_CHECKS_MAX)) if history else ():
                 require_valid(result)
                 unchecked += result.verdict.answer is Judgement.UNKNOWN and result.check in SEARCHES
         return unchecked
+
+    def _precedes_detection(self, operation: Operation) -> bool:
+        """Return whether a leaderless read of one replica may have met an older disk before a peer has exposed it."""
+        if self.config.keyspace.mode != "leaderless" or (operation.kind, operation.input) != ("read", 1):
+            return False
+        return any(0 <= operation.invoked_at - at / SECOND < DETECTION_S for at in self.cluster.restored_at)
 
 
 def require_valid(result: CheckResult) -> None:

@@ -104,6 +104,8 @@ class Simulator:
         )
         self.client_network = ClientNetwork(self.scheduler, self.streams.stream("client network"))
         self.injected: Counter[str] = Counter()
+        self.restored_at: list[Micros] = []
+        """When disks went back to older copies."""
         self.names = [NodeId(f"n{number}") for number in range(1, settings.nodes + 1)]
         self.observer = observer or NullObserver()
         self.machines = {name: self._machine(number, name) for number, name in enumerate(self.names)}
@@ -266,6 +268,7 @@ class Simulator:
                 self.machines[node].copy_disk()
             case RestoreDisk(node=node):
                 self.machines[node].restore_disk()
+                self.restored_at.append(self.now)
             case BitRot(node=node, tables=tables):
                 self.machines[node].flip_bit(tables)
             case LeaderTransfer(group=group, to=to):

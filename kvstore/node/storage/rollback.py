@@ -51,6 +51,7 @@ Limits:
   write.
 * The loss of writes after the last heartbeat that a peer received is not detected. These are some 10 ms of work,
   because a heartbeat follows soon after each write.
+* Until the first heartbeat of a peer arrives, the node answers reads that need no other replica from its older data.
 * A machine that is resumed from a snapshot while the process runs keeps its boot number. Peers see its position go back
   and ignore it. But if it writes more than was lost before its next heartbeat arrives, it looks as if nothing had
   happened.
