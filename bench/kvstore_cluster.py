@@ -13,7 +13,7 @@ from bench.report import commit
 from bench.store import Sampler, StoreFailed
 from kvstore.core.errors import KvError
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE
 
 

@@ -45,9 +45,9 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import read_topology
 from kvstore.local.clusters import unused_name
 from kvstore.local.embedded import open_database_async
+from kvstore.local.topology import read_topology
 from kvstore.placement.cluster_plan import Member
 from kvstore.placement.nodes import MembershipState
 from kvstore.sim.faults import AddNode, Crash, Fault, Partition, Pause, RemoveNode, Restart, between

@@ -7,7 +7,7 @@ from typing import Self
 
 from chaos.mixed_versions.revisions import checkout, node_command
 from kvstore.local.cluster import NODE_COMMAND, Node, NodeLocation, ProcessCluster
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 
 
 @contextmanager

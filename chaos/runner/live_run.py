@@ -19,8 +19,8 @@ from chaos.runner.run import Run, RunResult
 from chaos.runner.run_config import SETTINGS, RunPlan
 from kvstore.core.errors import KvError
 from kvstore.local.cluster import NODE_COMMAND, NodeLocation, ProcessCluster
-from kvstore.local.cluster_files import Topology
 from kvstore.local.clusters import attach
+from kvstore.local.topology import Topology
 
 if TYPE_CHECKING:
     from rich.console import Console

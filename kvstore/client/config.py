@@ -132,7 +132,8 @@ def endpoint_of(text: str) -> str:
         raise InvalidRequest(f"{text!r} is not HOST or HOST:PORT (IPv6 goes in brackets: [::1]:{PORT_DEFAULT})")
     port = found["port"] if found["port"] is not None else str(PORT_DEFAULT)
     if not port.isdecimal() or not 0 < int(port) < 65536:
-        raise InvalidRequest(f"{text!r}: the port must be a number from 1 to 65535")
+        shown = text if port.isdecimal() else f"{found['host']}:…"  # it may be a password whose @HOST is missing
+        raise InvalidRequest(f"{shown!r}: the port must be a number from 1 to 65535")
     return f"{found['host']}:{int(port)}"
 
 

@@ -4,7 +4,9 @@ Start reading at `cluster.py`.
 
     cluster.py          ProcessCluster: one cluster and its nodes
     clusters.py         named clusters: up, attach, list_clusters, status
-    cluster_files.py    the cluster file, stored state, configuration of nodes, free ports, registration for clients
+    topology.py         the cluster file
+    cluster_files.py    stored state, configuration of nodes, registration for clients
+    ports.py            free ports
     process.py          one process: start, identification, signals, health checks
     parent_watchdog.py  a process that ends a cluster when the process that created it is gone
     fault_injector.py   applies the faults of kvstore/sim/faults.py

@@ -23,18 +23,15 @@ from typing import TYPE_CHECKING, Literal, NamedTuple, Self
 from kvstore.core.errors import ConfigError, InvalidRequest, NotConnected, NotReady
 from kvstore.local import cluster_files, fault_store
 from kvstore.local.cluster_files import (
-    HOST,
     ClusterRecord,
     NodeRecord,
-    Topology,
     config_file,
     created_files,
     data_folder,
-    free_ports,
-    is_free,
     log_file,
     write_node_files,
 )
+from kvstore.local.ports import HOST, free_ports, is_free
 from kvstore.local.process import (
     AwakeTimeout,
     Process,
@@ -45,6 +42,7 @@ from kvstore.local.process import (
     status_of,
     wait_until,
 )
+from kvstore.local.topology import Topology
 from kvstore.node.config_schema import split_address
 from kvstore.server.logs import BYTES_MAX
 

@@ -11,8 +11,10 @@ from typing import Any
 from kvstore.core.errors import InvalidRequest, KvError, NotConnected
 from kvstore.local import cluster_files
 from kvstore.local.cluster import NODE_COMMAND, ProcessCluster, check_ports, state_of
-from kvstore.local.cluster_files import HOST, BasePorts, NodeRecord, Topology, is_free, read_topology, write_node_files
+from kvstore.local.cluster_files import NodeRecord, write_node_files
+from kvstore.local.ports import HOST, is_free
 from kvstore.local.process import PROBE_S_MAX, is_ready, status_of
+from kvstore.local.topology import BasePorts, Topology, read_topology
 
 
 @dataclass(frozen=True, slots=True)

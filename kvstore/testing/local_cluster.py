@@ -19,7 +19,7 @@ from kvstore.client.rpc.transport import Listener
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError, NotConnected
 from kvstore.local import cluster
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 from kvstore.sim.faults import Fault
 from kvstore.testing.cluster import RUN_TIMEOUT_S, Cluster, Node, Stuck
 from kvstore.v1 import kv_pb2 as pb

@@ -23,7 +23,7 @@ from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import ClientId, Instant, NodeId
 from kvstore.core.merge_functions.functions import BUILT_IN, MergeFunction
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 from kvstore.node.config import NodeConfig
 from kvstore.node.config_schema import as_table, build, check_known
 from kvstore.node.liveness import Identity

@@ -9,7 +9,7 @@ from bench import kvstore_cluster
 from bench.kvstore_cluster import KvstoreCluster
 from bench.store import StoreFailed
 from kvstore.core.errors import NotReady
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 
 
 class FakeLocalCluster:

@@ -12,8 +12,8 @@ import pytest
 from kvstore.core.errors import ConfigError, ForeignData, InvalidRequest, NotConnected, NotReady, VersionSkew
 from kvstore.local import cluster_files
 from kvstore.local.cluster import ProcessCluster, environment
-from kvstore.local.cluster_files import Topology
 from kvstore.local.process import readiness_problem, wait_until
+from kvstore.local.topology import Topology
 from kvstore.server.config_file import read_config
 
 FAKE = (sys.executable, str(Path(__file__).with_name("fake_node.py")))
@@ -213,7 +213,7 @@ def test_a_block_that_raises_ends_the_cluster(tmp_path: Path) -> None:
 PARENT = """
 import sys
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 cluster = ProcessCluster.create(Topology.plain(2), folder=sys.argv[1], command=sys.argv[2:])
 cluster.pause(2)
 print("up", flush=True)

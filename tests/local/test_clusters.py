@@ -12,8 +12,10 @@ from kvstore.client.discovery import RunningCluster, discover
 from kvstore.core.errors import ConfigError, InvalidRequest, NotConnected, NotReady
 from kvstore.local import cluster_files
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import HOST, config_file, free_ports, is_free, read_topology
+from kvstore.local.cluster_files import config_file
 from kvstore.local.clusters import attach, kept_nodes, list_clusters, unused_name, up
+from kvstore.local.ports import HOST, free_ports, is_free
+from kvstore.local.topology import read_topology
 from kvstore.node.config_schema import split_address
 from kvstore.server.config_file import read_config
 

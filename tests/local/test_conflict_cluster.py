@@ -8,8 +8,8 @@ import pytest
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import NotFound
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
 from kvstore.local.process import wait_until
+from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster
 

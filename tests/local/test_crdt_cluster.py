@@ -9,8 +9,8 @@ from kvstore.client.aio.client import create_transport
 from kvstore.client.rpc.transport import Transport
 from kvstore.client.sync.client import Client
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
 from kvstore.local.process import wait_until
+from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster
 

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster
 

@@ -77,7 +77,7 @@ DELETES = """
 """
 CLUSTER = """
     from kvstore.local.cluster import ProcessCluster
-    from kvstore.local.cluster_files import Topology
+    from kvstore.local.topology import Topology
 
     with ProcessCluster.create(Topology.plain(3, name="full"), folder=Path(sys.argv[1]) / "it") as cluster:
         with kvstore.Client(cluster.url, timeout=20) as db:
@@ -96,7 +96,7 @@ CLUSTER = """
 """
 MANAGED = """
     from kvstore.local.cluster import ProcessCluster
-    from kvstore.local.cluster_files import Topology
+    from kvstore.local.topology import Topology
 
     folder = Path(sys.argv[1]) / "it"
     cluster = ProcessCluster.create(Topology.plain(1, name="full"), folder=folder, keep=True)

@@ -9,8 +9,8 @@ import pytest
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError, OutcomeUnknown, QuorumUnreachable, SiblingsExceeded
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
 from kvstore.local.process import status_of, wait_until
+from kvstore.local.topology import Topology
 from kvstore.v1 import kv_pb2, kv_pb2_grpc
 
 pytestmark = pytest.mark.cluster

@@ -8,9 +8,9 @@ import pytest
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import MergeFunctionMissing, UnknownMergeFunction
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
 from kvstore.local.embedded import open_database
 from kvstore.local.process import wait_until
+from kvstore.local.topology import Topology
 from tests.local.test_crdt_cluster import beside
 
 pytestmark = pytest.mark.cluster

@@ -22,8 +22,8 @@ from kvstore.core.errors import (
     OutsidePrefix,
 )
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
 from kvstore.local.process import wait_until
+from kvstore.local.topology import Topology
 from kvstore.server import offline_sync
 
 pytestmark = pytest.mark.cluster

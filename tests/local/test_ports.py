@@ -4,32 +4,32 @@ import socket
 
 import pytest
 
-from kvstore.local import cluster, cluster_files
+from kvstore.local import cluster, cluster_files, ports, topology
 
 
 def test_ports_are_different_and_can_be_listened_on() -> None:
-    found = cluster_files.free_ports(20)
+    found = ports.free_ports(20)
     assert len(set(found)) == 20
-    assert all(cluster_files.LOWEST <= port < 60_000 and cluster_files.is_free(port) for port in found)
+    assert all(ports.LOWEST <= port < 60_000 and ports.is_free(port) for port in found)
 
 
 def test_a_port_in_use_is_not_free() -> None:
-    with socket.create_server((cluster_files.HOST, 0)) as server:
-        assert not cluster_files.is_free(server.getsockname()[1])
+    with socket.create_server((ports.HOST, 0)) as server:
+        assert not ports.is_free(server.getsockname()[1])
 
 
 def test_node_i_gets_the_redis_port_base_plus_i_if_all_are_free(monkeypatch):
     nodes = [cluster_files.NodeRecord(f"n{i}", "z", f"h:740{i}", f"h:750{i}", f"h:760{i}") for i in (1, 2)]
     for in_use in (0, 7302):
         monkeypatch.setattr(cluster, "is_free", lambda port, in_use=in_use: port != in_use)
-        cluster._assign_redis_addresses(nodes, cluster_files.BasePorts().redis)
+        cluster._assign_redis_addresses(nodes, topology.BasePorts().redis)
         assert [node.redis == f"h:730{i}" for i, node in enumerate(nodes, 1)] == [not in_use] * 2
 
 
 def test_ports_in_use_are_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
-    (free,) = cluster_files.free_ports(1)
-    with socket.create_server((cluster_files.HOST, 0)) as server:
-        monkeypatch.setattr(cluster_files.random, "sample", lambda *_: [server.getsockname()[1], free, free])
-        assert cluster_files.free_ports(1) == [free]
+    (free,) = ports.free_ports(1)
+    with socket.create_server((ports.HOST, 0)) as server:
+        monkeypatch.setattr(ports.random, "sample", lambda *_: [server.getsockname()[1], free, free])
+        assert ports.free_ports(1) == [free]
         with pytest.raises(OSError, match="no 2 free ports"):
-            cluster_files.free_ports(2)
+            ports.free_ports(2)

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.client.sync.client import Client
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster
 

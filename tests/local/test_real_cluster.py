@@ -14,9 +14,9 @@ from kvstore.client.discovery import discover
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import NotReady
 from kvstore.local.cluster import ProcessCluster, environment
-from kvstore.local.cluster_files import Topology
 from kvstore.local.clusters import status
 from kvstore.local.process import wait_until
+from kvstore.local.topology import Topology
 from kvstore.node.config_schema import split_address
 
 pytestmark = pytest.mark.cluster

@@ -10,8 +10,8 @@ import pytest
 from kvstore.client.sync.client import Client
 from kvstore.core.ids import NodeId
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
 from kvstore.local.process import status_of, wait_until
+from kvstore.local.topology import Topology
 from kvstore.sim.faults import CopyDisk, RestoreDisk
 
 pytestmark = pytest.mark.cluster

@@ -12,7 +12,7 @@ import kvstore
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import HistoryGone, InvalidRequest, KvError
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 
 TIMEOUT_S = 60.0
 LETTERS = "abcdefgh"

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
 from kvstore.local.clusters import status
 from kvstore.local.process import wait_until
+from kvstore.local.topology import Topology
 
 FAKE = (sys.executable, str(Path(__file__).with_name("fake_node.py")))
 TIMEOUT_S = 60.0

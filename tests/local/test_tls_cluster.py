@@ -16,8 +16,8 @@ from chaos.mixed_versions.revisions import checkout, node_command
 from kvstore.core.errors import TlsError, Unauthenticated
 from kvstore.local import cluster_files
 from kvstore.local.cluster import NODE_COMMAND, ProcessCluster, environment
-from kvstore.local.cluster_files import Topology
 from kvstore.local.process import status_of
+from kvstore.local.topology import Topology
 from kvstore.server.storage.data_directory import PROTECTED_FILE
 from kvstore.tls.certificate_folder import make_certificates
 

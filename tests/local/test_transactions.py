@@ -26,7 +26,7 @@ from kvstore.core.errors import (
     WrongType,
 )
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 
 TIMEOUT_S = 60.0
 STRATEGIES = ("optimistic", "pessimistic")

@@ -10,7 +10,7 @@ from kvstore.client.results import Event, EventKind
 from kvstore.client.sync.client import Client
 from kvstore.client.sync.space import Space
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 
 pytestmark = pytest.mark.cluster
 

@@ -13,7 +13,7 @@ import threading
 from pathlib import Path
 
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 
 HERE = Path(__file__).parent
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "kvstore", "redis-programs")

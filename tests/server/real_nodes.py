@@ -15,7 +15,7 @@ from kvstore.core.commands import Command, CommandBatch, Kind, encode
 from kvstore.core.errors import KvError
 from kvstore.core.ids import GroupId
 from kvstore.gateway.gateways import Gateways
-from kvstore.local.cluster_files import free_ports
+from kvstore.local.ports import free_ports
 from kvstore.node.config import ClusterConfig, ListenConfig, MemberConfig, NodeConfig, SelfConfig, StorageConfig
 from kvstore.server.grpc_api.errors import METADATA_KEY
 from kvstore.server.main import Listeners, open_runtime

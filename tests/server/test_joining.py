@@ -12,7 +12,7 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.local.cluster import environment
-from kvstore.local.cluster_files import free_ports, is_free
+from kvstore.local.ports import free_ports, is_free
 from kvstore.node.metadata.plan_coordinator import PlanCoordinator
 from kvstore.node.metadata.state import SetNode
 from kvstore.placement.nodes import MembershipState

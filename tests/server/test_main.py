@@ -13,7 +13,7 @@ import pytest
 
 from kvstore.core.errors import ConfigError, ForeignData, Unavailable
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.local.cluster_files import free_ports
+from kvstore.local.ports import free_ports
 from kvstore.node.config import ClusterConfig, MemberConfig, NodeConfig, StorageConfig
 from kvstore.node.config_schema import split_address
 from kvstore.server.main import Listeners, open_runtime, run

@@ -16,7 +16,7 @@ from chaos.mixed_versions.package import Package
 from chaos.mixed_versions.revisions import checkout, node_command
 from kvstore.core.errors import ConfigError, NotReady
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 from kvstore.node.node import Node
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE
 from kvstore.sim.machine import NodeFailed

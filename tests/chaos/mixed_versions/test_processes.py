@@ -7,7 +7,7 @@ import pytest
 import kvstore
 from chaos.mixed_versions.processes import MixedCluster, mixed_cluster
 from kvstore.core.errors import ConfigError
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 

@@ -7,7 +7,7 @@ import pytest
 
 import kvstore
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 from tests.gateway.http.api_client import Api
 from tests.server.real_nodes import until
 

@@ -12,7 +12,7 @@ from kvstore.client.sync.client import Client
 from kvstore.core.edits import SetFields
 from kvstore.core.errors import SiblingsExceeded
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 from tests.gateway.page.browser import DESKTOP, PHONE, Tab, chromium, fill_shop, load
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(300)]

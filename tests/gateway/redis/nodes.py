@@ -17,7 +17,7 @@ from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
 import kvstore
-from kvstore.local.cluster_files import free_ports
+from kvstore.local.ports import free_ports
 from tests.server.real_nodes import TIMEOUT_S, InProcessCluster
 
 

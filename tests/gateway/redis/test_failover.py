@@ -7,7 +7,7 @@ import pytest
 
 import kvstore
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.cluster_files import Topology
+from kvstore.local.topology import Topology
 from tests.gateway.redis.nodes import Error, Resp, cluster_client, wait_until
 
 pytestmark = pytest.mark.cluster

@@ -9,7 +9,7 @@ import grpc
 import pytest
 
 from kvstore.core.errors import ConfigError, MalformedFrame, RequestTooLarge
-from kvstore.local.cluster_files import free_ports
+from kvstore.local.ports import free_ports
 from kvstore.node.config import FramedConfig
 from kvstore.server.sessions import framed_endpoint
 from kvstore.server.sessions.framed_endpoint import FramedEndpoint

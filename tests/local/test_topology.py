@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.core.errors import ConfigError
-from kvstore.local.cluster_files import BasePorts, NodeEntry, Topology, parse_topology, read_topology
+from kvstore.local.topology import BasePorts, NodeEntry, Topology, parse_topology, read_topology
 
 ROOT = Path(__file__).parents[2]
 
