@@ -1,5 +1,6 @@
 """Shared by all tests: the scheduling of real clusters, the settings of hypothesis, broken rules, the summary."""
 
+import gc
 import os
 from contextlib import ExitStack
 from functools import cache
@@ -25,6 +26,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
+    gc.collect()
+    gc.freeze()  # otherwise each full collection visits all modules and tests again
+    gc.set_threshold(20_000, 10, 10)
     if name := session.config.getoption("--broken"):
         from chaos.mutations.rules import RULES
 

@@ -314,6 +314,7 @@ def test_every_kind_of_fault_has_a_scenario() -> None:
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
+@pytest.mark.heavy
 def test_a_fault_is_injected_observed_and_healed(trial: Trial, scenario: Scenario) -> None:
     try:
         scenario(trial)

@@ -90,6 +90,7 @@ SETTINGS = drawn(Settings, acks=st.text(max_size=6), sloppy=st.booleans())
 SESSIONS = st.lists(U64, max_size=3).map(tuple)
 HOMES = drawn(
     HomeCluster,
+    tls=st.none() | st.tuples(*[st.text(max_size=3)] * 3),
     nodes=st.lists(st.builds(NodeInfo, st.text(max_size=6)), max_size=2).map(tuple),
     replicas=st.just((("n1", "n2"), ())),
     before=SESSIONS,

@@ -22,6 +22,7 @@ def test_a_corpus_seed_passes(kept: KnownSeed) -> None:
 
 
 @pytest.mark.parametrize("kept", [kept for kept in KEPT if kept.quick and kept.rule], ids=lambda kept: kept.rule)
+@pytest.mark.heavy
 def test_a_seed_would_find_its_fault_again(kept: KnownSeed) -> None:
     assert reproduces(kept)
 

@@ -31,6 +31,7 @@ class Errand:
         return JobResult(what=str(os.getpid()), figures=CampaignTotals())
 
 
+@pytest.mark.heavy
 def test_each_worker_does_one_job_at_a_time() -> None:
     with Workers(2) as workers:
         first, second = workers.idle
@@ -46,6 +47,7 @@ def test_each_worker_does_one_job_at_a_time() -> None:
 
 
 @pytest.mark.parametrize(("what", "error"), (("stumble", LookupError), ("die", RuntimeError)))
+@pytest.mark.heavy
 def test_the_exception_of_a_job_is_raised_in_the_parent(what: str, error: type[Exception]) -> None:
     with Workers(1) as workers:
         workers.submit(*workers.idle, Errand(what))  # type: ignore[arg-type]
@@ -53,6 +55,7 @@ def test_the_exception_of_a_job_is_raised_in_the_parent(what: str, error: type[E
             workers.wait_results(60)
 
 
+@pytest.mark.heavy
 def test_workers_exit_when_their_parent_is_killed() -> None:
     code = "import os; from chaos.campaigns.workers import Workers; Workers(2); print('made', flush=True); os._exit(9)"
     result = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=100, check=False)

@@ -34,6 +34,7 @@ QUICK = (
 
 
 @pytest.mark.parametrize("name", QUICK)
+@pytest.mark.heavy
 def test_a_broken_rule_is_detected(name: str) -> None:
     """The recorded seed detects it; if a change of the code has changed that run, a similar one does."""
     seeds = by_similarity(range(100), read_table()[name].seed, RULES[name].mode)

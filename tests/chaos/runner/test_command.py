@@ -29,6 +29,7 @@ def test_registers_survive_two_faults(tmp_path: Path) -> None:
     assert crash.at < pause.at
 
 
+@pytest.mark.heavy
 def test_clients_detect_a_broken_rule(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(run, "QUIET_PHASE_S", 0.5)
     arguments = ["--mode", "leaderless", "--nodes", "3", "--nemesis", "none", "--seconds", "1", "--seed", "1"]

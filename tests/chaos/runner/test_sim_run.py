@@ -34,6 +34,7 @@ def test_partitions_are_handed_over_beside_other_faults() -> None:
         RunPlan("sim", "leaderless", "register", "hand-over", seconds=3.0, seed=1, nodes=3).check()
 
 
+@pytest.mark.heavy
 def test_the_command_runs_a_schedule(tmp_path: Path) -> None:
     schedule_file, done = tmp_path / "day.toml", tmp_path / "done.toml"
     schedule_file.write_text('seconds = 1\n[[fault]]\nat = 0.2\nuntil = 0.9\ndo = "Pause"\nnode = "n1"\n')
@@ -62,6 +63,7 @@ def test_a_revision_that_is_not_there_is_refused() -> None:
     assert result.exit_code == 2 and "no-such-revision" in result.output
 
 
+@pytest.mark.heavy
 def test_a_broken_rule_is_broken_for_that_run_only() -> None:
     words = ["--mode", "leaderless", "--nodes", "3", "--nemesis", "none", "--seconds", "1", "--seed", "1"]
     broken = CliRunner().invoke(sim, [*words, "--broken", "writes-merge"])

@@ -56,6 +56,7 @@ def test_a_cluster_survives_the_scenario(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ALL)
+@pytest.mark.heavy
 def test_a_scenario_undoes_its_faults(name: str) -> None:
     config = replace(config_for(name), cluster=SimSettings(seed=f"{name} alone"), fault_kinds=(), scenarios=(name,))
     run = SimulationRun(config)

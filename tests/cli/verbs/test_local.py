@@ -35,7 +35,9 @@ class Cluster:
 
     @property
     def record(self) -> Any:
-        nodes = [SimpleNamespace(id=n, zone="z1", client=f"{n}:1", http=f"{n}:2", redis=f"{n}:3") for n in self.states]
+        nodes = [
+            SimpleNamespace(id=n, zone="z1", client=f"{n}:1", http=f"{n}:2", redis=f"{n}:3", ca="") for n in self.states
+        ]
         facts = {"url": self.url, "redis_url": "redis://n1:3", "keep": self.keep}
         return SimpleNamespace(name=self.name, nodes=nodes, timeline=7, **facts)
 

@@ -165,7 +165,7 @@ async def test_the_name_of_a_closed_local_socket_leads_to_no_origin(cluster, aut
 
 async def test_an_offline_leader_keeps_its_files(authority, address, tmp_path):
     async with kvstore.AsyncClient(authority.url(address)) as db:
-        await db.create_keyspace("notes", mode="multileader", partitions=1)
+        await db.create_keyspace("notes", mode="multileader", partitions=1, replicas=1)  # no leader lags
         with pytest.raises(TlsError, match="accepts only TLS"):
             await kvstore.open_async(tmp_path / "db", join=f"kv://{address}/notes")
         async with await kvstore.open_async(tmp_path / "db", join=authority.url(address), keyspace="notes"):

@@ -72,6 +72,7 @@ def histories(draw: st.DrawFn, *, of_lists: bool) -> list[Operation]:
 @pytest.mark.parametrize("name", NAMES)
 @settings(max_examples=60, deadline=None)
 @given(operations=histories(of_lists=True))
+@pytest.mark.heavy
 def test_lists(name: str, operations: list[Operation]) -> None:
     expected = by_every_order(operations, name)
     event(f"valid: {expected}")
@@ -83,6 +84,7 @@ def test_lists(name: str, operations: list[Operation]) -> None:
 @pytest.mark.parametrize("name", NAMES)
 @settings(max_examples=60, deadline=None)
 @given(operations=histories(of_lists=False))
+@pytest.mark.heavy
 def test_registers(name: str, operations: list[Operation]) -> None:
     """Unknown is allowed where the writes are blind, a wrong word is not."""
     verdict = check_registers(operations, LEVELS[name])
