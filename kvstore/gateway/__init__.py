@@ -3,11 +3,12 @@
 A gateway translates its protocol into calls of an ordinary client that runs inside the node. So it gets batches,
 retries, transactions and watches from the client, and the node checks its rights as those of any other session.
 
-    gateways.py  opens and closes the gateways of a node
-    clients.py   the clients inside the node, one for each user
-    http/        the HTTP API
+    gateways.py     opens and closes the gateways of a node
+    clients.py      the clients inside the node, one for each user
+    redis/          the Redis protocol
+    http/           the HTTP API
     grpc_services/  sessions, locks and transactions as unary calls
-    page/        the page for browsers
+    page/           the page for browsers
 """
 
 from typing import TYPE_CHECKING
