@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Everything that must be green: formatting, lint, types, tests. Arguments go to pytest: tests/run.sh -k raft
-# Slow tests of the benchmarks and of the chaos harness are left out: tests/run.sh -m heavy
+# Slow tests, mostly of the benchmarks and of the chaos harness, are left out: tests/run.sh -m heavy
 # Needs bash and Python 3.11 or later. A failed check does not stop the tests, it makes the exit status 1 and is named
 # above pytest's closing line, which is always the last line printed.
 set -uo pipefail
@@ -18,11 +18,11 @@ check() {
 }
 
 # The checks use one core. Meanwhile the other one compiles the tests, which each worker would do by itself.
+unset PYTHONDONTWRITEBYTECODE
 "$kvstore_bin/python" -m pytest --collect-only -q "$@" >/dev/null 2>&1 &
 check "ruff format" "$kvstore_bin/python" -m ruff format --check .
 check "ruff check" "$kvstore_bin/python" -m ruff check .
 check "mypy --strict" "$kvstore_bin/python" -m mypy
-
 wait
 
 echo "== pytest"

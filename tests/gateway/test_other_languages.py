@@ -13,7 +13,7 @@ from kvstore.testing import LocalCluster
 pytestmark = [pytest.mark.heavy, pytest.mark.timeout(900)]
 ROOT = Path(__file__).parents[2]
 CLIENTS = ROOT / "docs" / "clients"
-PROTOS = [f"kvstore/v1/{name}.proto" for name in ("kv", "ring", "admin", "coordination")]
+PROTOS = [f"kvstore/v1/{name}.proto" for name in ("kv", "ring", "access", "admin", "coordination")]
 DEBIAN_GOPATH = Path("/usr/share/gocode")
 
 

@@ -188,24 +188,28 @@ def _has_information(operation: Operation) -> bool:
 
 @settings(max_examples=600, deadline=None)
 @given(st.lists(register_operation(), max_size=9))
+@pytest.mark.heavy
 def test_registers_agree_with_the_naive_checker(operations: list[Operation]) -> None:
     agrees_with_twin(operations, RegisterModel(), naive.register, None)
 
 
 @settings(max_examples=400, deadline=None)
 @given(st.lists(string_operation(), max_size=8))
+@pytest.mark.heavy
 def test_strings_agree_with_the_naive_checker(operations: list[Operation]) -> None:
     agrees_with_twin(operations, KvModel(), naive.string, "")
 
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(mutex_operation(), max_size=9))
+@pytest.mark.heavy
 def test_mutexes_agree_with_the_naive_checker(operations: list[Operation]) -> None:
     agrees_with_twin(operations, MutexModel(), naive.mutex, "free")
 
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(registers_operation(), max_size=7))
+@pytest.mark.heavy
 def test_many_registers_agree_with_the_naive_checker(operations: list[Operation]) -> None:
     agrees_with_twin(operations, MultiRegisterModel(start_of_others=0), naive.registers, frozenset())
 
@@ -214,6 +218,7 @@ MIXES = (("get", "put"), ("get", "put", "cas"), ("get", "get", "put", "cas", "de
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.heavy
 def test_nearly_valid_histories_agree_with_the_naive_checker(seed: int) -> None:
     """Random operations are mostly nonsense; these come from an atomic register, some with one answer changed."""
     rng = Random(seed)
@@ -264,11 +269,13 @@ LARGE = (
 
 @pytest.mark.parametrize("recipe", LARGE)
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.heavy
 def test_large_histories_of_an_atomic_register_are_valid(recipe: Recipe, seed: int) -> None:
     assert check(atomic_history(Random(seed), recipe), RegisterModel()).answer is Answer.VALID
 
 
 @pytest.mark.parametrize("clients", (5, 10, 20))
+@pytest.mark.heavy
 def test_large_histories_of_an_atomic_string_are_valid(clients: int) -> None:
     recipe = Recipe(operations=300, clients=clients, unknown=0.05, kinds=("get", "append", "append", "put"))
     assert check(atomic_history(Random(clients), recipe, start=""), KvModel()).answer is Answer.VALID

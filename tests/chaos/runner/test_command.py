@@ -13,6 +13,7 @@ from chaos.runner.command import live
 pytestmark = pytest.mark.cluster
 
 
+@pytest.mark.heavy
 def test_registers_survive_two_faults(tmp_path: Path) -> None:
     schedule = tmp_path / "day.toml"
     schedule.write_text(
