@@ -25,6 +25,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--broken", metavar="RULE", help="Run the tests with this rule of chaos/mutations broken.")
 
 
+def pytest_configure() -> None:
+    """Give each worker its own ports: one could take a port that another has chosen for a node that is not up."""
+    if worker := os.environ.get("PYTEST_XDIST_WORKER"):
+        count = int(os.environ["PYTEST_XDIST_WORKER_COUNT"])
+        size = 22_000 // count
+        first = 10_000 + int(worker.removeprefix("gw")) % count * size
+        os.environ["KVSTORE_PORT_RANGE"] = f"{first}-{first + size - 1}"
+
+
 def pytest_collection_finish(session: pytest.Session) -> None:
     gc.collect()
     gc.freeze()  # otherwise each full collection visits all modules and tests again

@@ -1,9 +1,12 @@
 """Free ports on the loopback address, for the nodes of local clusters."""
 
+import os
 import random
 import socket
 from contextlib import ExitStack, suppress
 from pathlib import Path
+
+from kvstore.core.errors import ConfigError
 
 HOST = "127.0.0.1"
 LOWEST = 10_000
@@ -22,15 +25,32 @@ def free_ports(count: int) -> list[int]:
     They are below the range from which the kernel takes the ports of outgoing connections. Otherwise such a connection
     could occupy the port of a node that is down for a moment, and prevent its restart.
     """
-    with ExitStack() as held:  # ports stay bound until the last one is found, so that none is found twice
+    with ExitStack() as held:
         ports: list[int] = []
-        for port in random.sample(range(LOWEST, _highest() + 1), _highest() - LOWEST + 1):
+        allowed = _allowed()
+        for port in random.sample(allowed, len(allowed)):
             if len(ports) == count:
-                return ports
+                break
             probe = held.enter_context(socket.socket())
             if _bind(probe, port):
                 ports.append(port)
-        raise OSError(f"no {count} free ports from {LOWEST} to {_highest()}")
+    if len(ports) < count:
+        raise OSError(f"no {count} free ports from {allowed.start} to {allowed.stop - 1}")
+    return ports
+
+
+def _allowed() -> range:
+    """Return the ports to choose from. Raises ConfigError.
+
+    A port is not reserved until its node listens, so programs that start clusters side by side need separate ranges.
+    """
+    text = os.environ.get("KVSTORE_PORT_RANGE")
+    if not text:
+        return range(LOWEST, _highest() + 1)
+    first, _, last = text.partition("-")
+    if not (first.isdecimal() and last.isdecimal() and 0 < int(first) <= int(last) < 65_536):
+        raise ConfigError(f"KVSTORE_PORT_RANGE: expected two ports such as 10000-19999, got {text!r}")
+    return range(int(first), int(last) + 1)
 
 
 def _bind(probe: socket.socket, port: int) -> bool:

@@ -65,7 +65,7 @@ class ExampleRunner:
         for name, words in {"kvstore": "-P -m kvstore", "python": "-P"}.items():
             (programs / name).write_text(f'#!/bin/sh\nexec "{sys.executable}" {words} "$@"\n', encoding="utf-8")
             (programs / name).chmod(0o700)
-        ours = {name: value for name, value in environment().items() if not name.startswith("KVSTORE_")}
+        ours = {name: value for name, value in environment().items() if not re.match("KVSTORE_(?!PORT_RANGE)", name)}
         self.environment = ours | {
             "PATH": f"{programs}:{ours['PATH']}", "XDG_RUNTIME_DIR": str(home / "run"), "XDG_STATE_HOME": str(home),
             "XDG_CONFIG_HOME": str(home), "HOME": str(home), "TMPDIR": str(home / "tmp"),

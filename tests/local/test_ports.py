@@ -29,7 +29,16 @@ def test_node_i_gets_the_redis_port_base_plus_i_if_all_are_free(monkeypatch):
 def test_ports_in_use_are_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
     (free,) = ports.free_ports(1)
     with socket.create_server((ports.HOST, 0)) as server:
-        monkeypatch.setattr(ports.random, "sample", lambda *_: [server.getsockname()[1], free, free])
+        monkeypatch.setattr(ports.random, "sample", lambda *_: [server.getsockname()[1], free])
         assert ports.free_ports(1) == [free]
         with pytest.raises(OSError, match="no 2 free ports"):
             ports.free_ports(2)
+
+
+def test_the_environment_sets_the_range(monkeypatch):
+    (port,) = ports.free_ports(1)
+    monkeypatch.setenv("KVSTORE_PORT_RANGE", f"{port}-{port}")
+    assert ports.free_ports(1) == [port]
+    monkeypatch.setenv("KVSTORE_PORT_RANGE", "20-10")
+    with pytest.raises(ValueError, match="KVSTORE_PORT_RANGE"):
+        ports.free_ports(1)

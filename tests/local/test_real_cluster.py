@@ -1,6 +1,7 @@
 """Real nodes keep what they acknowledged through kills, restarts, pauses and the loss of a disk."""
 
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -125,7 +126,9 @@ def test_a_running_cluster_is_found_by_clients_without_an_address(tmp_path: Path
     run = tmp_path / "run"
     run.mkdir(mode=0o700)
     home = {"XDG_RUNTIME_DIR": str(run), "XDG_STATE_HOME": str(tmp_path), "HOME": str(tmp_path)}
-    variables = {name: value for name, value in environment().items() if not name.startswith("KVSTORE_")} | home
+    variables = {
+        name: text for name, text in environment().items() if not re.match("KVSTORE_(?!PORT_RANGE)", name)
+    } | home
 
     def kvstore(*words: str) -> str:
         command = [sys.executable, "-m", "kvstore", *words]
