@@ -30,7 +30,7 @@ def name_in(requirement: str) -> str:
 
 
 def test_every_dependency_is_imported() -> None:
-    optional = [line for name, lines in EXTRAS.items() if name != "dev" for line in lines]
+    optional = [line for name, lines in EXTRAS.items() if name not in ("dev", "examples") for line in lines]
     distributions = packages_distributions()
     installed = {name.lower().replace("_", "-") for names in distributions.values() for name in names}
     names = set(map(name_in, PROJECT["dependencies"]))

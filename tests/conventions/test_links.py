@@ -26,7 +26,7 @@ def anchors_of(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-@pytest.mark.parametrize("page", [README, *PAGES], ids=lambda page: page.name)
+@pytest.mark.parametrize("page", [README, *PAGES, *sorted(ROOT.glob("docs/examples/*.md"))], ids=lambda page: page.name)
 def test_links_and_paths_exist(page: Path) -> None:
     for link in _LINK.findall(text_of(page)):
         if "://" in link:
