@@ -31,6 +31,7 @@ Method, so that the figures can be compared:
 
     __main__.py                  the command line; each subcommand is imported when it is called
     workload.py                  the load: keys, values, operations, the measured window, and the result
+    arrivals.py                  the times at which the calls of an open loop are due
     histogram.py                 percentiles of latencies
     processes.py                 start and stop processes by pid, CPU seconds and memory from /proc
     report.py                    tables, JSON, ratios, facts about the machine

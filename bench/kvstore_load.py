@@ -14,6 +14,7 @@ from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Protocol
 
+from bench.arrivals import Timer, poisson_times
 from bench.kvstore_transactions import transactions_of
 from bench.processes import ProcessGone
 from bench.workload import (
@@ -100,6 +101,30 @@ async def put_all(db: LoadTarget, puts: Mapping[bytes, bytes]) -> None:
     await db.put_many(puts)
 
 
+async def count_call(call: Call, since_ns: int, tally: FailureCounter) -> None:
+    """Run a call, and record its failure or the time from `since_ns` to its end."""
+    try:
+        await call
+    except (KvError, LoadFailed) as error:
+        tally.failed(f"{type(error).__name__}: {error}")
+    else:
+        tally.ended(time.perf_counter_ns() - since_ns)
+
+
+async def drive_open(calls: Iterator[Call], times: Iterator[int], outstanding: int, tally: FailureCounter) -> None:
+    """Start each call when it is due. With `outstanding` in progress the next one waits, which counts as latency."""
+    room = asyncio.Semaphore(outstanding)
+    with Timer() as timer:
+        async with asyncio.TaskGroup() as group:
+            for due in times:
+                if due > time.perf_counter_ns():
+                    await timer.sleep_until(due)
+                await room.acquire()
+                if (call := next(calls, None)) is None:
+                    return
+                group.create_task(count_call(call, due, tally)).add_done_callback(lambda _: room.release())
+
+
 async def keep_calling(calls: Iterator[Call], tally: FailureCounter) -> None:
     """Run calls one after the other, as one of the `outstanding` coroutines."""
     for call in calls:
@@ -150,7 +175,11 @@ async def measure_calls(plan: LoadPlan, calls: Callable[[MeasuredWindow], Iterat
     ticking = asyncio.create_task(keep_time(window))
     try:
         async with asyncio.timeout(plan.warmup_s + plan.seconds + DRAIN_S_MAX):
-            await drive(calls(window), plan.outstanding, window)
+            if plan.rate:
+                times = poisson_times(plan.rate, time.perf_counter_ns(), plan.seed)
+                await drive_open(calls(window), times, plan.outstanding, window)
+            else:
+                await drive(calls(window), plan.outstanding, window)
             await ticking
     except TimeoutError as error:
         raise LoadFailed(f"calls were still unanswered {DRAIN_S_MAX:.0f} s after the window") from error

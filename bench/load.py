@@ -44,6 +44,9 @@ QUORUM = click.IntRange(1, 9)
 MODES = ("leader", "leaderless", "multileader")
 
 nodes_option = click.option("--nodes", type=click.IntRange(1, 9), default=NODES_DEFAULT, show_default=True)
+mode_option = click.option(
+    "--mode", type=click.Choice(MODES), default=MODES[0], show_default=True, help="Replication mode of the keyspace."
+)
 partitions_option = click.option(
     "--partitions",
     type=click.IntRange(0, 4096),
@@ -70,6 +73,7 @@ class Measurement:
     connections: int = 1
     pipeline: int = 1
     partitions: int = 0
+    rate: float = 0.0
 
     def plan_for(self, store: MeasuredStore) -> LoadPlan:
         """Return the plan for this store as it runs now: its endpoints and pids change when it restarts."""
@@ -134,6 +138,13 @@ def print_figures(
     click.echo(facts)
 
 
+def exit_with_verdict(has_passed: bool, line: str, output: str) -> None:
+    """Print the verdict of a test, to stderr beside JSON, and end the process with status 1 unless it has passed."""
+    click.echo(line, err=output == "json")
+    if not has_passed:
+        raise SystemExit(1)
+
+
 @contextmanager
 def exit_on_failure(command_name: str) -> Iterator[None]:
     """End the process with the message and the exit status of a BenchError, or with status 1 if a load fails."""
@@ -145,9 +156,7 @@ def exit_on_failure(command_name: str) -> Iterator[None]:
 
 
 @click.command("load")
-@click.option(
-    "--mode", type=click.Choice(MODES), default=MODES[0], show_default=True, help="Replication mode of the keyspace."
-)
+@mode_option
 @nodes_option
 @click.option("--outstanding", type=click.IntRange(1, 65_536), default=64, show_default=True, help="Concurrent calls.")
 @click.option(

@@ -1,8 +1,10 @@
 """`bench soak`: memory and disk space of the nodes over time, under a steady load on a fixed set of keys."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from statistics import median
+from typing import Any
 
 import click
 
@@ -10,7 +12,9 @@ from bench.kvstore_cluster import KvstoreCluster
 from bench.load import (
     Measurement,
     exit_on_failure,
+    exit_with_verdict,
     folder_option,
+    mode_option,
     nodes_option,
     output_option,
     partitions_option,
@@ -22,6 +26,8 @@ from bench.report import print_progress_line, row_of
 from bench.workload import OPS
 
 HEAD = ("seconds", "ops/s", "p99 ms", "errors", "heap MB", "mapped files MB", "disk MB")
+LINES_JUDGED_MIN = 6
+GROWTH_DEFAULT = 3.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -36,6 +42,8 @@ class Interval:
     heap_mb: float
     files_mb: float
     disk_mb: float
+    node_heaps_mb: tuple[float, ...]
+    """The heap of every node."""
 
 
 def soak(cluster: KvstoreCluster, measurement: Measurement, intervals: int) -> Iterator[Interval]:
@@ -53,7 +61,31 @@ def soak(cluster: KvstoreCluster, measurement: Measurement, intervals: int) -> I
             heap_mb=memory.heap_mb,
             files_mb=memory.files_mb,
             disk_mb=round(cluster.disk_bytes() / 1e6, 1),
+            node_heaps_mb=tuple(memory_of([pid]).heap_mb for pid in cluster.pids),
         )
+
+
+def verdict_of(intervals: Sequence[Interval], growth_max: float) -> tuple[bool, str]:
+    """Return whether no call failed and no heap grew by more than `growth_max` percent, and a line that says so.
+
+    The first third of the run fills logs and caches. The medians of the other two are compared, since a heap rises and
+    falls with each flush.
+    """
+    if errors := sum(interval.errors for interval in intervals):
+        return False, f"failed: {errors:,} calls ended with an error"
+    if len(intervals) < LINES_JUDGED_MIN:
+        return True, f"no verdict on memory: it needs at least {LINES_JUDGED_MIN} lines"
+    third = len(intervals) // 3
+    heaps = zip(*(interval.node_heaps_mb for interval in intervals), strict=True)
+    medians = [(median(heap[-2 * third : -third]), median(heap[-third:])) for heap in heaps]
+    before, after = max(medians, key=lambda pair: pair[1] / pair[0])
+    growth = 100 * (after / before - 1)
+    is_flat = growth <= growth_max
+    return is_flat, (
+        f"{'passed: memory is flat' if is_flat else 'failed: memory grows'}. From the middle third of the run to the "
+        f"last, the heap that grew most went from {before:.1f} to {after:.1f} MB: {growth:+.1f}%, "
+        f"allowed {growth_max:g}%"
+    )
 
 
 def cells_of(interval: Interval) -> list[str]:
@@ -64,31 +96,33 @@ def cells_of(interval: Interval) -> list[str]:
 @click.command("soak")
 @click.option("--op", type=click.Choice(OPS), default="mixed", show_default=True)
 @click.option("--outstanding", type=click.IntRange(1, 65_536), default=24, show_default=True, help="Concurrent calls.")
+@click.option("--rate", type=click.FloatRange(0), default=0.0, help="Calls per second; default: as many as possible.")
 @click.option("--keys", "key_count", type=click.IntRange(100), default=20_000, show_default=True)
 @click.option("--seconds", type=click.FloatRange(0.1), default=60.0, show_default=True, help="Duration of each line.")
-@click.option("--lines", type=click.IntRange(1), default=15, show_default=True)
+@click.option("--lines", type=click.IntRange(1), default=60, show_default=True)
+@click.option(
+    "--growth",
+    type=click.FloatRange(0),
+    default=GROWTH_DEFAULT,
+    show_default=True,
+    help="Percent by which a heap may grow from the middle third of the run to the last.",
+)
+@mode_option
 @partitions_option
 @nodes_option
 @folder_option
 @output_option
 def command(
-    op: str,
-    outstanding: int,
-    key_count: int,
-    seconds: float,
-    lines: int,
-    partitions: int,
-    nodes: int,
-    folder: Path | None,
-    output: str,
+    lines: int, growth: float, mode: str, nodes: int, folder: Path | None, output: str, **parameters: Any
 ) -> None:
-    """Measure memory and disk space over time. The heap should stay flat; mapped pages are page cache."""
-    measurement = Measurement(
-        op=op, outstanding=outstanding, seconds=seconds, warmup_s=0.0, key_count=key_count, partitions=partitions
-    )
-    intervals = []
-    with exit_on_failure("soak"), KvstoreCluster(nodes, folder) as cluster:
+    """Measure memory and disk space over time. Exit status 1 if a heap grows or a call fails.
+
+    Mapped files are page cache, and are not judged.
+    """
+    measurement, intervals = Measurement(warmup_s=0.0, **parameters), []
+    with exit_on_failure("soak"), KvstoreCluster(nodes, folder, settings={"mode": mode}) as cluster:
         for interval in soak(cluster, measurement, lines):
             print_progress_line(HEAD, cells_of(interval))
             intervals.append(interval)
     print_figures(intervals, HEAD, cells_of, folder, output)
+    exit_with_verdict(*verdict_of(intervals, growth), output)

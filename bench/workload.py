@@ -74,6 +74,8 @@ class LoadPlan:
     """The strategy of kvstore's transactions; empty: that of the keyspace."""
     skew: float = 0.0
     """The exponent of the zipfian distribution of keys; 0: uniform."""
+    rate: float = 0.0
+    """Calls per second of kvstore's generator in an open loop, `outstanding` at most in progress; 0: a closed loop."""
     seed: int = 1
 
     def __post_init__(self) -> None:
