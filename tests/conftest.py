@@ -17,7 +17,9 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).parents[1]
 
 # No deadline: a slow machine must not fail a property. Printed blobs make a failing example replayable.
-hypothesis.settings.register_profile("kvstore", deadline=None, print_blob=True)
+# Every run tries the same examples, unless it has `--hypothesis-profile explore`.
+hypothesis.settings.register_profile("explore", deadline=None, print_blob=True, derandomize=False)
+hypothesis.settings.register_profile("kvstore", deadline=None, print_blob=True, derandomize=True)
 hypothesis.settings.load_profile("kvstore")
 
 
@@ -44,6 +46,15 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         stack = ExitStack()
         stack.enter_context(RULES[name].broken())
         session.config.add_cleanup(stack.close)
+
+
+@pytest.fixture
+def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep clients with the node that they prefer. By default they retry elsewhere if it stalls for a tenth of a
+    second, which changes the side of a network partition on which a request takes effect.
+    """
+    for name in ("TIMEOUT_S_MIN", "LEADER_TIMEOUT_S", "WELCOME_TIMEOUT_S"):
+        monkeypatch.setattr(f"kvstore.client.rpc.request_timeouts.{name}", 10.0)
 
 
 @cache

@@ -18,6 +18,16 @@ from tests.cluster.examples import CodeBlock, ExampleRunner, examples_of
 
 ROOT = Path(__file__).parents[2]
 PAGES = {file.stem: list(examples_of(file.read_text(encoding="utf-8"))) for file in sorted(ROOT.glob("docs/*.md"))}
+SLOW_PAGES = {
+    "backup",
+    "crdts-and-merge-functions",
+    "from-etcd",
+    "leaderless",
+    "members",
+    "multileader",
+    "operations",
+    "security",
+}
 OUR_PROGRAMS = {"chaos": chaos.__main__.main, "bench": bench.__main__.main}
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
@@ -71,7 +81,14 @@ def run(shell: ExampleRunner, name: str, examples: list[CodeBlock]) -> None:
                 pytest.fail(f"{name}, line {example.line}:\n{error}", pytrace=False)
 
 
-@pytest.mark.parametrize("page", [name for name, examples in PAGES.items() if not all(e.is_exempt for e in examples)])
+@pytest.mark.parametrize(
+    "page",
+    [
+        pytest.param(name, marks=[pytest.mark.heavy] if name in SLOW_PAGES else [])
+        for name, examples in PAGES.items()
+        if not all(example.is_exempt for example in examples)
+    ],
+)
 def test_page(empty: ExampleRunner, page: str) -> None:
     run(empty, f"docs/{page}.md", PAGES[page])
 

@@ -79,12 +79,13 @@ def does_nothing(body: list[ast.stmt]) -> bool:
 
 
 def suppresses_everything(call: ast.Call) -> bool:
-    return ast.unparse(call.func).endswith("suppress") and any(
-        ast.unparse(arg) in ("Exception", "BaseException") for arg in call.args
-    )
+    name = getattr(call.func, "id", None) or getattr(call.func, "attr", None)
+    return name == "suppress" and any(ast.unparse(arg) in ("Exception", "BaseException") for arg in call.args)
 
 
 def swallowed(text: str) -> Iterator[Finding]:
+    if not re.search(r"Exception|except\s*:", text):  # saves parsing most files
+        return
     for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.ExceptHandler):
             if node.type is None:
@@ -97,11 +98,9 @@ def swallowed(text: str) -> Iterator[Finding]:
 
 def vague_class_names(text: str) -> Iterator[Finding]:
     """Yield class names with a word that says nothing about the class."""
-    for node in ast.walk(ast.parse(text)):
-        if isinstance(node, ast.ClassDef):
-            words = {word.lower() for word in re.findall(r"[A-Z][a-z0-9]*", node.name)}
-            if words & VAGUE_WORDS:
-                yield node.lineno, f"class {node.name}: choose a specific name"
+    for found in re.finditer(r"^ *class (\w+)[(:\[]", text, re.MULTILINE):
+        if VAGUE_WORDS & {word.lower() for word in re.findall(r"[A-Z][a-z0-9]*", found[1])}:
+            yield text.count("\n", 0, found.start()) + 1, f"class {found[1]}: choose a specific name"
 
 
 def findings(root: Path, paths: Iterator[Path], rule: Callable[[str], Iterator[Finding]]) -> list[str]:

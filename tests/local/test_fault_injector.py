@@ -128,6 +128,7 @@ def pause(trial: Trial) -> None:
     assert trial.sees(lambda: trial.counts(N1, "frames cut"))
 
 
+@pytest.mark.heavy
 def test_a_fault_that_one_node_refuses_is_applied_to_no_other() -> None:
     with ProcessCluster.create(Topology.plain(2, name="partly")) as cluster, Client(cluster.url) as client:
         file = config_file(cluster.folder, N2)

@@ -126,6 +126,7 @@ def test_an_embedded_database(tmp_path: Path) -> None:
     run_on_a_small_disk(EMBEDDED, tmp_path, "40m")
 
 
+@pytest.mark.heavy
 def test_an_embedded_database_from_which_many_small_values_are_deleted(tmp_path: Path) -> None:
     """Each delete needs a log entry. They are removed in time, and the database can be opened again."""
     run_on_a_small_disk(DELETES, tmp_path, "50m")

@@ -13,7 +13,7 @@ from kvstore.local.process import status_of, wait_until
 from kvstore.local.topology import Topology
 from kvstore.v1 import kv_pb2, kv_pb2_grpc
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("patient_clients")]
 
 TIMEOUT_S = 60.0
 SETTINGS = {"leaderless": {"exchange_interval_ms": 1_000}}
@@ -62,6 +62,7 @@ def test_both_sides_of_a_network_partition_write_and_converge_afterwards(cluster
         assert all(carts.get(key) == b"both" for key in read)
 
 
+@pytest.mark.heavy
 def test_siblings_that_together_exceed_a_request_can_be_resolved(cluster: ProcessCluster) -> None:
     """Neither side of the cut knew that there would be another large value."""
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
@@ -81,6 +82,7 @@ def test_siblings_that_together_exceed_a_request_can_be_resolved(cluster: Proces
         assert carts.get("film") == record.siblings[0].value
 
 
+@pytest.mark.heavy
 def test_a_minority_cannot_reach_a_quorum_and_names_the_reachable_replicas(cluster: ProcessCluster) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("carts", mode="leaderless", partitions=1)

@@ -10,7 +10,7 @@ from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("patient_clients")]
 
 TIMEOUT_S = 60.0
 KEYS = [f"note:{number}" for number in range(50)]
@@ -53,6 +53,7 @@ def test_leaders_write_alone_and_converge_after_the_partition_heals(cluster: Pro
         assert wait_until(lambda: all(left.get(key) == b"both" for key in KEYS), TIMEOUT_S)
 
 
+@pytest.mark.heavy
 def test_a_star_works_without_its_hub(cluster: ProcessCluster) -> None:
     with near(cluster, "z1") as left, near(cluster, "z3") as right:
         made = left.create_keyspace("notes", mode="multileader", partitions=4, topology="star", hub="n2")

@@ -83,6 +83,7 @@ def test_every_fault_in_turn(cluster: ProcessCluster, store: Client) -> None:
     assert wait_until(lambda: status(cluster).is_healthy, TIMEOUT_S), status(cluster).as_json()
 
 
+@pytest.mark.heavy
 def test_values_expire_on_all_nodes_through_kills(cluster: ProcessCluster, store: Client) -> None:
     """There are no more writes, so the new leader must detect the expiry itself."""
     store.put_many(rows("brief"), ttl=3)
@@ -109,6 +110,7 @@ def test_losing_power_on_all_nodes_at_once_loses_nothing(cluster: ProcessCluster
     assert store.get_many(list(written)) == written
 
 
+@pytest.mark.heavy
 def test_a_port_that_is_taken_is_named(cluster: ProcessCluster) -> None:
     cluster.kill(2)
     http = cluster.node(2).http

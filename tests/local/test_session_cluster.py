@@ -9,7 +9,7 @@ from kvstore.client.sync.client import Client
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("patient_clients")]
 
 TIMEOUT_S = 60.0
 MODES = ("leader", "leaderless", "multileader")

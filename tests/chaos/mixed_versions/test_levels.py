@@ -78,6 +78,7 @@ def test_the_level_rises_after_the_last_old_node(tree: Path, monkeypatch: pytest
 
 @pytest.mark.cluster
 @pytest.mark.timeout(300)
+@pytest.mark.heavy
 def test_an_old_cluster_migrates_under_load_and_an_old_program_refuses_its_folder(tree: Path) -> None:
     old, newer = node_command(tree), (sys.executable, "-m", "kvstore", "node", "run", "--config")
     with (

@@ -34,6 +34,7 @@ def network() -> Iterator[NamespaceNetwork]:
         yield made
 
 
+@pytest.mark.heavy
 def test_writes_continue_while_the_packets_of_a_leader_are_dropped(network: NamespaceNetwork) -> None:
     with (
         ProcessCluster.create(TOPOLOGY, homes=network.node_homes) as cluster,

@@ -45,6 +45,7 @@ def test_the_command_runs_a_schedule(tmp_path: Path) -> None:
     assert schedules.read(done).faults[0].fault == schedules.read(schedule_file).faults[0].fault
 
 
+@pytest.mark.heavy
 def test_nodes_of_an_earlier_revision_take_part(tmp_path: Path) -> None:
     schedule_file = tmp_path / "day.toml"
     schedule_file.write_text('seconds = 1\n[[fault]]\nat = 0.2\nuntil = 0.5\ndo = "Crash"\nnodes = ["n1"]\n')
