@@ -16,7 +16,7 @@ import click
 from bench import flood
 from bench.histogram import Latencies
 from bench.kvstore_cluster import KvstoreCluster
-from bench.load import exit_on_failure, output_option, print_figures
+from bench.load import exit_on_failure, folder_option, output_option, print_figures
 from bench.store import StoreFailed
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError
@@ -103,9 +103,7 @@ def cells_of(figure: FairnessResult) -> list[str]:
     "--seconds", type=click.FloatRange(0.1), default=5.0, show_default=True, help="Duration of each measurement."
 )
 @click.option("--nodes", type=click.IntRange(1), default=1, show_default=True)
-@click.option(
-    "--dir", "folder", type=click.Path(path_type=Path, file_okay=False), help="Parent of the nodes' temporary folder."
-)
+@folder_option
 @output_option
 def command(floods: tuple[str, ...], seconds: float, nodes: int, folder: Path | None, output: str) -> None:
     """Measure the latency of a quiet client, alone and beside a client that floods its node.

@@ -17,7 +17,7 @@ import click
 from bench.histogram import Latencies
 from bench.kvstore_cluster import KvstoreCluster
 from bench.kvstore_load import KEYSPACE
-from bench.load import output_option, partitions_option, print_figures
+from bench.load import folder_option, output_option, partitions_option, print_figures
 from bench.processes import cpu_seconds
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
@@ -122,9 +122,7 @@ def cells_of(figure: WatchResult) -> list[str]:
     "--seconds", type=click.FloatRange(0.1), default=10.0, show_default=True, help="Duration of each measurement."
 )
 @click.option("--nodes", type=click.IntRange(1), default=3, show_default=True)
-@click.option(
-    "--dir", "folder", type=click.Path(path_type=Path, file_okay=False), help="Parent of the nodes' temporary folder."
-)
+@folder_option
 @output_option
 def command(
     rate: int, idle: int, partitions: int, seconds: float, nodes: int, folder: Path | None, output: str

@@ -3,7 +3,7 @@
 import os
 import random
 import socket
-from contextlib import ExitStack, suppress
+from itertools import islice
 from pathlib import Path
 
 from kvstore.core.errors import ConfigError
@@ -16,7 +16,12 @@ _EPHEMERAL = Path("/proc/sys/net/ipv4/ip_local_port_range")
 def is_free(port: int) -> bool:
     """Return whether a node could listen on the port now."""
     with socket.socket() as probe:
-        return _bind(probe, port)
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as servers do: ignore closed connections
+        try:
+            probe.bind((HOST, port))
+        except OSError:
+            return False
+    return True
 
 
 def free_ports(count: int) -> list[int]:
@@ -25,15 +30,8 @@ def free_ports(count: int) -> list[int]:
     They are below the range from which the kernel takes the ports of outgoing connections. Otherwise such a connection
     could occupy the port of a node that is down for a moment, and prevent its restart.
     """
-    with ExitStack() as held:
-        ports: list[int] = []
-        allowed = _allowed()
-        for port in random.sample(allowed, len(allowed)):
-            if len(ports) == count:
-                break
-            probe = held.enter_context(socket.socket())
-            if _bind(probe, port):
-                ports.append(port)
+    allowed = _allowed()
+    ports = list(islice(filter(is_free, random.sample(allowed, len(allowed))), count))
     if len(ports) < count:
         raise OSError(f"no {count} free ports from {allowed.start} to {allowed.stop - 1}")
     return ports
@@ -51,14 +49,6 @@ def _allowed() -> range:
     if not (first.isdecimal() and last.isdecimal() and 0 < int(first) <= int(last) < 65_536):
         raise ConfigError(f"KVSTORE_PORT_RANGE: expected two ports such as 10000-19999, got {text!r}")
     return range(int(first), int(last) + 1)
-
-
-def _bind(probe: socket.socket, port: int) -> bool:
-    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as servers do: ignore closed connections
-    with suppress(OSError):
-        probe.bind((HOST, port))
-        return True
-    return False
 
 
 def _highest() -> int:

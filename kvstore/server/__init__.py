@@ -8,6 +8,8 @@ Start reading at `main.py`, which opens a node's data directory and listeners, a
     shared_machine.py    several nodes on one server
     sessions/            sessions of the Python client, and their framed TCP endpoint
     access/              authentication, rights and limits of clients
+    tls/                 certificates, and listeners with TLS
+    exposure.py          refuses to listen beyond loopback without TLS and users
     grpc_api/            gRPC services for clients and administration
     http_server.py       the HTTP port: health checks, metrics and status
     http_connection.py   reads requests and writes responses, within limits

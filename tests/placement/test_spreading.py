@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from kvstore.node.metadata.keyspace_planning import plan_in_groups
 from kvstore.node.metadata.state import DropKeyspace, Metadata, RaiseLevel, SetTrial, apply_change
 from kvstore.placement.keyspaces import Settings
-from kvstore.placement.spreading import NodeUsage, PartitionMove, SpreadPolicy, plan_moves
+from kvstore.placement.spreading import NodeUsage, PartitionMove, SpreadPolicy, UsageCounter, plan_moves
 from tests.node.metadata.histories import FORM, NAMES, handed_over
 
 HOUR_S = 3_600
@@ -146,3 +146,12 @@ def test_moves_divide_evenly_and_the_plan_stays_the_same_while_they_happen(prese
         assert len(plan_moves(present, owners[:count])) == len(moves) - done - 1
     shares = [present.count(owner) for owner in owners[:count]]
     assert sum(shares) == len(present) and max(shares) - min(shares) <= 1
+
+
+def test_dropped_keyspaces_leave_the_totals():
+    counter = UsageCounter()
+    counter.operations.update({1: 900, 2: 5})
+    counter.take(1_000, 0.5, 1.0)
+    counter.operations[2] += 1
+    assert counter.totals(exists=lambda number: number == 2) == {2: 6}
+    assert counter.totals(exists=lambda number: True) == {2: 6}

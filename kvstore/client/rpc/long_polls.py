@@ -157,7 +157,7 @@ class LongPolls:
 
     def for_cursor(self, source: Source, position: bytes) -> bytes:
         """Return a position of a response as a cursor must store it."""
-        return self._sources.for_cursor(source, position, self._runtime.clock()) if source[1] else position
+        return self._sources.for_cursor(source, position, self._runtime.clock())
 
     def _on_response(self, source: Source, future: "asyncio.Future[FeedPage]") -> None:
         size = _size_of(future)
