@@ -9,6 +9,7 @@ status of the command line.
     ├── NotFound                        (also KeyError)
     ├── ConflictError                   unresolved siblings
     ├── PreconditionFailed              if_version / if_absent did not hold; `.current` is the current record
+    ├── DuplicateValue                  another document has the value of a unique index; `.key` is its key
     ├── SiblingsExceeded                too many unresolved siblings for one more
     ├── TransactionError
     │   ├── TransactionConflict · TransactionTooLarge · TransactionExpired
@@ -116,6 +117,10 @@ class PreconditionFailed(KvError, definite=True, exit_code=4):
     def current(self) -> Any:
         """The current record (if the key is absent: `.current.exists` is False)."""
         return self.facts.get("current")
+
+
+class DuplicateValue(KvError, definite=True, exit_code=4):
+    """Another document has this value of a unique index; nothing was written."""
 
 
 class SiblingsExceeded(KvError, definite=True, exit_code=4):

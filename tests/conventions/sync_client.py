@@ -270,6 +270,8 @@ def forwarded(arguments: ast.arguments) -> Iterator[str]:
     if arguments.vararg:
         yield f"*{arguments.vararg.arg}"
     yield from (f"{each.arg}={each.arg}" for each in arguments.kwonlyargs)
+    if arguments.kwarg:
+        yield f"**{arguments.kwarg.arg}"
 
 
 def direct_conditions(arguments: ast.arguments) -> Iterator[str]:

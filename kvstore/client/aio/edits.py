@@ -7,7 +7,7 @@ value that it has read.
 from asyncio import sleep
 from collections.abc import Mapping
 from datetime import datetime
-from typing import Any, Literal, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from kvstore.client.aio.view import KeyspaceView, check_size
 from kvstore.client.keys import Key, encode_key_part
@@ -19,6 +19,9 @@ from kvstore.core import edits, typed_values
 from kvstore.core.commands import EDIT_OVERHEAD_BYTES, EDITS_LEVEL, Kind, StoredValue, edits_unavailable
 from kvstore.core.edits import Edit, EditResult
 from kvstore.core.errors import InvalidRequest, Overloaded
+
+if TYPE_CHECKING:
+    from kvstore.client.aio.documents import AsyncDocuments
 
 V = TypeVar("V")
 D = TypeVar("D")
@@ -143,6 +146,12 @@ class AsyncEditableSpace(KeyspaceView[V]):
     async def persist(self, key: Key, *, timeout: Timeout = None) -> bool:
         """Remove the expiry of a value. Returns whether it had one."""
         return (await self.edit(key, edits.Expire(), timeout=timeout)).changed
+
+    def documents(self, prefix: Key, kind: type[D]) -> "AsyncDocuments[D]":
+        """Return the documents below a prefix: `await db.documents("users/", User).find(name="Ada")`."""
+        from kvstore.client.aio.documents import AsyncDocuments
+
+        return AsyncDocuments(self, prefix, kind)
 
     def hash(self, key: Key) -> "AsyncHash":
         """Return a handle of a hash, as Redis clients use it: `await db.hash("user:1").update({"name": "Ada"})`."""

@@ -1,0 +1,175 @@
+"""AsyncDocuments: typed JSON values with secondary indexes, for asyncio. `docs/documents.md` explains the rules."""
+
+from asyncio import Lock, gather
+from collections.abc import Awaitable, Callable
+from typing import Any, Generic, TypeVar
+from weakref import WeakKeyDictionary
+
+from kvstore.client import codecs
+from kvstore.client import document_format as form
+from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.aio.transaction import AsyncTransactionSpace
+from kvstore.client.document_format import CATALOG, DOCUMENTS, Index, as_json, stored_terms, terms_of
+from kvstore.client.keys import Key, encode_key
+from kvstore.client.options import Ttl
+from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest, KeyTooLarge, TransactionError
+from kvstore.core.limits import KEY_BYTES_MAX, TTL_MS_MAX
+
+V = TypeVar("V")
+T = TypeVar("T")
+Tx = AsyncTransactionSpace[bytes]
+STEP_KEYS = 200
+EXPIRY_MARGIN_MS = 60_000  # entries outlive their document, because each partition expires values by itself
+_WRITE_LOCKS: WeakKeyDictionary[object, Lock] = WeakKeyDictionary()  # by transaction: writes must see earlier entries
+
+
+class AsyncDocuments(Generic[V]):
+    """Documents of one type. Each call is a transaction, or part of one, and raises WrongMode without a leader."""
+
+    def __init__(self, view: Any, prefix: Key, kind: type[V]) -> None:
+        if view._options.snapshot is not None:
+            raise InvalidRequest("documents cannot be used with as_of: use a view without it")
+        self._space: AsyncSpace[bytes] = view.space(prefix, codec=codecs.raw)  # in a transaction it is a Tx
+        self._codec, self._fields = codecs.typed_json(kind), form.fields_of(kind)
+
+    async def get(self, key: Key) -> V | None:
+        """Return a document, or None if it does not exist."""
+        data = await self._read(lambda tx: tx.get(DOCUMENTS + encode_key(key)))
+        return None if data is None else self._codec.decode(data)
+
+    async def put(self, key: Key, document: V, *, ttl: Ttl | None = None) -> None:
+        """Write a document and its index entries. Stored fields that the type lacks are kept. Raises DuplicateValue."""
+        name, data = encode_key(key), self._codec.encode(document)
+        if len(name) > (limit := KEY_BYTES_MAX - len(self._space._prefix) - form.ENTRY_BYTES):
+            raise KeyTooLarge(f"the key of a document has at most {limit} bytes here, not {len(name)}", key=name)
+        if not isinstance(as_json(self._codec.decode(data)), dict):
+            raise CodecError(f"a document must be a JSON object, got {type(document).__name__}")
+        await self._write(name, data, ttl)
+
+    async def delete(self, key: Key) -> bool:
+        """Delete a document and its index entries. Returns whether it existed."""
+        return await self._write(encode_key(key), None, None)
+
+    async def find(self, **fields: Any) -> dict[bytes, V]:
+        """Return the documents that have all these values, by key, as of one instant. One field needs an index."""
+        if any(isinstance(as_json(value), list | dict) for value in fields.values()):
+            raise InvalidRequest("find compares single values, not lists or objects: pass one element of a list")
+        wanted = [(terms_of(as_json(value))[0], *self._field(name)) for name, value in fields.items()]
+        return {key: self._codec.decode(data) for key, data in await self._read(lambda tx: _find(tx, wanted))}
+
+    async def create_index(self, field: str, *, unique: bool = False, rebuild: bool = False) -> None:
+        """Index a field, also in existing documents, while writers continue. A finished index is left as it is, unless
+        `rebuild` is set. After an error, such as DuplicateValue, call this again or drop the index.
+        """
+        new = Index(*self._field(field), bool(unique), f"{self._space._runtime.rng.getrandbits(64):016x}")
+        index = await self._change_catalog(lambda catalog: catalog.setdefault(new.field, new))
+        if index.unique != new.unique:
+            raise InvalidRequest(f"{field!r} has an index with unique={index.unique}: drop it first")
+        if rebuild or not index.ready:
+            keys = [key async for key in self._space.space(DOCUMENTS).scan(keys_only=True, consistency="linearizable")]
+            for at in range(0, len(keys), STEP_KEYS):
+                await gather(*(self._space.run_transaction(_backfill, index, key) for key in keys[at : at + STEP_KEYS]))
+            await self._change_catalog(lambda catalog: setattr(_current(catalog, index), "ready", True))
+
+    async def drop_index(self, field: str) -> None:
+        """Remove an index, if it exists, and then its entries."""
+        if index := await self._change_catalog(lambda catalog: catalog.pop(self._field(field)[0], None)):
+            await self._space.delete_range(index.entry(b""))
+
+    def _field(self, name: str) -> tuple[str, Any]:
+        if not isinstance(name, str) or (self._fields and name not in self._fields):
+            raise InvalidRequest(f"{name!r} is not the name of a field of {self._codec!r}")
+        return self._fields.get(name, (name, []))
+
+    async def _read(self, work: Callable[[Tx], Awaitable[T]]) -> T:
+        if isinstance(self._space, AsyncTransactionSpace):
+            return await work(self._space)
+        return await self._space.run_transaction(work, strategy="optimistic", level="snapshot")
+
+    async def _write(self, key: bytes, data: bytes | None, ttl: Ttl | None) -> bool:
+        if not isinstance(self._space, AsyncTransactionSpace):
+            return await self._space.run_transaction(self._replace, key, data, ttl)
+        async with _WRITE_LOCKS.setdefault(attempt := self._space._attempt, Lock()):
+            try:
+                return await self._replace(self._space, key, data, ttl)
+            except BaseException:  # the application may catch this, but must not commit a part of the write
+                if attempt.is_open:
+                    attempt._fail(TransactionError("the write of a document failed, and with it the transaction"))
+                raise
+
+    async def _replace(self, tx: Tx, key: bytes, data: bytes | None, ttl: Ttl | None) -> bool:
+        catalog, old = await _catalog(tx, for_write=True), await tx.get_for_update(DOCUMENTS + key)
+        for index in catalog.values():
+            for term in stored_terms(old, index.field, index.default):
+                if not index.is_unique(term) or await tx.get_for_update(index.entry(term)) == key:
+                    await tx.delete(index.entry(term, key))
+        if data is not None and old is not None:
+            known, decode = as_json(self._codec.decode(old)), codecs.json.decode
+            data = codecs.json.encode(form.keep_unknown(decode(old), known, decode(data)))
+        await (tx.delete(DOCUMENTS + key) if data is None else tx.put(DOCUMENTS + key, data, ttl=ttl))
+        for index in catalog.values():
+            await _add_entries(tx, index, key)
+        return old is not None
+
+    async def _change_catalog(self, change: Callable[[dict[str, Index]], T]) -> T:
+        async def work(tx: Tx) -> T:
+            result = change(catalog := await _catalog(tx))
+            if (data := codecs.json.encode(catalog)) != await tx.get(CATALOG, b"{}"):
+                await _put(tx, CATALOG, data, 0)
+            return result
+
+        if isinstance(self._space, AsyncTransactionSpace):
+            raise InvalidRequest("indexes cannot be created or dropped in a transaction: do it outside")
+        return await self._space.run_transaction(work)
+
+
+async def _catalog(tx: Tx, for_write: bool = False) -> dict[str, Index]:
+    """Read the indexes. A write must conflict with their change, also at level `snapshot`."""
+    read = tx.get_for_update if for_write and not tx._attempt.is_serializable else tx.get
+    return codecs.typed_json(dict[str, Index]).decode(await read(CATALOG, b"{}"))
+
+
+def _current(catalog: dict[str, Index], index: Index) -> Index:
+    if index.field not in catalog or catalog[index.field].id != index.id:
+        raise InvalidRequest(f"the index of {index.field!r} was dropped while it was built: create it again")
+    return catalog[index.field]
+
+
+async def _backfill(tx: Tx, index: Index, key: bytes) -> None:
+    await _add_entries(tx, _current(await _catalog(tx), index), key)
+
+
+async def _add_entries(tx: Tx, index: Index, key: bytes) -> None:
+    if (row := await tx.read_stored(DOCUMENTS + key, for_update=True)) is None:
+        return
+    deadline = tx._deadline(None)
+    now_ms = row.expires and await tx._attempt.now_ms(await tx._route(deadline), tx._stored_key(CATALOG), deadline)
+    for term in stored_terms(row.value, index.field, index.default):
+        holder = await tx.get_for_update(index.entry(term), key) if index.is_unique(term) else key
+        other = None if holder == key else await tx.get_for_update(DOCUMENTS + holder)
+        if term in stored_terms(other, index.field, index.default):
+            raise DuplicateValue(f"{key!r} has the {index.field!r} of {holder!r}, which must be unique", key=holder)
+        await _put(tx, index.entry(term, key), key, row.expires and max(0, row.expires - now_ms) + EXPIRY_MARGIN_MS)
+
+
+async def _put(tx: Tx, key: bytes, value: bytes, ttl_ms: int) -> None:
+    """Write a value. With a `ttl_ms` of 0 it never expires, whatever the default of the keyspace."""
+    await tx.put(key, value, ttl=min(ttl_ms, TTL_MS_MAX) / 1000 or None)
+    if not ttl_ms and (await tx._route(tx._deadline(None))).info.ttl_ms:
+        await tx.persist(key)
+
+
+async def _find(tx: Tx, wanted: list[tuple[bytes, str, Any]]) -> list[tuple[bytes, bytes]]:
+    """Return the documents that match each term, field and default. An entry may be stale, so they are checked."""
+    catalog, found = await _catalog(tx), list[Any]()
+    indexed = [(catalog[field], term, default) for term, field, default in wanted if field in catalog]
+    if not (usable := [(index, term) for index, term, default in indexed if index.has_all(term, default)]):
+        raise InvalidRequest("no field has a finished index: call create_index (after drop_index for a new default)")
+    index, term = max(usable, key=lambda each: each[0].is_unique(each[1]))
+    if index.is_unique(term):
+        keys = [holder] if (holder := await tx.get(index.entry(term))) else []
+    else:
+        keys = [key async for _, key in tx.scan(index.entry(term))]
+    for step in (keys[at : at + STEP_KEYS] for at in range(0, len(keys), STEP_KEYS)):
+        found += zip(step, await gather(*(tx.get(DOCUMENTS + key) for key in step)), strict=True)
+    return [(key, data) for key, data in found if all(each[0] in stored_terms(data, *each[1:]) for each in wanted)]

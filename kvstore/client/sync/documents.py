@@ -1,0 +1,42 @@
+"""Generated from kvstore/client/aio/documents.py by tests/conventions/regenerate.py: do not edit."""
+
+from typing import Any, Generic, TypeVar
+
+from kvstore.client.aio.documents import AsyncDocuments
+from kvstore.client.keys import Key
+from kvstore.client.options import Ttl
+from kvstore.client.sync.loop_thread import Handle
+
+V = TypeVar("V")
+
+
+class Documents(Handle, Generic[V]):
+    """Documents of one type. Each call is a transaction, or part of one, and raises WrongMode without a leader."""
+
+    _inner: AsyncDocuments[V]
+
+    def get(self, key: Key) -> V | None:
+        """Return a document, or None if it does not exist."""
+        return self._thread.run(self._inner.get(key))
+
+    def put(self, key: Key, document: V, *, ttl: Ttl | None = None) -> None:
+        """Write a document and its index entries. Stored fields that the type lacks are kept. Raises DuplicateValue."""
+        self._thread.run(self._inner.put(key, document, ttl=ttl))
+
+    def delete(self, key: Key) -> bool:
+        """Delete a document and its index entries. Returns whether it existed."""
+        return self._thread.run(self._inner.delete(key))
+
+    def find(self, **fields: Any) -> dict[bytes, V]:
+        """Return the documents that have all these values, by key, as of one instant. One field needs an index."""
+        return self._thread.run(self._inner.find(**fields))
+
+    def create_index(self, field: str, *, unique: bool = False, rebuild: bool = False) -> None:
+        """Index a field, also in existing documents, while writers continue. A finished index is left as it is, unless
+        `rebuild` is set. After an error, such as DuplicateValue, call this again or drop the index.
+        """
+        self._thread.run(self._inner.create_index(field, unique=unique, rebuild=rebuild))
+
+    def drop_index(self, field: str) -> None:
+        """Remove an index, if it exists, and then its entries."""
+        self._thread.run(self._inner.drop_index(field))
