@@ -19,6 +19,7 @@ REMEDIES = {
     "NotFound": "",
     "ConflictError": "siblings KEY lists them, resolve KEY replaces them by one value",
     "PreconditionFailed": "read the key again (get --meta shows its version) and retry with the new version",
+    "DuplicateValue": "choose another value, or change the document that has it",
     "SiblingsExceeded": "siblings KEY lists them, resolve KEY replaces them by one value",
     "FeedCompacted": "watch again with --snapshot, which first lists all current keys and then the changes",
     "HistoryGone": "history KEY lists the kept versions; keyspace create --history and --history-versions keep more",
