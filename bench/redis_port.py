@@ -1,5 +1,6 @@
 """`bench redis`: SET and GET at the Redis port of kvstore, beside the kvstore client, Valkey and etcd, in one run."""
 
+import shutil
 from pathlib import Path
 
 import click
@@ -8,12 +9,14 @@ from bench.compare import CommaList, Starter, compare, print_progress
 from bench.etcd_peer import EtcdCluster
 from bench.kvstore_cluster import KvstoreCluster
 from bench.load import NODES_DEFAULT, Measurement, exit_on_failure, folder_option, output_option, store_folder
+from bench.redis_c_load import PROGRAM
 from bench.report import Row, as_json, facts_line, load_table, machine_facts, print_table
 from bench.valkey_peer import ValkeyServers
 from bench.workload import VALUE_BYTES, key_of
 from kvstore.client.sync.client import Client
 
 AT_LEADER, AT_FOLLOWER = "redis-leader", "redis-follower"
+WITH_C = f"redis-leader, {PROGRAM}"
 LATENCY_RATIO_MAX = 1.3
 
 
@@ -28,14 +31,20 @@ class RedisPort(KvstoreCluster):
             client.create_keyspace("redis-0", if_absent=True)
             leader = client.keyspace("redis-0").write(key_of(0), bytes(VALUE_BYTES)).receipt.node
         nodes = self.running().record.nodes
-        return tuple(node.redis for node in nodes if (node.id == leader) == (self.name == AT_LEADER))
+        return tuple(node.redis for node in nodes if (node.id == leader) == (self.name != AT_FOLLOWER))
+
+
+class RedisPortWithC(RedisPort):
+    """The same, with a load generator that is written in C."""
+
+    generator = "bench.redis_c_load"
 
 
 def target_lines(rows: list[Row]) -> list[str]:
     """Compare the Redis port with its targets, as far as they were measured."""
     puts = {(row.store, row.outstanding): row for row in rows if row.op == "put"}
     lines = []
-    for port in (AT_LEADER, AT_FOLLOWER):
+    for port in (AT_LEADER, AT_FOLLOWER, WITH_C):
         if (port, 1) in puts:
             ratio = puts[port, 1].p50_ms / puts["etcd", 1].p50_ms
             lines.append(f"{port}: one SET takes {ratio:.2f} times an etcd put (target: at most {LATENCY_RATIO_MAX})")
@@ -67,7 +76,8 @@ def command(
     """Measure the Redis port of kvstore beside its own client, Valkey and etcd, with three nodes each.
 
     Each outstanding call of a Redis client has a connection of its own. Every write is on two disks before it counts:
-    for Valkey, `WAITAOF 1 1 0` follows it. Exit status 2 if Valkey or etcd is not installed.
+    for Valkey, `WAITAOF 1 1 0` follows it. The load generators are written in Python; if `valkey-benchmark` is
+    installed, it measures a further row. Exit status 2 if Valkey or etcd is not installed.
     """
     starters: list[Starter] = [
         lambda: RedisPort(NODES_DEFAULT, folder, name=AT_LEADER),
@@ -76,6 +86,8 @@ def command(
         lambda: ValkeyServers(folder),
         lambda: EtcdCluster(nodes=NODES_DEFAULT, folder=folder),
     ]
+    if shutil.which(PROGRAM):
+        starters.insert(2, lambda: RedisPortWithC(NODES_DEFAULT, folder, name=WITH_C))
     warmup_s = min(seconds, 1.5)
     measurements = [
         Measurement(
