@@ -1,30 +1,31 @@
 """Rules of the Redis port. The simulator has no gateways, so tests detect them."""
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
+from kvstore.client.rpc.read_requests import MultiGetCall
+from kvstore.gateway.redis import connection, keys, pipelines
 from kvstore.gateway.redis.commands import cluster, multi
 from kvstore.gateway.redis.connection import Connection
+from kvstore.gateway.redis.pipelines import Finish, Pending
 from kvstore.gateway.redis.session import Session
 
 Function = Callable[..., Any]
 
 
-def _ignore_earlier_keys(start_in_order: Function) -> Function:
-    def broken(self: Connection, pending: Any) -> None:
-        self._last_by_key.clear()
-        start_in_order(self, pending)
-
-    return broken
+async def _run_side_by_side(session: Session, commands: Sequence[Pending], finish: Finish) -> None:
+    await asyncio.gather(*(pipelines.run_in_order(session, [each], finish) for each in commands))
 
 
-def _start_without_waiting(start_in_order: Function) -> Function:
-    def broken(self: Connection, pending: Any) -> None:
-        start_in_order(self, pending)
-        if self._waiting is not None:
-            self._waiting.start(self.session)
-            self._waiting = None
+def _start_without_waiting(start_waiting: Function) -> Function:
+    def broken(self: Connection) -> None:
+        running = 0
+        while self._waiting:
+            start_waiting(self)
+            running += self._running
+        self._running = running
 
     return broken
 
@@ -40,13 +41,18 @@ async def _find_no_version(*arguments: Any) -> int:
 RULES: Final = (
     Rule(
         "redis-keys-in-order",
-        "Commands of a pipeline that name the same key run one after the other.",
-        wrap_with(Connection, "_start_in_order", _ignore_earlier_keys),
+        "Commands of a pipeline that start together take effect in order, or at one instant.",
+        replace_with(connection, "run_in_order", _run_side_by_side),
     ),
     Rule(
-        "redis-keyless-commands-wait",
-        "A command without keys waits for the earlier commands of its pipeline.",
-        wrap_with(Connection, "_start_in_order", _start_without_waiting),
+        "redis-commands-wait",
+        "A command starts only after the running commands of its connection have ended.",
+        wrap_with(Connection, "_start_waiting", _start_without_waiting),
+    ),
+    Rule(
+        "redis-reads-undivided",
+        "The reads of a pipeline are not sent in one call for each partition.",
+        replace_with(keys, "_UndividedReads", MultiGetCall),
     ),
     Rule(
         "redis-watch-is-checked",

@@ -357,6 +357,7 @@ def begin_attempt(
     level: TransactionLevel,
     timeout: float | str | None,
     started: int,
+    kind: type[Attempt] = Attempt,
 ) -> Attempt:
     """Check the arguments of `AsyncSpace.transaction` and begin an attempt. Raises InvalidRequest."""
     if view._options.session is not None:
@@ -369,4 +370,4 @@ def begin_attempt(
     if seconds > DURATION_S_MAX:
         raise InvalidRequest(f"a transaction lasts {DURATION_S_MAX:.0f} s at most, not {seconds:g}")
     chosen = None if strategy is None else STRATEGIES[strategy]
-    return Attempt(view._runtime, chosen, LEVELS[level], seconds, started)
+    return kind(view._runtime, chosen, LEVELS[level], seconds, started)

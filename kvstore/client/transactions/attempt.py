@@ -74,6 +74,9 @@ _MAJORITY_WRITE, _DEFAULT_WRITE = WriteMode(pb.ACKS_MAJORITY), WriteMode(pb.ACKS
 class Attempt:
     """One attempt of a transaction. It begins with the first request and ends with `commit` or `roll_back`."""
 
+    lease_s = DURATION_S_MAX
+    """Seconds for which a partition keeps its locks after a request for one, at most."""
+
     def __init__(
         self, runtime: ClientRuntime, strategy: Strategy | None, level: Isolation, seconds: float, started: int
     ) -> None:
@@ -240,12 +243,13 @@ class Attempt:
     ) -> "Future[tuple[Sequence[StoredValue | None], int]]":
         """Send a read that locks its key."""
         group = route.group_of(key)
-        left_ms = max(1, int((self.expires_at - self.runtime.clock()) * 1000))
+        left_s = max(0.001, self.expires_at - self.runtime.clock())
+        lease_ms = int(min(left_s, self.lease_s) * 1000)
         lock = LockRequest(
-            self.runtime.operation_ids.client, self._id_for_locks().first, self.started, exclusive, left_ms
+            self.runtime.operation_ids.client, self._id_for_locks().first, self.started, exclusive, lease_ms
         )
         self._locked[group] = route
-        batch = LockedReads(route, group, deadline, lock)
+        batch = LockedReads(route, group, deadline, lock, left_s)
         batch.keys, batch.size = [key], weight
         future = batch.create_future(self.runtime.loop)
         self.runtime.dispatcher.enqueue(batch)

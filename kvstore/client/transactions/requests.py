@@ -59,9 +59,9 @@ class LockedReads(MultiGetCall):
 
     __slots__ = ("lock", "poll_s")
 
-    def __init__(self, route: Route, group: GroupId, deadline: float, lock: LockRequest) -> None:
+    def __init__(self, route: Route, group: GroupId, deadline: float, lock: LockRequest, wait_s: float) -> None:
         super().__init__(route, group, deadline, LATEST)
-        self.lock, self.poll_s = lock, lock.lease_ms / 1_000
+        self.lock, self.poll_s = lock, wait_s
 
     def fill(self, call: pb.Call) -> None:
         super().fill(call)

@@ -1,13 +1,15 @@
 """The Redis protocol (RESP2 and RESP3): commands of Redis clients become calls of a client inside the node.
 
     server.py       the port, its connections and its metrics
-    connection.py   one connection: which commands run side by side, the order of replies, back pressure
+    connection.py   one connection: when its commands start, the order of replies, back pressure
+    pipelines.py    runs the commands of a pipeline together, or one by one
     requests.py     bytes to commands
     replies.py      results and errors to bytes
     session.py      what a connection has chosen: user, protocol, database, open MULTI
     table.py        the table of commands, and how one is written
     execution.py    runs a command directly, in a transaction of its own, or within a larger one
     shared_commits.py   one transaction for the commands that wait for the same keys
+    leases.py       short leases for the locks of transactions
     keys.py         the keys of a database, as commands see them in each of these cases
     patterns.py     patterns such as `user:*`
     channels.py     subscriptions, and the watches that bring their messages

@@ -1,7 +1,7 @@
 """One connection of a Redis client: starts its commands, and writes their replies in order.
 
-Commands of a pipeline run side by side, so that they share batches and fsyncs. A command waits for the earlier ones
-that name one of its keys. A command without keys waits for all earlier ones, and all later ones wait for it.
+Commands take effect in order. Those that arrive together, or while earlier ones run, are started together
+(`pipelines.py`). A command without keys runs alone; later ones are not even accepted, since it may change the session.
 
 Replies that end in the same turn of the event loop are written together. While the client does not read them, no
 further commands are started. Its input is still read up to a limit, because many clients send a whole pipeline before
@@ -13,6 +13,7 @@ import logging
 import socket
 from collections import deque
 from contextvars import Context
+from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -20,11 +21,12 @@ from kvstore.core.errors import KvError, Overloaded
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import OPERATIONS_MAX
 from kvstore.gateway.redis import commands as commands  # fills the table
-from kvstore.gateway.redis.execution import run_command
+from kvstore.gateway.redis.keys import Database
+from kvstore.gateway.redis.pipelines import TOGETHER_MIN, Pending, reply_to, run_in_order
 from kvstore.gateway.redis.replies import RedisError, Reply, encode, error_reply
 from kvstore.gateway.redis.requests import LIMITS, LIMITS_BEFORE_LOGIN, ProtocolError, RequestParser
 from kvstore.gateway.redis.session import OpenMulti, Session
-from kvstore.gateway.redis.table import Command, Flag, find_command
+from kvstore.gateway.redis.table import COMMANDS, Command, Flag, Shortcut, find_command
 from kvstore.server.access import limits
 
 if TYPE_CHECKING:
@@ -51,44 +53,6 @@ STALL_S: Final = 30.0
 _HTTP_WORDS: Final = (b"POST", b"HOST:")
 
 
-class _Pending:
-    """A command from its arrival until its reply is written."""
-
-    def __init__(self, connection: "Connection", command: Command, words: list[bytes]) -> None:
-        self.connection, self.command, self.words = connection, command, words
-        self.keys = words[command.side_by_side_keys]
-        self.size = sum(map(len, words))
-        self.blockers = 0
-        """The number of earlier commands that it waits for."""
-        self.followers: list[_Pending] = []
-        self.reply: bytes | None = None
-        self.since = monotonic()
-
-    def start(self, session: Session) -> None:
-        shortcut, future = self.command.shortcut, None
-        if shortcut is not None and session.database is not None:
-            future = shortcut.start(session.database, self.words)
-        self.shortcut = None if future is None else shortcut
-        self.task = future or session.server.runtime.loop.create_task(run_command(session, self.command, self.words))
-        self.task.add_done_callback(self._on_done)
-
-    def _on_done(self, task: asyncio.Future[Any]) -> None:
-        if task.cancelled():
-            return
-        try:
-            reply, database = task.result(), self.connection.session.database
-            if self.shortcut is not None and database is not None:
-                reply = self.shortcut.finish(database, self.words, reply)
-        except RedisError as error:
-            reply = error
-        except KvError as error:
-            reply = error_reply(error, self.command.name, Flag.WRITE in self.command.flags)
-        except Exception:
-            log.exception("the Redis command %s failed", self.command.name)
-            reply = RedisError("UNKNOWN internal error, see the log of the node; a write may have happened")
-        self.connection.finish(self, reply)
-
-
 class _Answered:
     """A reply that needed no work."""
 
@@ -110,14 +74,15 @@ class Connection(asyncio.Protocol):
         self._context = Context()
         """Commands must not inherit the deadline of a task that has called `push`."""
         self._parser = RequestParser()
-        self._queue: deque[_Pending | _Answered] = deque()
+        self._queue: deque[Pending | _Answered] = deque()
         """Replies that are not written yet, in order."""
-        self._last_by_key: dict[bytes, _Pending] = {}
-        self._running = self._running_bytes = self._queued_bytes = 0
-        self._waiting: _Pending | None = None
-        """A command that runs alone and waits for the earlier ones."""
+        self._waiting: list[Pending] = []
+        """Commands that are accepted and not started."""
+        self._running = self._window_bytes = self._queued_bytes = 0
+        self._work: asyncio.Future[Any] | None = None
+        """The task or the future of the running commands."""
         self._is_alone = False
-        """Whether such a command waits or runs."""
+        """Whether a command that runs alone waits or runs."""
         self._window = WINDOW_MIN
         self._is_scheduled = self._is_output_full = self._is_input_paused = self._is_closing = self._is_lost = False
         self.has_ended = False
@@ -151,8 +116,10 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if not self._is_closing:
-            self._parser.feed(data)
-            self._serve()
+            parser = self._parser
+            parser.feed(data)
+            if self._queue or len(parser.parsed) != 1 or parser.buffer or not self._start_at_once():
+                self._serve()
 
     def eof_received(self) -> bool:
         """Answer the commands that have arrived, if the transport can still write."""
@@ -210,6 +177,8 @@ class Connection(asyncio.Protocol):
         if queue:
             self._write()
         is_starved = not (parser.parsed or parser.buffer) or self._accept_commands()
+        if self._waiting and not self._running:
+            self._start_waiting()
         if queue and queue[0].reply is not None:
             self._write()
             if not is_starved:
@@ -223,11 +192,27 @@ class Connection(asyncio.Protocol):
                 self._server.connections.remove(self)
                 self.slot.close()
 
+    def _start_at_once(self) -> bool:
+        """Start the only command of an idle connection, if it has a shortcut and `_accept` has nothing to decide."""
+        session, parsed = self.session, self._parser.parsed
+        words = parsed[0]
+        command = COMMANDS.get(words[0]) or COMMANDS.get(words[0].upper())
+        if command is None or not command.words_min <= len(words) <= command.words_max:
+            return False
+        if self._is_output_full or session.multi or session.subscriptions or not session.is_admitted:
+            return False
+        if not self._start_shortcut(pending := Pending(command, words)):
+            return False
+        parsed.clear()
+        self._queue.append(pending)
+        self._running = 1
+        return True
+
     def _accept_commands(self) -> bool:
         """Return whether all complete commands were accepted."""
         session, queue, parser = self.session, self._queue, self._parser
         for _ in range(self._window - len(queue)):
-            if self._is_alone or self._is_closing or self._is_output_full or self._running_bytes > WINDOW_BYTES:
+            if self._is_alone or self._is_closing or self._is_output_full or self._window_bytes > WINDOW_BYTES:
                 return False
             is_admitted = session.is_admitted or session.check_login()
             try:
@@ -251,7 +236,7 @@ class Connection(asyncio.Protocol):
         return False
 
     def _accept(self, words: list[bytes], is_admitted: bool) -> None:
-        """Start a command, or let it wait. Raises RedisError."""
+        """Answer a command, or let it wait for its start. Raises RedisError."""
         session = self.session
         try:
             command = find_command(words)
@@ -269,49 +254,58 @@ class Connection(asyncio.Protocol):
         if session.multi is not None and Flag.NOT_QUEUED not in command.flags:
             _add_to_multi(session.multi, command, words)
             return self._answer("QUEUED")
-        pending = _Pending(self, command, words)
+        pending = Pending(command, words)
+        pending.size = sum(map(len, words))
+        self._window_bytes += pending.size
+        self._is_alone = command.is_alone
         self._queue.append(pending)
-        self._running += 1
-        self._running_bytes += pending.size
-        return self._start_in_order(pending)
+        return self._waiting.append(pending)
 
-    def _start_in_order(self, pending: _Pending) -> None:
-        last_by_key = self._last_by_key
-        for key in pending.keys:
-            earlier = last_by_key.get(key)
-            if earlier is not None and earlier is not pending:
-                earlier.followers.append(pending)
-                pending.blockers += 1
-            last_by_key[key] = pending
-        if not pending.keys:
-            self._is_alone = True
-            if self._running > 1:
-                self._waiting = pending
-                return
-        if not pending.blockers:
-            pending.start(self.session)
+    def _start_waiting(self) -> None:
+        """Start the waiting commands. The last one continues to wait if it runs alone."""
+        waiting = self._waiting
+        count = len(waiting) - self._is_alone
+        if count < TOGETHER_MIN:
+            count = 1
+        started, self._waiting, self._running = waiting[:count], waiting[count:], count
+        if count > 1 or not self._start_shortcut(started[0]):
+            self._work = self._loop.create_task(run_in_order(self.session, started, self._finish))
 
-    def finish(self, pending: _Pending, reply: Reply) -> None:
-        """Handle the end of a command: start those that waited for it, and write its reply when it is due."""
-        pending.reply = self._encode(reply, REPLY_BYTES_MAX)
+    def _start_shortcut(self, pending: Pending) -> bool:
+        shortcut, database = pending.command.shortcut, self.session.database
+        if shortcut is None or database is None or (future := shortcut.start(database, pending.words)) is None:
+            return False
+        self._work = future
+        future.add_done_callback(partial(self._end_shortcut, pending, shortcut, database), context=self._context)
+        return True
+
+    def _end_shortcut(
+        self, pending: Pending, shortcut: Shortcut, database: Database, done: asyncio.Future[Any]
+    ) -> None:
+        try:
+            reply = shortcut.finish(database, pending.words, done.result())
+        except Exception as error:
+            reply = reply_to(error, pending.command)
+        self._finish(pending, reply)
+
+    def _finish(self, pending: Pending, reply: Reply) -> None:
+        """Handle the end of a command."""
+        pending.reply = data = self._encode(reply, REPLY_BYTES_MAX)
         self._server.command_seconds.labels(pending.command.name).observe(monotonic() - pending.since)
         self._running -= 1
-        self._running_bytes -= pending.size
-        for key in pending.keys:
-            if self._last_by_key.get(key) is pending:
-                del self._last_by_key[key]
-        for follower in pending.followers:
-            follower.blockers -= 1
-            if not follower.blockers:
-                follower.start(self.session)
-        if not self._running:
+        self._window_bytes -= pending.size
+        if pending.command.is_alone:
             self._is_alone = False
-            self._serve()
+        if self._running:
+            self._schedule()
             return
-        if self._running == 1 and self._waiting is not None:
-            self._waiting.start(self.session)
-            self._waiting = None
-        self._schedule()
+        self._work, parser = None, self._parser
+        if len(self._queue) > 1 or parser.parsed or parser.buffer or self.has_ended or self.transport.is_closing():
+            self._serve()
+        else:  # the usual case
+            self._queue.clear()
+            self._queued_bytes = 0
+            self.transport.write(data)
 
     # ── input and output ──
 

@@ -18,10 +18,11 @@ from kvstore.server.access.audit import client_address
 
 T = TypeVar("T")
 TRANSACTION_S_MAX: Final = 10.0
-"""Seconds for a transaction with all its attempts. Its locks outlive a killed node by as much."""
+"""Seconds for a transaction with all its attempts."""
 RETRIES: Final = 200
 TURN_S_MAX: Final = 2.0
 PREFETCH_KEYS: Final = 500
+_BLIND_WRITES: Final = ("setex", "psetex", "mset")
 
 
 class KeyTurns:
@@ -114,13 +115,26 @@ async def run_nested(call: Call, words: list[bytes]) -> Reply:
     """
     try:
         command = find_command(words)
-        if command.flags & (Flag.NOT_NESTED | Flag.NOT_QUEUED):
+        if not command.may_nest:
             raise RedisError(f"ERR '{command.name}' is not allowed inside a transaction or a script")
         return await command.run(call, *words[command.name_words :])
     except RedisError as error:
         return error
     except WrongType:
         return RedisError(WRONG_TYPE)
+
+
+def is_blind_write(command: Command, words: list[bytes]) -> bool:
+    """Return whether a command writes its keys without reading them."""
+    if command.name == "set":
+        return len(words) == 3 or (len(words) == 5 and words[3].upper() in (b"EX", b"PX"))
+    return command.name in _BLIND_WRITES
+
+
+def keys_to_read(commands: Sequence[tuple[Command, list[bytes]]]) -> list[bytes]:
+    """Return the keys whose present values the commands of a transaction need."""
+    is_read = {key: not is_blind_write(each, words) for each, words in reversed(commands) for key in words[each.keys]}
+    return [key for key in is_read if is_read[key]]
 
 
 async def read_all(keys: Keys, names: Sequence[bytes], part_of: Callable[[StoredValue | None], T]) -> list[T]:

@@ -15,8 +15,11 @@ from kvstore.client import codecs
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, begin_attempt
-from kvstore.client.options import Options
-from kvstore.client.rpc.request_batch import OPERATION_BYTES
+from kvstore.client.options import Options, TransactionLevel, TransactionStrategy
+from kvstore.client.rpc.batching import LATEST
+from kvstore.client.rpc.bulk import acquire_capacity
+from kvstore.client.rpc.read_requests import MultiGetCall, reads_may_span
+from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX, OPERATION_BYTES, RequestBatch
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.transactions.attempt import Attempt, Strategy
@@ -26,12 +29,14 @@ from kvstore.core.errors import (
     KvError,
     OutcomeUnknown,
     PermissionDenied,
+    TransactionConflict,
     TransactionTooLarge,
     UnknownKeyspace,
     WrongMode,
 )
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.typed_values import escape
+from kvstore.gateway.redis.leases import LeasedAttempt
 from kvstore.gateway.redis.replies import RedisError
 from kvstore.v1 import kv_pb2 as pb
 
@@ -68,6 +73,16 @@ class _ShortPages(ScanCursor):
         page = super()._page(start)
         page.limit = min(page.limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
         return page
+
+
+class _UndividedReads(MultiGetCall):
+    """Reads that are answered from one state of a group, or not at all."""
+
+    __slots__ = ()
+
+    def split_by_partition(self) -> Sequence[RequestBatch]:
+        self.fail(TransactionConflict("the keys cannot be read in one call"))
+        return ()
 
 
 class _CachingTransaction(AsyncTransaction[bytes]):
@@ -132,6 +147,23 @@ class Database(AsyncSpace[bytes]):
             return None
         return batcher.add(_PUT, key, stored, 0, 0, runtime.clock() + self._options.timeout_s, b"", ttl_ms)
 
+    async def read_at_once(self, keys: list[bytes]) -> dict[bytes, StoredValue | None] | None:
+        """Return the rows of one instant; None if the keys need several calls. The keyspace has a leader.
+
+        Raises TransactionConflict if the leader refuses to read them together.
+        """
+        deadline, route = self._deadline(None), await self.route()
+        target = route.common_target(route.group_of(self._stored_key(key)) for key in keys)
+        if target is None or len(keys) > CALL_OPERATIONS_MAX:
+            return None
+        call = _UndividedReads(route, target, deadline, LATEST)
+        call.keys, call.may_span = keys, reads_may_span(route, LATEST)
+        call.size = len(keys) * (route.value_bytes + OPERATION_BYTES)
+        await acquire_capacity(self._runtime, route, call.count, call.size, deadline)
+        rows = call.create_future(self._runtime.loop)
+        self._runtime.dispatcher.enqueue(call)
+        return dict(zip(keys, await rows, strict=True))
+
     async def _route(self, deadline: float) -> Route:
         try:
             return await super()._route(deadline)
@@ -151,8 +183,10 @@ class Database(AsyncSpace[bytes]):
             raise RedisError(f"TRYAGAIN nothing was written: {self.name} is not created yet: {error}") from None
         return await super()._route(deadline)
 
-    def begin_transaction(self, *settings: Any) -> AsyncTransaction[bytes]:
-        return _CachingTransaction(self, begin_attempt(self, *settings))
+    def begin_transaction(
+        self, strategy: TransactionStrategy | None, level: TransactionLevel, timeout: float | str | None, started: int
+    ) -> AsyncTransaction[bytes]:
+        return _CachingTransaction(self, begin_attempt(self, strategy, level, timeout, started, LeasedAttempt))
 
     def _open_scan(self, what: Range, options: Options) -> ScanCursor:
         return _ShortPages(self._runtime, self._route, what, options, lambda: self._deadline(None))
@@ -222,7 +256,33 @@ class NoKeys(Keys):
         pass
 
 
-class TransactionKeys(Keys):
+class _LocalKeys(Keys):
+    """Access for many commands, whose calls may need no request."""
+
+    def __init__(self, database: Database) -> None:
+        super().__init__(database)
+        self._turn_ends = monotonic() + TURN_S
+
+    async def _share_loop(self) -> None:
+        """Let the node run from time to time."""
+        if monotonic() > self._turn_ends:
+            await sleep(0)
+            self._turn_ends = monotonic() + TURN_S
+
+
+class FetchedKeys(_LocalKeys):
+    """For commands that only read their own keys, whose rows were read before."""
+
+    def __init__(self, database: Database, rows: dict[bytes, StoredValue | None]) -> None:
+        super().__init__(database)
+        self._rows = rows
+
+    async def read(self, key: bytes) -> StoredValue | None:
+        await self._share_loop()
+        return self._rows[key]
+
+
+class TransactionKeys(_LocalKeys):
     """Access within a transaction. Writes take effect together at its commit."""
 
     def __init__(self, database: Database, transaction: AsyncTransactionSpace[bytes], writes: bool) -> None:
@@ -230,7 +290,6 @@ class TransactionKeys(Keys):
         self.transaction, self._writes = transaction, writes
         self.written: dict[int, bytes] = {}
         """Added to `Database.written` after the commit."""
-        self._turn_ends = monotonic() + TURN_S
 
     @property
     def takes_locks(self) -> bool:
@@ -272,11 +331,6 @@ class TransactionKeys(Keys):
         return self.transaction.scan(start=start, end=end, limit=limit, keys_only=True)
 
     async def _before_write(self, key: bytes) -> None:
-        self.written[(await self.database.route()).group_of(key)] = key
+        route = self.transaction._known_route() or await self.database.route()
+        self.written[route.group_of(key)] = key
         await self._share_loop()
-
-    async def _share_loop(self) -> None:
-        """Let the node run between calls that need no request."""
-        if monotonic() > self._turn_ends:
-            await sleep(0)
-            self._turn_ends = monotonic() + TURN_S

@@ -1,6 +1,6 @@
 """Parses the commands that a client sends: arrays of bulk strings, or inline commands such as `SET a "b c"`.
 
-hiredis parses the usual case, a short read of whole commands. It allocates whatever a header announces and nests
+hiredis parses the usual case, short commands, 4 KiB at a time. It allocates whatever a header announces and nests
 without a limit, so it gets only input that is harmless in both respects. Large, partial and malformed commands are
 parsed here, where every length is checked before its bytes are awaited.
 """
@@ -48,13 +48,15 @@ class RequestParser:
 
     def feed(self, data: bytes) -> None:
         is_between_commands = not (self.buffer or self._words_left or self.parsed)
-        if is_between_commands and len(data) <= SHORT_READ_BYTES and not _LONG_AGGREGATE.search(data):
+        if is_between_commands and len(data) <= SHORT_READ_BYTES:
             data = data[self._parse_whole_commands(data) :]
         if data:
             self.buffer += data
 
     def _parse_whole_commands(self, data: bytes) -> int:
         """Return the number of bytes that were parsed. Only commands in their canonical form count."""
+        if _LONG_AGGREGATE.search(data):
+            return 0
         reader, position = self._reader, 0
         reader.feed(data)
         try:
@@ -73,6 +75,8 @@ class RequestParser:
 
     def next_command(self, limits: RequestLimits) -> list[bytes] | None:
         """Return the words of the next command; None if it is not complete yet. Raises ProtocolError."""
+        if not (self.parsed or self._words_left) and self.buffer.startswith(b"*"):
+            del self.buffer[: self._parse_whole_commands(bytes(self.buffer[:SHORT_READ_BYTES]))]
         if self.parsed:
             return self.parsed.popleft()
         while not self._words_left:

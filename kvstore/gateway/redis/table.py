@@ -37,7 +37,7 @@ class Flag(enum.Flag):
     MANY_KEYS = enum.auto()
     """It gets that transaction only if it names several keys."""
     ALONE = enum.auto()
-    """It waits for the earlier commands of its connection, and later ones wait for it, as if it named no keys."""
+    """It does not run together with other commands of its pipeline, as if it named no keys."""
     NOT_NESTED = enum.auto()
     """It is refused in MULTI and in scripts."""
     NOT_QUEUED = enum.auto()
@@ -86,12 +86,16 @@ class Command:
     words_max: float
     shortcut: Shortcut | None = None
     name_words: int = field(init=False)
-    side_by_side_keys: slice = field(init=False)
-    """The keys, unless it runs alone. Flags are too slow to be tested for each command."""
+    is_alone: bool = field(init=False)
+    """Whether it has no keys or `Flag.ALONE`. Flags are too slow to be tested for each command."""
+    writes: bool = field(init=False)
+    may_nest: bool = field(init=False)
 
     def __post_init__(self) -> None:
         self.name_words = 1 + self.name.count("|")
-        self.side_by_side_keys = NO_KEYS if Flag.ALONE in self.flags else self.keys
+        self.is_alone = Flag.ALONE in self.flags or self.keys == NO_KEYS
+        self.writes = Flag.WRITE in self.flags
+        self.may_nest = not self.flags & (Flag.NOT_NESTED | Flag.NOT_QUEUED)
 
 
 COMMANDS: Final[dict[bytes, Command]] = {}

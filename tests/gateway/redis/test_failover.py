@@ -1,6 +1,8 @@
-"""Redis clients on real processes while the leader is killed."""
+"""Redis clients on real processes while a node is killed."""
 
+import contextlib
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -8,10 +10,16 @@ import pytest
 import kvstore
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
-from tests.gateway.redis.nodes import Error, Resp, cluster_client, wait_until
+from tests.gateway.redis.nodes import Error, Resp, cluster_client, packed, wait_until
 
 pytestmark = pytest.mark.cluster
 CONNECTIONS = 6
+INCREMENTS = (
+    [("EVAL", "return redis.call('incr', KEYS[1])", 1, "counter")],
+    ["MULTI", "INCR counter", "INCR other", "EXEC"],
+    ["INCR counter"],
+)
+LONG_SCRIPT = "for i = 1, 1e6 do redis.call('get', i) end"
 
 
 def write_until(stop, port, name, progress):
@@ -56,3 +64,46 @@ def test_no_acknowledged_write_is_lost_or_doubled_when_the_leader_is_killed(tmp_
             sums, keys = [number for each in sums for number in each], [key for each in keys for key in each]
             assert len(set(sums)) == len(sums) <= int(client.get("counter")) <= len(sums) + words.count("UNKNOWN")
             assert set(client.mget_nonatomic(keys)) == {b"1"}
+
+
+def increment_until(stop, port, commands, replies):
+    """Append the time of each reply, and its sum or its error."""
+    with Resp(port) as connection, contextlib.suppress(ConnectionError):
+        while not stop.is_set():
+            reply = connection.pipeline(commands)[-1]
+            replies.append((time.monotonic(), reply[0] if isinstance(reply, list) else reply))
+
+
+@pytest.mark.heavy
+@pytest.mark.parametrize("strategy", ["optimistic", "pessimistic"])
+@pytest.mark.parametrize("kills_leader", [False, True])
+def test_scripts_and_multi_continue_soon_after_a_node_with_locks_is_killed(tmp_path, strategy, kills_leader):
+    with ProcessCluster.create(Topology.plain(3, "trial"), folder=tmp_path / "trial") as cluster:
+        ports = {node.id: int(node.redis.rpartition(":")[2]) for node in cluster.record.nodes}
+        with kvstore.Client(cluster.url, timeout=30) as client:
+            client.create_keyspace("redis-0", transactions=strategy)
+            leader = client.keyspace("redis-0").write("counter", b"0").receipt.node
+        victim = next(node for node in ports if (node == leader) == kills_leader)
+        stop, logs = threading.Event(), {(node, number): [] for node in ports for number in range(CONNECTIONS)}
+        surviving = [replies for (node, _), replies in logs.items() if node != victim]
+        with Resp(ports[victim]) as holder, ThreadPoolExecutor(len(logs)) as pool:
+            try:
+                for (node, number), replies in logs.items():
+                    pool.submit(increment_until, stop, ports[node], INCREMENTS[number % 3], replies)
+                wait_until(lambda: min(map(len, logs.values())) > 3)
+                if strategy == "pessimistic":  # so that the victim certainly has the lock
+                    holder.send(packed("EVAL", LONG_SCRIPT, 1, "counter"))
+                    wait_until(lambda: time.monotonic() - max(each[-1][0] for each in surviving) > 1.3)
+                cluster.kill(victim)
+                killed = time.monotonic()
+                wait_until(lambda: all(each[-3][0] > killed for each in surviving))
+            finally:
+                stop.set()
+        errors = [[reply for _, reply in each if isinstance(reply, Error)] for each in surviving]
+        delay = max(next(at for at, reply in each if at > killed and type(reply) is int) for each in surviving) - killed
+        print(f"longest delay {delay:.1f} s, errors {errors}")
+        assert delay < 5 and all(len(each) <= 1 for each in errors)
+        assert all(error.startswith("TRYAGAIN") for each in errors for error in each)
+        sums = [reply for each in logs.values() for _, reply in each if type(reply) is int]
+        with Resp(next(port for node, port in ports.items() if node != victim)) as survivor:
+            assert len(set(sums)) == len(sums) <= int(survivor("GET counter")) <= len(sums) + CONNECTIONS

@@ -105,6 +105,20 @@ def test_the_right_to_write_reveals_no_value(nodes):
         assert redis.pipeline(["MULTI", command, "EXEC"])[2].startswith("NOPERM"), command
 
 
+@pytest.mark.parametrize(
+    ("rights", "commands", "words"),
+    [
+        ("w", ["SET mine:a 1", "SET mine:b 1", "GET mine:a"], ["OK", "OK", "NOPERM"]),
+        ("r", ["DEL mine:x", "DEL mine:y", "PERSIST mine:x"], ["NOPERM"] * 3),
+        ("rw", ["SET mine:a 1", "SET theirs 1", "SET mine:b 1"], ["OK", "NOPERM", "OK"]),
+        ("r", ["TYPE mine:x", "TYPE theirs", "TYPE mine:y"], ["none", "NOPERM", "none"]),
+    ],
+)
+def test_each_command_of_a_pipeline_needs_its_own_right(nodes, rights, commands, words):
+    replies = logged_in(nodes, rights)[1].pipeline(commands)
+    assert [reply.decode() if isinstance(reply, bytes) else str(reply).split()[0] for reply in replies] == words
+
+
 def test_a_flush_needs_the_rights_for_all_that_it_clears(nodes):
     name, redis = logged_in(nodes)
     nodes.run(change(nodes, AlterRole(name, grant=may("r", "redis-0"))))

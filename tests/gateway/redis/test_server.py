@@ -3,12 +3,17 @@
 import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import AsyncMock
 
 import pytest
 import redis as redis_py
 
+from kvstore.core.errors import WrongPartition
+from kvstore.core.transaction_messages import decode_lock_request
 from kvstore.gateway.redis import connection, keys
-from tests.gateway.redis.nodes import cluster_client, packed, wait_until
+from kvstore.gateway.redis.commands import cluster as cluster_commands
+from kvstore.node.requests import Failure, ReadRequest
+from tests.gateway.redis.nodes import Error, cluster_client, packed, wait_until
 
 
 def server_of(nodes, name="n1"):
@@ -78,6 +83,57 @@ def test_a_pipeline_shares_log_entries_and_reads_its_own_writes(nodes, redis):
     replies = redis.pipeline([each for i in range(50) for each in (f"SET k{i} x", f"GET k{i}", f"DEL k{i} k{i + 50}")])
     assert replies == [b"OK", b"x", 2] * 50
     assert redis.pipeline([*(f"SET new{i} 1" for i in range(10)), "DBSIZE", "SET last 1"])[10] == 1910
+
+
+@pytest.mark.parametrize("form", ["SET {} 1", "INCR {}"])
+@pytest.mark.parametrize("refused", [[], [("SET", "", "1")]])
+def test_every_snapshot_has_a_beginning_of_a_pipeline(nodes, redis, form, refused):
+    names = [f"k{i}" for i in range(40)]  # enough for a batch to be sorted by partition
+    commands = [form.format(name) for name in names]
+    replies = redis.pipeline(commands[:7] + refused + commands[7:])
+    assert [place for place, reply in enumerate(replies) if isinstance(reply, Error)] == [7] * len(refused)
+    db = nodes.client(keyspace="redis-0")
+    for record in db.read_many(names).values():
+        found = db.with_options(as_of=record.version).get_many(names)
+        assert found.keys() == set(names[: len(found)])
+    assert len(db.get_many(names)) == len(names)
+
+
+@pytest.mark.parametrize("count", [1, 8])
+def test_a_delayed_read_is_not_overtaken_by_later_ones(nodes, redis, monkeypatch, count):
+    names, held, submit = [f"data{i}" for i in range(count)], [], nodes.one.submit_request
+
+    def delay(request, deadline_ms, reply):
+        if isinstance(request, ReadRequest) and request.spans:
+            submit(request, deadline_ms, lambda answer: reply(Failure.of(WrongPartition("a partition is closed"))))
+        elif isinstance(request, ReadRequest) and b"ready" in request.keys and not held:
+            held.append((request, deadline_ms, reply))
+        else:
+            submit(request, deadline_ms, reply)
+
+    async def release():
+        submit(*held[0])
+
+    monkeypatch.setattr(nodes.one, "submit_request", delay)
+    redis.send(b"".join(packed("GET", name) for name in ["ready", *names]))
+    wait_until(lambda: held)
+    nodes.connect("n2").pipeline([f"SET {name} 1" for name in [*names, "ready"]])
+    nodes.run(release())
+    ready, *data = (redis.reply() for _ in range(count + 1))
+    assert ready is None or data == [b"1"] * count  # None if the node has repeated the read meanwhile
+
+
+def test_single_commands_obey_the_state_of_their_connection(redis):
+    commands = ["SET a 1", "GET a", "GET a b", "MULTI", "SET a 2", "EXEC", "get a", "SUBSCRIBE news", "GET a"]
+    replies = list(map(redis, commands))
+    assert "wrong number" in replies[2] and replies[4:7] == [b"QUEUED", [b"OK"], b"2"] and "only (P)SUB" in replies[8]
+
+
+def test_contended_pipelines_lose_no_increment(nodes):
+    with ThreadPoolExecutor() as pool:
+        commands = ["INCR a", "INCR b"] * 6
+        replies = pool.map(lambda each: each.pipeline(commands), [nodes.connect(name) for name in nodes.ports])
+    assert sorted(number for each in replies for number in each) == sorted([*range(1, 19)] * 2)
 
 
 def test_a_client_that_reads_no_replies_holds_back_only_itself(nodes, monkeypatch):
@@ -155,6 +211,23 @@ def test_transactions_over_all_partitions_are_serializable(nodes):
     assert nodes.connect()("GET transfers") == b"15"
 
 
+def test_locks_have_short_leases_and_are_renewed(nodes, redis, monkeypatch):
+    nodes.client().create_keyspace("locking", transactions="pessimistic")
+    leases, submit = [], nodes.one.submit_request
+
+    def delay(request, deadline_ms, reply):
+        if isinstance(request, ReadRequest) and request.lock and request.keys == [b"first"]:
+            leases.append(decode_lock_request(request.lock).lease_ms)
+        if isinstance(request, ReadRequest) and request.keys == [b"second"] and len(leases) < 2:
+            nodes.one.loop.call_later(0.01, delay, request, deadline_ms, reply)
+        else:
+            submit(request, deadline_ms, reply)
+
+    monkeypatch.setattr(nodes.one, "submit_request", delay)
+    assert redis.pipeline(["SELECT locking", "MSET first 1 second 1"]) == [b"OK", b"OK"]
+    assert len(leases) >= 2 and max(leases) <= 1000
+
+
 def test_exec_reads_its_keys_together(nodes, redis):
     steps = nodes.one.metrics.steps.value
     assert redis.pipeline(["MULTI", *(f"INCR n{i % 200}" for i in range(400)), "EXEC"])[-1] == [1] * 200 + [2] * 200
@@ -221,17 +294,20 @@ def test_metrics(nodes, redis):
     assert 'kvstore_redis_errors_total{code="ERR"} 0' not in text and 'kvstore_redis_errors_total{code="OOM"} 0' in text
 
 
-def test_cluster_clients_and_wait_while_a_node_stops(nodes, redis):
+def test_cluster_clients_and_wait_while_a_node_stops(nodes, redis, monkeypatch):
     assert redis.pipeline(["SET a 1", "WAIT 1 0", "WAIT 2 0", "WAITAOF 1 2 0"]) == [b"OK", 1, 2, [1, 2]]
     assert redis("CLUSTER KEYSLOT {user1000}.following") == 3443
     wait_until(lambda: len(redis("CLUSTER SLOTS")[0]) == 5)
     with cluster_client(nodes.ports["n3"]) as cluster:
         assert cluster.incr("a") == 2 and cluster.get_default_node().port == nodes.ports["n3"]
         leaving = nodes.connect("n3")
+        monkeypatch.setattr(cluster_commands, "_reaches_all", AsyncMock(return_value=False))  # so that WAIT blocks
+        monkeypatch.setattr(cluster_commands, "ROUND_S_MAX", 0.01)
         leaving.send(packed("SET", "b", "1") + packed("WAIT", 9, 0))
         assert leaving.reply() == b"OK"
         wait_until(lambda: any(each._running for each in list(server_of(nodes, "n3").connections)))
         nodes.run(nodes.stop("n3"))
+        monkeypatch.undo()
         try:
             assert leaving.reply() >= 1 and leaving.is_closed()
             assert cluster.incr("a") == 3

@@ -4,14 +4,12 @@ from typing import Final
 
 from kvstore.core.commands import StoredValue
 from kvstore.core.transaction_messages import OPERATIONS_MAX
-from kvstore.gateway.redis.execution import count_existing, read_all, run_in_transaction, run_nested
+from kvstore.gateway.redis.execution import count_existing, keys_to_read, read_all, run_in_transaction, run_nested
 from kvstore.gateway.redis.keys import Database, TransactionKeys, check_bytes_read
 from kvstore.gateway.redis.replies import OK, NullArray, RedisError, Reply, encode
 from kvstore.gateway.redis.session import OpenMulti, WatchedKey
 from kvstore.gateway.redis.table import ALL_KEYS, NO_KEYS, Call, Flag, command, find_command
 
-BLIND_WRITES: Final = ("set", "setex", "psetex", "mset", "eval", "evalsha")
-"""Commands that need not read their keys."""
 UNREAD: Final = WatchedKey(True, -1)
 """The state of a key whose WATCH failed. It counts as changed: EXEC may follow in the same pipeline."""
 
@@ -92,8 +90,7 @@ async def execute(call: Call) -> Reply:
         raise RedisError("EXECABORT Transaction discarded because of previous errors.")
     commands = [(find_command(words), words) for words in queued.commands]
     keys = [key for each, words in commands for key in words[each.keys]]
-    first_uses = {key: each.name for each, words in reversed(commands) for key in words[each.keys]}
-    read = [key for key, name in first_uses.items() if name not in BLIND_WRITES]
+    read = keys_to_read(commands)
 
     async def run_all(inner: Call) -> Reply:
         if not await _is_unchanged(inner, watched):
