@@ -310,3 +310,8 @@ class Event(Generic[V]):
     def cursor(self) -> str:
         """The position after this event. `watch(…, since=event.cursor)` continues there, also in another process."""
         return "" if self.place is None else str(self.place())
+
+    @property
+    def during_snapshot(self) -> bool:
+        """Whether keys of a snapshot may still follow. Changes come between them, so `kind` does not show it."""
+        return self.place is not None and self.place().scanned is not None

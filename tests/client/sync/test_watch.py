@@ -145,6 +145,16 @@ def test_a_snapshot_first_and_then_the_rest_without_a_gap() -> None:
     play(scenario)
 
 
+def test_events_show_whether_the_snapshot_is_complete() -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        cluster.write((b"a", b"old"), (b"b", b"old"))
+        async with db.watch(snapshot=True, progress=1) as events:
+            found = [(event.kind, event.during_snapshot) for event in await take(events, 3)]
+        assert found == [("snapshot", True), ("snapshot", True), ("progress", False)]
+
+    play(scenario)
+
+
 def test_an_interrupted_snapshot_resumes() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         for number in range(6):
