@@ -12,14 +12,18 @@
     python -m bench idle          memory and CPU of idle nodes, with few and with many keyspaces
     python -m bench fill          cost per put, longest stall, disk space and memory while a keyspace grows
     python -m bench members       time, copied bytes and the clients' latency of a join, a replacement and a split
-    python -m bench soak          memory over time under mixed load
+    python -m bench soak          memory over time under mixed load, with a verdict
+    python -m bench spike         latency during and after a sudden overload, with a verdict
+    python -m bench stress        the rate at which latency misses its objective, and the recovery, with a verdict
+    python -m bench plan          latency over load as a queueing network predicts it, beside measurements
     python -m bench simulator     the CPU time of a simulated cluster, beside that of another checkout
     python -m bench floor         the cost of fsync, LMDB, TCP and gRPC on this machine
 
 Method, so that the figures can be compared:
 
 - Closed loop. `outstanding` operations are always in progress; the next starts when one ends. The latency is that of
-  the caller, from passing the request on to reading the response.
+  the caller, from passing the request on to reading the response. `--rate`, `spike`, `stress` and `plan` use an open
+  loop instead (`arrivals.py`).
 - One store at a time. A fresh cluster of real processes in a temporary folder, all keys loaded, a warm-up that is not
   counted, then the window. Then everything stops and the next store starts.
 - The load generator is a separate process, and its CPU per operation is printed beside that of the nodes: if both share
@@ -67,6 +71,15 @@ Method, so that the figures can be compared:
     fill.py                      `bench fill`
     members.py                   `bench members`
     soak.py                      `bench soak`
+    stages.py                    an open-loop load in stages of given rates
+    spike.py                     `bench spike`
+    stress.py                    `bench stress`
+    plan.py                      `bench plan`: the order of its runs, and its tables
+    plan_measurements.py         its calibration runs and its curve, and their JSON file
+    plan_costs.py                service times fitted to the calibration; limits, bottleneck and knee
+    plan_model.py                the path of a put as a queueing network
+    plan_analysis.py             predictions beside measurements, and their picture
+    queueing.py                  servers that batch and share cores, simulated by Ciw
     simulator.py                 `bench simulator`
     simulated_load.py            the program that it measures; a separate process
     baseline.py                  `bench floor`

@@ -22,7 +22,10 @@ COMMANDS = {
     "fill": ("bench.fill", "Measure cost, stalls and disk space while a keyspace grows."),
     "backup": ("bench.backup", "Measure backup and restore beside cp and etcd, and their cost for clients."),
     "members": ("bench.members", "Measure a join, a replacement and a split under load."),
-    "soak": ("bench.soak", "Measure the memory of nodes over time, under mixed load."),
+    "soak": ("bench.soak", "Test that the memory of nodes stays flat under an hour of load."),
+    "spike": ("bench.spike", "Test that the cluster recovers from a sudden overload."),
+    "stress": ("bench.stress", "Raise the load until latency misses its objective, and test the recovery."),
+    "plan": ("bench.plan", "Predict latency over load with a queueing network, beside measurements."),
     "simulator": ("bench.simulator", "Measure the CPU time of a simulated cluster."),
     "floor": ("bench.baseline", "Measure fsync, LMDB, TCP and gRPC on this machine."),
 }
@@ -52,7 +55,7 @@ class LazyGroup(click.Group):
 def main() -> None:
     """Measure kvstore on this machine, and compare it with other stores.
 
-    Exit status: 0 done, 1 a measurement failed, 2 wrong usage or a store that is not installed.
+    Exit status: 0 done, 1 a measurement or a test failed, 2 wrong usage or something that is not installed.
     """
     signal.signal(signal.SIGTERM, _end)
 

@@ -2,12 +2,13 @@
 
 import shutil
 import tempfile
-from collections.abc import Mapping
+import urllib.request
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Self
 
-from bench.kvstore_load import KEYSPACE
+from bench.kvstore_load import KEYSPACE, LAST_WRITER_WINS
 from bench.replication_lag import between_leaders
 from bench.report import commit
 from bench.store import Sampler, StoreFailed
@@ -15,6 +16,22 @@ from kvstore.core.errors import KvError
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE
+
+DIRECTLY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+METRICS_TIMEOUT_S = 30.0
+
+
+def steady_settings(mode: str) -> dict[str, str | int]:
+    """Return the settings of a keyspace that stays the same size: concurrent puts to a key leave no siblings."""
+    return {} if mode == "leader" else {"mode": mode, "conflicts": LAST_WRITER_WINS}
+
+
+def read_metrics(address: str, names: Sequence[str]) -> list[float]:
+    """Return the values of these series at a node's HTTP address; 0 for one that is absent."""
+    with DIRECTLY.open(f"http://{address}/metrics", timeout=METRICS_TIMEOUT_S) as reply:
+        lines = [line.rpartition(" ") for line in reply.read().decode().splitlines()]
+    found = {name: float(value) for name, _, value in lines if name in names}
+    return [found.get(name, 0.0) for name in names]
 
 
 class KvstoreCluster:
@@ -35,17 +52,19 @@ class KvstoreCluster:
         samples_lag: bool = False,
         has_fault_injection: bool = False,
         limits: Mapping[str, int] | None = None,
+        auto_spread: bool = True,
     ) -> None:
         """`settings` are those of the keyspace. `dead_node`: the first node is killed after the keys are loaded.
 
-        `has_fault_injection` enables partitions of the network, which costs a little for every message. `limits` are
-        those settings of the nodes.
+        `has_fault_injection` enables partitions of the network, which costs a little for every message. `limits` and
+        `auto_spread` are those settings of the nodes.
         """
         self.name, self.settings, self.loads_first = name, dict(settings or {}), dead_node or samples_lag
         self._dead_node, self._samples_lag = dead_node, samples_lag
         node_settings: dict[str, Mapping[str, int]] = {
             "testing": {"faults": has_fault_injection},
             "limits": dict(limits or {}),
+            "raft": {"auto_spread": auto_spread},
         }
         self._topology = Topology.plain(nodes, "bench", node_settings)
         self._nodes = self._wanted = nodes

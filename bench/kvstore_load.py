@@ -111,12 +111,14 @@ async def count_call(call: Call, since_ns: int, tally: FailureCounter) -> None:
         tally.ended(time.perf_counter_ns() - since_ns)
 
 
-async def drive_open(calls: Iterator[Call], times: Iterator[int], outstanding: int, tally: FailureCounter) -> None:
-    """Start each call when it is due. With `outstanding` in progress the next one waits, which counts as latency."""
+async def drive_open(calls: Iterator[Call], schedule: Iterable[tuple[int, FailureCounter]], outstanding: int) -> None:
+    """Start each call when it is due, and record it in its tally. With `outstanding` calls in progress the next one
+    waits, which counts as latency.
+    """
     room = asyncio.Semaphore(outstanding)
     with Timer() as timer:
         async with asyncio.TaskGroup() as group:
-            for due in times:
+            for due, tally in schedule:
                 if due > time.perf_counter_ns():
                     await timer.sleep_until(due)
                 await room.acquire()
@@ -177,7 +179,7 @@ async def measure_calls(plan: LoadPlan, calls: Callable[[MeasuredWindow], Iterat
         async with asyncio.timeout(plan.warmup_s + plan.seconds + DRAIN_S_MAX):
             if plan.rate:
                 times = poisson_times(plan.rate, time.perf_counter_ns(), plan.seed)
-                await drive_open(calls(window), times, plan.outstanding, window)
+                await drive_open(calls(window), ((due, window) for due in times), plan.outstanding)
             else:
                 await drive(calls(window), plan.outstanding, window)
             await ticking

@@ -58,6 +58,12 @@ folder_option = click.option(
     type=click.Path(exists=True, file_okay=False, writable=True, path_type=Path),
     help="Parent of the temporary folders with the data; default: the system's temporary folder.",
 )
+rate_option = click.option(
+    "--rate",
+    type=click.IntRange(0, 1_000_000),
+    default=0,
+    help="Calls per second in an open loop; default: a closed loop, as many as possible.",
+)
 output_option = click.option("-o", "--output", type=click.Choice(OUTPUTS), default="table", show_default=True)
 
 
@@ -159,6 +165,7 @@ def exit_on_failure(command_name: str) -> Iterator[None]:
 @mode_option
 @nodes_option
 @click.option("--outstanding", type=click.IntRange(1, 65_536), default=64, show_default=True, help="Concurrent calls.")
+@rate_option
 @click.option(
     "--op",
     type=click.Choice(OPS),

@@ -4,11 +4,10 @@ Bytes are those of all frames between the nodes, of any kind, per write.
 """
 
 import time
-import urllib.request
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.kvstore_cluster import KvstoreCluster
+from bench.kvstore_cluster import KvstoreCluster, read_metrics
 from bench.kvstore_load import KEYSPACE
 from bench.load import Measurement, measure
 from bench.report import Row
@@ -19,7 +18,6 @@ from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import status_of
 from kvstore.placement.keyspaces import TOPOLOGIES
 
-DIRECTLY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 """Nodes on loopback are not behind the proxy that `http_proxy` names."""
 PAUSE_S = 0.02
 TIMEOUT_S = 120.0
@@ -98,14 +96,7 @@ def measure_topologies(
 
 def traffic(cluster: ProcessCluster) -> list[NodeTraffic]:
     """Return the traffic of each node since its start."""
-    return [_traffic_of(node.http) for node in cluster.record.nodes]
-
-
-def _traffic_of(address: str) -> NodeTraffic:
-    with DIRECTLY.open(f"http://{address}/metrics", timeout=TIMEOUT_S) as reply:
-        lines = [line.rpartition(" ") for line in reply.read().decode().splitlines()]
-    found = {name: float(value) for name, _, value in lines if name in COUNTERS}
-    return NodeTraffic(*(found.get(name, 0.0) for name in COUNTERS))
+    return [NodeTraffic(*read_metrics(node.http, COUNTERS)) for node in cluster.record.nodes]
 
 
 def measure_catch_up(ops: int, partitions: int, nodes: int, folder: Path | None) -> CaughtUp:

@@ -36,15 +36,16 @@ class Memory:
     """Pages of libraries and of the data file. They are page cache, which the kernel takes back when it needs to."""
 
 
-def cpu_seconds(pids: Iterable[int]) -> float:
-    """Return user and system seconds of these processes with all their threads, in steps of one tick (10 ms).
+def cpu_seconds(pids: Iterable[int], *, main_thread: bool = False) -> float:
+    """Return user and system seconds of these processes, in steps of one tick (10 ms): of all their threads, or of
+    the main thread, which runs the event loop of a node.
 
     Raises ProcessGone if one of them has ended.
     """
     ticks = 0
     for pid in pids:
         try:
-            stat = Path(f"/proc/{pid}/stat").read_text()
+            stat = Path(f"/proc/{pid}/task/{pid}/stat" if main_thread else f"/proc/{pid}/stat").read_text()
         except (FileNotFoundError, ProcessLookupError) as error:
             raise ProcessGone(f"process {pid} ended while it was being measured") from error
         state, *numbers = stat.rpartition(")")[2].split()  # the name before it may contain spaces and brackets

@@ -191,7 +191,7 @@ def _aligned(line: Sequence[str], widths: Sequence[int], right: Sequence[bool]) 
 
 
 def _is_numeric(column: Sequence[str]) -> bool:
-    return bool(column) and all(cell[:1].isdigit() or cell == "–" for cell in column)
+    return bool(column) and all(cell.lstrip("+-")[:1].isdigit() or cell == "–" for cell in column)
 
 
 def print_table(head: Sequence[str], cells: Cells) -> None:

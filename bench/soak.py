@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from bench.kvstore_cluster import KvstoreCluster
+from bench.kvstore_cluster import KvstoreCluster, steady_settings
 from bench.load import (
     Measurement,
     exit_on_failure,
@@ -19,6 +19,7 @@ from bench.load import (
     output_option,
     partitions_option,
     print_figures,
+    rate_option,
     run_generator,
 )
 from bench.processes import memory_of
@@ -96,7 +97,7 @@ def cells_of(interval: Interval) -> list[str]:
 @click.command("soak")
 @click.option("--op", type=click.Choice(OPS), default="mixed", show_default=True)
 @click.option("--outstanding", type=click.IntRange(1, 65_536), default=24, show_default=True, help="Concurrent calls.")
-@click.option("--rate", type=click.FloatRange(0), default=0.0, help="Calls per second; default: as many as possible.")
+@rate_option
 @click.option("--keys", "key_count", type=click.IntRange(100), default=20_000, show_default=True)
 @click.option("--seconds", type=click.FloatRange(0.1), default=60.0, show_default=True, help="Duration of each line.")
 @click.option("--lines", type=click.IntRange(1), default=60, show_default=True)
@@ -120,7 +121,7 @@ def command(
     Mapped files are page cache, and are not judged.
     """
     measurement, intervals = Measurement(warmup_s=0.0, **parameters), []
-    with exit_on_failure("soak"), KvstoreCluster(nodes, folder, settings={"mode": mode}) as cluster:
+    with exit_on_failure("soak"), KvstoreCluster(nodes, folder, settings=steady_settings(mode)) as cluster:
         for interval in soak(cluster, measurement, lines):
             print_progress_line(HEAD, cells_of(interval))
             intervals.append(interval)

@@ -24,7 +24,7 @@ class BenchError(Exception):
 
 
 class StoreAbsent(BenchError):
-    """The store is not installed on this machine."""
+    """The store, or a package that the command needs, is not installed on this machine."""
 
     exit_code = 2
 

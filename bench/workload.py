@@ -211,8 +211,8 @@ class MeasuredWindow(FailureCounter):
         self._latencies = Latencies()
         self._conflicts = 0
         self._opens_at = self._closes_at = 0
-        self._opened: _Sample | None = None
-        self._closed: _Sample | None = None
+        self._opened: CpuSample | None = None
+        self._closed: CpuSample | None = None
         self.over = False
         self.recording = False
 
@@ -225,10 +225,10 @@ class MeasuredWindow(FailureCounter):
         if self.over or now < self._opens_at:
             return
         if self._opened is None:
-            self._opened = _Sample.taken(self._plan.node_pids)
+            self._opened = CpuSample.taken(self._plan.node_pids)
             self.recording = True
         elif now >= self._closes_at:
-            self._closed = _Sample.taken(self._plan.node_pids)
+            self._closed = CpuSample.taken(self._plan.node_pids)
             self.recording, self.over = False, True
 
     def ended(self, latency_ns: int) -> None:
@@ -262,7 +262,7 @@ class MeasuredWindow(FailureCounter):
 
 
 @dataclass(frozen=True, slots=True)
-class _Sample:
+class CpuSample:
     """Clock and CPU readings at one instant, or their increase between two."""
 
     at: float
@@ -271,12 +271,12 @@ class _Sample:
     machine: MachineCpu
 
     @classmethod
-    def taken(cls, node_pids: tuple[int, ...]) -> "_Sample":
+    def taken(cls, node_pids: tuple[int, ...]) -> "CpuSample":
         return cls(time.perf_counter(), time.process_time(), cpu_seconds(node_pids), machine_cpu())
 
-    def since(self, start: "_Sample") -> "_Sample":
+    def since(self, start: "CpuSample") -> "CpuSample":
         machine = self.machine.since(start.machine)
-        return _Sample(
+        return CpuSample(
             self.at - start.at, self.own_cpu_s - start.own_cpu_s, self.nodes_cpu_s - start.nodes_cpu_s, machine
         )
 
