@@ -12,6 +12,7 @@ commands.py               writes of clients to a partition, their results, and l
 transaction_messages.py   the same for transactions
 edits.py                  atomic changes of one key: increments, expiry, hashes and sets
 typed_values.py           the stored form of hashes and sets
+vectors.py                vectors of floats, and their sums
 format_levels.py          which rows and log entries a cluster may write
 log_entries.py            Raft's persistent records: entries, their payload, hard state
 change_feed.py            changes for watches, cursors, and the replicas that a watch reads from

@@ -1,4 +1,4 @@
-"""Edits: atomic changes of one key that depend on its value or expiry. Their rules are those of Redis.
+"""Edits: atomic changes of one key that depend on its value or expiry. All but `AddVector` follow Redis.
 
 `apply_edit` defines what each edit does. The state machine of leader mode calls it for a command of `Kind.EDIT`, whose
 value is the encoded edit; a transaction calls it for the value that it has read, and a restore for the log of a backup.
@@ -17,7 +17,7 @@ from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
-from kvstore.core import typed_values
+from kvstore.core import typed_values, vectors
 from kvstore.core.errors import (
     InvalidRequest,
     KvError,
@@ -118,9 +118,22 @@ class RemoveMembers(_Tagged, frozen=True, tag=9):
     members: list[bytes]
 
 
-Edit = (
-    Assign | Take | Expire | Increment | IncrementFloat | Append | SetFields | DeleteFields | AddMembers | RemoveMembers
-)
+class AddVector(_Tagged, frozen=True, tag=10):
+    """Add to a vector (`vectors.py`): to all its numbers, or to those at increasing `indexes` (16 bits, little-endian).
+
+    With a `push` above 0 it changes nothing if the vector includes this or a later push of the `worker`.
+    """
+
+    dtype: vectors.Dtype
+    length: Annotated[int, msgspec.Meta(ge=1, le=vectors.LENGTH_MAX)]
+    numbers: bytes
+    indexes: bytes | None = None
+    worker: Annotated[int, msgspec.Meta(ge=0, lt=vectors.WORKERS_MAX)] = 0
+    push: Annotated[int, msgspec.Meta(ge=0, le=INTEGER_MAX)] = 0
+
+
+_EntryEdit = SetFields | DeleteFields | AddMembers | RemoveMembers
+Edit = Assign | Take | Expire | Increment | IncrementFloat | Append | _EntryEdit | AddVector
 
 
 class EditResult(_Tagged, frozen=True, tag=0):
@@ -221,6 +234,8 @@ def _change_content(value: bytes | None, edit: Edit) -> tuple[bytes | None, Edit
         case Append():
             text = (_string(value) or b"") + edit.value
             return typed_values.escape(text), EditResult(True, len(text))
+        case AddVector():
+            return _add_vector(value, edit)
         case SetFields():
             return _set_entries(value, "hash", edit.fields, if_absent=edit.if_absent)
         case AddMembers():
@@ -290,6 +305,18 @@ def _add(text: bytes | None, edit: Increment | IncrementFloat) -> tuple[bytes, E
     return b"%d" % number, EditResult(True, number)
 
 
+def _add_vector(value: bytes | None, edit: AddVector) -> tuple[bytes | None, EditResult]:
+    vector = vectors.vector_of(_string(value), edit.dtype, edit.length)
+    pushes = vector.pushes.copy()
+    if edit.push:
+        pushes += [0] * (edit.worker + 1 - len(pushes))
+        if edit.push <= pushes[edit.worker]:
+            return value, EditResult(False)
+        pushes[edit.worker] = edit.push
+    numbers = vectors.sums_of(vector, edit.numbers, edit.indexes)
+    return _ENCODER.encode(vectors.Vector(edit.dtype, numbers, pushes)), EditResult(True)
+
+
 # ── encoding ──────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
@@ -318,15 +345,19 @@ def decode(data: bytes) -> Edit:
             raise InvalidRequest("a value gets a ttl, gets a time of expiry, or keeps its expiry: choose one")
         if isinstance(edit, Assign) and edit.if_absent and edit.if_present:
             raise InvalidRequest("if_absent and if_present exclude each other: choose one")
+    elif isinstance(edit, AddVector):
+        vectors.check_sizes(edit.dtype, edit.length, edit.numbers, edit.indexes)
     return edit
 
 
-def passes_of(edit: Edit) -> int:
-    """Return about how often an edit has to search the whole value."""
+def cost_of(edit: Edit, size: int) -> int:
+    """Return the work of an edit on a value of this size, as bytes that can be searched in the same time."""
     match edit:
         case SetFields(names) | DeleteFields(names) | AddMembers(names) | RemoveMembers(names):
-            return min(len(names), typed_values.SEARCHES_MAX) or 1
-    return 1
+            return size * (min(len(names), typed_values.SEARCHES_MAX) or 1)
+        case AddVector(dtype, length, numbers, indexes):
+            return max(size, length * vectors.NUMBER_BYTES[dtype]) + 32 * len(numbers) + 128 * len(indexes or b"")
+    return size
 
 
 def returns_string(edit: Edit) -> bool:

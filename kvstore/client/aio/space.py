@@ -89,6 +89,7 @@ from kvstore.placement.ring import KeyLocation
 from kvstore.v1 import admin_pb2
 
 if TYPE_CHECKING:
+    from kvstore.client.aio.parameters import AsyncParameters
     from kvstore.client.aio.session import AsyncSession
 
 V = TypeVar("V")
@@ -949,6 +950,25 @@ class AsyncSpace(AsyncEditableSpace[V]):
         use of `fence`.
         """
         return AsyncLock(self, name, ttl, timeout)
+
+    async def parameters(
+        self,
+        name: Key,
+        shape: tuple[int, ...],
+        *,
+        workers: int = 1,
+        delay: int | None = None,
+        dtype: str = "float32",
+        block: int = 1024,
+    ) -> "AsyncParameters":
+        """Create or open a numpy array to which `workers` add, stored below `name/` in keys of `block` numbers.
+
+        A worker runs at most `delay` iterations ahead of the slowest: 0 is sequential, None is eventual consistency.
+        Raises WrongType if the array exists with other settings, and WrongMode in a keyspace without a leader.
+        """
+        from kvstore.client.aio.parameters import open_parameters
+
+        return await open_parameters(self, name, shape=shape, dtype=dtype, block=block, workers=workers, delay=delay)
 
     def watch(
         self,

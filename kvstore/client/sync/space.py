@@ -48,6 +48,7 @@ from kvstore.core.versions import CausalVersion, Version
 from kvstore.placement.ring import KeyLocation
 
 if TYPE_CHECKING:
+    from kvstore.client.sync.parameters import Parameters
     from kvstore.client.sync.session import Session
 V = TypeVar("V")
 W = TypeVar("W")
@@ -831,6 +832,30 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         use of `fence`.
         """
         return Lock(self._inner.lock(name, ttl, timeout=timeout), self._thread)
+
+    def parameters(
+        self,
+        name: Key,
+        shape: tuple[int, ...],
+        *,
+        workers: int = 1,
+        delay: int | None = None,
+        dtype: str = "float32",
+        block: int = 1024,
+    ) -> "Parameters":
+        """Create or open a numpy array to which `workers` add, stored below `name/` in keys of `block` numbers.
+
+        A worker runs at most `delay` iterations ahead of the slowest: 0 is sequential, None is eventual consistency.
+        Raises WrongType if the array exists with other settings, and WrongMode in a keyspace without a leader.
+        """
+        from kvstore.client.sync.parameters import Parameters
+
+        return Parameters(
+            self._thread.run(
+                self._inner.parameters(name, shape, workers=workers, delay=delay, dtype=dtype, block=block)
+            ),
+            self._thread,
+        )
 
     def watch(
         self,

@@ -95,7 +95,7 @@ def _execute(state: "PartitionState", command: Command, stamp: int) -> edits.Edi
         return error
     value, expires = (None, 0) if row is None else (row[1], row[2] if len(row) > 2 else 0)
     edit, now = edits.decode(command.value), stamp >> COUNTER_BITS
-    state.edited_bytes(len(value or b"") * edits.passes_of(edit))
+    state.edited_bytes(edits.cost_of(edit, len(value or b"")))
     try:
         after = edits.apply_edit(
             value, expires, now, edit, bytes_max=state.value_bytes_max, default_ttl_ms=command.ttl_ms

@@ -27,6 +27,8 @@ EDITS = (
     edits.Expire(),
     edits.AddMembers([b"x"]),
     edits.RemoveMembers([b"x"]),
+    edits.AddVector("float32", 2, b"\xcd\xcc\xcc=", b"\1\0"),
+    edits.AddVector("float32", 2, b"\xcd\xcc\xcc=" * 2, worker=1, push=1),
 )
 
 
