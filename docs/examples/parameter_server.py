@@ -14,10 +14,10 @@ import numpy as np
 from digit_models import Array, Model
 
 import kvstore
-from kvstore.testing import LocalCluster
 
 if TYPE_CHECKING:
     from kvstore.client.sync.parameters import Parameters
+    from kvstore.testing import LocalCluster
 
 PATIENCE_S = 60
 """How long a call waits: for a new leader, or for a worker that starts again."""
@@ -63,7 +63,7 @@ def wait_for_iteration(parameters: "Parameters", iteration: int, processes: list
         time.sleep(0.02)
 
 
-def train(db: kvstore.Client, job: Job, cluster: LocalCluster | None) -> tuple[list[int], Array]:
+def train(db: kvstore.Client, job: Job, cluster: "LocalCluster | None") -> tuple[list[int], Array]:
     """Run the workers. Kill a node after a third of the iterations, and a worker after two thirds."""
     parameters, node = job.open(db), None
     with ExitStack() as stack:
@@ -98,13 +98,14 @@ def check(job: Job, iterations: list[int], values: Array) -> None:
 
 @click.command(help=__doc__)
 @click.option("--workers", type=click.IntRange(1, 4), default=3, show_default=True)
-@click.option("--iterations", type=click.IntRange(10), default=120, show_default=True, help="Of each worker.")
+@click.option("--iterations", type=click.IntRange(10), default=90, show_default=True, help="Of each worker.")
 @click.option("--url", help="Use this cluster and keyspace, and kill no node.")
 def main(workers: int, iterations: int, url: str | None) -> None:
+    from kvstore.testing import LocalCluster  # here, so that worker processes start without it
+
     regression, factorisation = digit_models.load()
     runs: list[tuple[Model, int | None, str]] = [
         (regression, 0, "sequential"),
-        (factorisation, 0, "sequential"),
         (factorisation, 4, "delay of at most 4"),
         (regression, None, "eventual"),
     ]

@@ -26,7 +26,7 @@ status of the command line.
     ├── InvalidRequest                  (also ValueError)
     │   ├── KeyTooLarge · EmptyKey · ValueTooLarge · RequestTooLarge · ConsistencyNotSupported
     │   ├── UnknownKeyspace · KeyspaceExists · WrongMode · NotYetAvailable · WrongType · UnknownMergeFunction
-    │   ├── NotANumber · NumberOutOfRange                      increments of decimal text
+    │   ├── NotANumber · NumberOutOfRange                      increments of decimal text, sums of vectors
     │   ├── WrongCluster · WrongTimeline · OperationExpired · MalformedFrame
     │   └── ForgottenLeader · ClonedLeader · OutsidePrefix     offline leaders: `kvstore.open(…, join=…)`
     ├── CodecError                      (also ValueError)

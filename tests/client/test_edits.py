@@ -1,6 +1,8 @@
 """Edits, hashes, sets and range deletes through the client, on simulated clusters in virtual time."""
 
 import asyncio
+import struct
+import sys
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -17,7 +19,9 @@ from kvstore.core.errors import (
     WrongMode,
     WrongType,
 )
+from kvstore.core.vectors import vector_of
 from kvstore.node.leader import edit_commands
+from kvstore.sim.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
 
 
@@ -249,3 +253,21 @@ def test_a_backup_restores_edits_from_its_pages_and_from_its_log(tmp_path):
     assert after.keys() == before.keys() and len(before) == 5
     for key, (value, expires) in before.items():
         assert after[key][0] == value and (after[key][1] is expires or abs(after[key][1] - expires).seconds < 1)
+
+
+def test_vectors_are_added_once_although_replies_are_lost_and_the_leader_is_killed():
+    with SimCluster(seed=2) as cluster:
+        db, one = cluster.client(timeout=60), edits.AddVector("float64", 2, struct.pack("<d", 1), b"\1\0")
+        leader = db.where("v").leader
+        cluster.inject(ClientWeather(NetworkFaults(loss_per_mille=100)))
+        for number in range(20):
+            if number == 10:
+                cluster.kill(leader)
+            db.edit("v", one)
+        assert vector_of(db.get("v"), "float64", 2).numbers == struct.pack("<2d", 0, 20)
+
+
+def test_parameters_without_numpy_name_the_extra(db, monkeypatch):
+    monkeypatch.setitem(sys.modules, "numpy", None)
+    with pytest.raises(InvalidRequest, match=r"kvstore\[examples\]"):
+        db.parameters("p", (1,))

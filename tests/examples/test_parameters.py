@@ -1,11 +1,13 @@
 """Parameters through the client, on simulated clusters: sums, delays, faults, refusals."""
 
 import asyncio
+import re
 from contextlib import suppress
 from random import Random
 
 import pytest
 
+import kvstore
 from kvstore.core import format_levels
 from kvstore.core.errors import (
     ChangeIncomplete,
@@ -22,6 +24,7 @@ from kvstore.core.errors import (
 )
 from kvstore.sim.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
+from tests.examples.scripts import FOLDER
 
 np = pytest.importorskip("numpy")
 WORKERS, ITERATIONS, ROWS = 3, 12, 6
@@ -205,3 +208,10 @@ def test_parameters_need_format_level_2(monkeypatch):
     monkeypatch.setattr(format_levels, "NEWEST_LEVEL", 1)
     with SimCluster(nodes=1) as cluster, pytest.raises(NotYetAvailable):
         cluster.client().parameters("p", (1,))
+
+
+def test_the_example_of_the_manual(cluster, monkeypatch, capsys):
+    code, printed = re.findall(r"```\w+\n(.*?)```", (FOLDER.parent / "parameters.md").read_text("utf-8"), re.S)
+    monkeypatch.setattr(kvstore, "connect", cluster.client)
+    exec(code, {})
+    assert capsys.readouterr().out == printed
