@@ -171,7 +171,7 @@ def picture(path: Path) -> Iterator[list[Panel]]:
 @click.argument("names", nargs=-1, type=click.Choice(list(PICTURES)))
 @click.option("--out", type=click.Path(exists=True, file_okay=False, path_type=Path), default=".", show_default=True)
 def main(names: tuple[str, ...], out: Path) -> None:
-    models = digit_models.load()
+    models: tuple[Model, ...] = digit_models.load()
     with LocalCluster() as cluster:
         for name in names or PICTURES:
             with picture(out / f"parameter-{name}.png") as panels:
