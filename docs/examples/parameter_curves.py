@@ -133,7 +133,7 @@ def draw_filters(cluster: Cluster, model: Model, panel: Panel) -> None:
     runs = {
         "no filter": Run(model, pulls_all=True),
         "needed rows": Run(model),
-        "and skip small amounts": Run(model, skips_small=True),
+        "+ skip small": Run(model, skips_small=True),
     }
     pulled, pushed = np.array([measure(cluster, label, run).bytes_moved for label, run in runs.items()]).T / 1e6
     draw_stacked(panel, list(runs), {"pulled": pulled, "pushed": pushed})
