@@ -165,10 +165,23 @@ def test_concurrent_writes_of_one_transaction_keep_a_value_unique(cluster):
     async def scenario(db):
         await db.documents("gather/", User).create_index("name", unique=True)
         users = db.transaction().documents("gather/", User)
+        await users.get("1")  # fixes the snapshot, so that both writes proceed in step
         return await asyncio.gather(*(users.put(key, User("Ada")) for key in "12"), return_exceptions=True)
 
     first, second = cluster.run(scenario(cluster.async_client()))
     assert first is None and isinstance(second, errors.DuplicateValue)
+
+
+def test_a_document_that_is_written_after_the_scan_of_a_build_is_indexed(cluster, monkeypatch):
+    db = cluster.async_client()
+
+    async def write(*arguments):
+        await db.documents("late/", OldUser).put("2", OldUser("Bob"))
+
+    cluster.run(db.documents("late/", User).put("1", User("Ada", "Rome")))
+    monkeypatch.setattr(documents, "_backfill", write)
+    cluster.run(db.documents("late/", User).create_index("city"))
+    assert cluster.run(db.documents("late/", User).find(city="Oslo")) == {b"2": User("Bob")}
 
 
 def test_a_build_does_not_finish_an_index_that_was_dropped_and_created_again(cluster, monkeypatch):
