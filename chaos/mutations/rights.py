@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from chaos.mutations.patching import Break, Patch, Rule, do_nothing, replace_with, return_true, wrap_with
 from kvstore.node.feeds import watchers
-from kvstore.server.access import data_rules, guard, sync_rules, views
+from kvstore.server.access import data_rules, guard, stamps, sync_rules, views
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.data_rules import DataRules
 from kvstore.server.access.fairness import Share
@@ -92,6 +92,16 @@ RULES = (
         "offline-commits-need-rights",
         "The commits of an offline leader are checked against its user's rights.",
         replace_with(sync_rules, "_check_commit", do_nothing),
+    ),
+    Rule(
+        "offline-ids-have-a-user",
+        "The writes of an offline leader with a prefix cannot have the operation ids of another user.",
+        replace_with(sync_rules, "commit_with_ids_of", lambda user, data: data),
+    ),
+    Rule(
+        "users-do-not-advance-clocks",
+        "The stamp of a user's request is accepted only once the clock of a node has reached it.",
+        replace_with(stamps, "ms_ahead", lambda node, wall, stamp: 0),
     ),
     Rule(
         "rings-hide-keyspaces",

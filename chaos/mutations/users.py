@@ -1,11 +1,22 @@
-"""Rules for users and logins. The simulator has no logins: the tests that `results.md` names detect them."""
+"""Rules for users and logins. `chaos sim` has no logins: the tests that `results.md` names detect them."""
 
 from chaos.mutations.patching import Rule, replace_with, return_true
 from kvstore.core.access.state import Access
 from kvstore.node.metadata.access import known_access
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.server.access.authentication import Authenticator
+from kvstore.server.access.freshness import Freshness
 from kvstore.server.access.password_checks import PasswordChecks
+from kvstore.server.grpc_api.admin import AdminApi
+
+
+async def _without_catching_up(self: AdminApi, call: str, deadline_ms: int) -> int:
+    return 0
+
+
+def _caught_up_at_once(self: Freshness) -> None:
+    self._has_caught_up = True
+
 
 RULES = (
     Rule(
@@ -27,6 +38,21 @@ RULES = (
         "founded-locked-is-never-open",
         "A node with `root_password_file` admits no client before the cluster is locked.",
         replace_with(Authenticator, "access", property(lambda self: known_access(self._runtime.node))),
+    ),
+    Rule(
+        "admin-calls-use-latest-rights",
+        "A node waits for the latest metadata before it checks the rights of an admin call.",
+        replace_with(AdminApi, "_catch_up", _without_catching_up),
+    ),
+    Rule(
+        "stale-rights-have-a-bound",
+        "With `stale_rights_ms_max`, a node without contact to the leader of group 0 ceases to admit clients.",
+        replace_with(Freshness, "access", property(lambda self: known_access(self._runtime.node))),
+    ),
+    Rule(
+        "recovery-waits-for-peers-epoch",
+        "A node that recovers its metadata admits clients only with the epoch of its peers.",
+        replace_with(Freshness, "_compare_with_peers", _caught_up_at_once),
     ),
     Rule(
         "valid-logins-go-before-a-flood",

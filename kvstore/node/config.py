@@ -287,6 +287,10 @@ class LimitsConfig(Section):
     queue_bytes_max: Annotated[int, Meta(ge=MIB, le=64 * GIB)] = 256 * MIB
     connections_max: Annotated[int, Meta(ge=1, le=1_000_000)] = 10_000
     """Connections of clients, in all protocols together."""
+    host_connections_max: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
+    """Those of one host; 0: no limit."""
+    host_strangers_max: Annotated[int, Meta(ge=1, le=1_000_000)] = 1_000
+    """Connections of one host that have not logged in, while authentication is enabled."""
     peer_queue_bytes_max: Annotated[int, Meta(ge=MIB, le=GIB)] = 32 * MIB
     """Messages that wait for one peer. Beyond it messages are dropped, and Raft sends them again."""
     request_bytes_max: Annotated[int, Meta(ge=64 * KIB, le=REQUEST_BYTES_MAX)] = REQUEST_BYTES_MAX
@@ -366,13 +370,19 @@ class MergeConfig(Section):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuthConfig(Section):
-    """`[auth]`: how a new cluster is locked."""
+    """`[auth]`: how a new cluster is locked, and how old the rights at a node may be."""
 
     TABLE: ClassVar[str] = "auth"
     root_password_file: Annotated[str, Meta(description='a file such as "./root-password"')] = ""
     """Unless authentication has ever been enabled, the node creates the user `root` with the password in this file and
     enables it. It admits no client until then.
     """
+    stale_rights_ms_max: Annotated[int, Meta(ge=0, le=365 * 24 * HOUR_MS)] = 0
+    """A node that has had no contact with the leader of group 0 for this time admits no client; 0: no bound."""
+
+    def check_section(self) -> None:
+        if 0 < self.stale_rights_ms_max < 1_000:
+            raise ConfigError(f"auth.stale_rights_ms_max: expected 0 or at least 1000, got {self.stale_rights_ms_max}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

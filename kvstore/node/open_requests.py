@@ -46,6 +46,7 @@ from kvstore.core.transaction_messages import (
     decode_lock_request,
     decode_logged,
 )
+from kvstore.core.watch_groups import quota_of
 from kvstore.node.config import LimitsConfig
 from kvstore.node.effects import PeerMessage
 from kvstore.node.requests import (
@@ -211,11 +212,12 @@ class OpenRequests:
                 self.needs_space = True
                 raise Overloaded("the disk is full: deletes wait until space was reclaimed", retry_after_ms=100)
             return
-        if self.quota_used_bytes and self.quota_used_bytes.get(keyspace.id, 0) >= keyspace.settings.quota_bytes > 0:
+        used = self.quota_used_bytes.get(keyspace.id)
+        if used and used >= (quota := quota_of(keyspace.name, keyspace.settings.quota_bytes)) > 0:
             raise StorageFull(
-                f"nothing was written: keyspace {keyspace.name} has {self.quota_used_bytes[keyspace.id]:,} bytes, and "
-                f"a quota of {keyspace.settings.quota_bytes:,}; delete keys, or raise it with `kvstore keyspace alter`",
-                limit=keyspace.settings.quota_bytes,
+                f"nothing was written: keyspace {keyspace.name} has {used:,} bytes, and "
+                f"a quota of {quota:,}; delete keys, or raise it with `kvstore keyspace alter`",
+                limit=quota,
             )
         self.allocate_for(size_bytes)
         if self.is_disk_full or WRITES_PER_BYTE * size_bytes > self.free_bytes:

@@ -6,11 +6,11 @@ h11 parses and formats the messages. A web framework would take a seventh of an 
 import asyncio
 import re
 from collections.abc import AsyncGenerator
-from contextlib import aclosing, closing, suppress
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from email.utils import formatdate
 from http import HTTPStatus
-from typing import Final
+from typing import Final, cast
 
 import h11
 
@@ -23,7 +23,7 @@ from kvstore.server.tls.origin import origin_of
 HEAD_BYTES_MAX: Final = 48 << 10
 """Leaves room for the cursor of a watch, which grows with the number of partitions."""
 READ_BYTES: Final = 64 << 10
-WRITE_BYTES: Final = 256 << 10
+WRITE_BYTES: Final = 64 << 10
 SMALL_BYTES: Final = 64 << 10
 """Requests up to this size are served even if large ones have taken all the memory."""
 WAIT_S_MAX: Final = 120.0
@@ -31,7 +31,11 @@ WAIT_S_MAX: Final = 120.0
 LINGER_S: Final = 5.0
 """Seconds for which input is discarded after the last response: closing with unread bytes could discard it."""
 OVER_LIMIT_S: Final = 2.0
-"""Seconds for which a connection beyond the limit of the node stays open."""
+"""Seconds for which a connection beyond a limit stays open."""
+STALL_S: Final = 1.0
+"""Seconds without reading after which a stream counts as stalled."""
+STREAM_BYTES: Final = 17 << 20
+"""Memory that a stalled stream may hold: a watch reads 16 MiB ahead, and one more response."""
 DEFAULT_HEADERS: Final = {
     "Server": "kvstore",
     "Cache-Control": "no-store",
@@ -72,20 +76,28 @@ class HttpConnection:
         """Whether a response is due that is not a stream."""
         writer.transport.set_write_buffer_limits(1)  # so that `drain` waits for the last bytes
 
-    async def serve(self, respond: Handler, connections: Connections) -> None:
-        """Serve until the connection ends. The caller closes the socket.
-
-        Beyond the limit of the node one quick request is answered, so that health checks pass during a flood.
-        """
+    def open(self, connections: Connections) -> bool:
+        """Take a place among the connections of the node. Return False if there is none."""
         try:
-            self._slot = connections.open("http", abort=self._writer.transport.abort)
+            self._slot = connections.open("http", self._origin.address, abort=self._writer.transport.abort)
         except Overloaded as error:
             self._slot = error
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._serve(respond), OVER_LIMIT_S)
-            return
-        with closing(self._slot):
-            await self._serve(respond)
+            return False
+        return True
+
+    def close(self) -> None:
+        if isinstance(self._slot, Connection):
+            self._slot.close()
+        self._writer.transport.abort()
+
+    async def serve(self, respond: Handler) -> None:
+        """Serve until the connection ends.
+
+        Without a place one quick request is answered, so that health checks pass during a flood.
+        """
+        with suppress(TimeoutError):
+            async with asyncio.timeout(OVER_LIMIT_S if isinstance(self._slot, Overloaded) else None):
+                await self._serve(respond)
 
     def _count_for(self, caller: Caller) -> None:
         if isinstance(self._slot, Overloaded):
@@ -118,8 +130,8 @@ class HttpConnection:
             self.is_busy = True
             await self._send(await respond(request), has_body=request.method != "HEAD")
         finally:
-            self._limits.free_bytes += self._reserved_bytes
-            self._reserved_bytes, self.is_busy = 0, False
+            self._count(-self._reserved_bytes)
+            self.is_busy = False
         self._unparsed = self._parser.trailing_data[0]
         return self._parser.our_state is h11.DONE
 
@@ -201,6 +213,9 @@ class HttpConnection:
     def _reserve(self, size: int) -> None:
         if size > self._limits.free_bytes and self._reserved_bytes + size > SMALL_BYTES:
             raise Overloaded("the node has no memory left for large HTTP bodies; nothing was written. Try again later")
+        self._count(size)
+
+    def _count(self, size: int) -> None:
         self._limits.free_bytes -= size
         self._reserved_bytes += size
 
@@ -220,13 +235,14 @@ class HttpConnection:
 
     async def _send_whole(self, head: h11.Response, body: bytes) -> None:
         """Send a large body in pieces: the transport would keep a copy of all that the client has not read."""
+        self._count(max(0, len(body) - self._reserved_bytes) + min(len(body), WRITE_BYTES))
         if len(body) <= WRITE_BYTES:
             await self._write(head, *[h11.Data(body)] * bool(body), h11.EndOfMessage())
             return
         async with asyncio.timeout(WAIT_S_MAX):
             await self._write(head)
             for start in range(0, len(body), WRITE_BYTES):
-                await self._write(h11.Data(body[start : start + WRITE_BYTES]))
+                await self._write(h11.Data(cast(bytes, memoryview(body)[start : start + WRITE_BYTES])))
             await self._write(h11.EndOfMessage())
 
     def _head_of(self, response: Response) -> h11.Response:
@@ -246,10 +262,25 @@ class HttpConnection:
             watcher = asyncio.create_task(self._expire_at_disconnect(limit))
             try:
                 async for piece in body:
-                    await self._write(h11.Data(piece))
+                    await self._write_piece(piece)
                     await asyncio.sleep(0)
             finally:
                 watcher.cancel()
+
+    async def _write_piece(self, piece: bytes) -> None:
+        """Send a piece of a stream. If the client stalls, reserve the memory of the stream, or else disconnect."""
+        timer = asyncio.get_running_loop().call_later(STALL_S, self._on_stall, STREAM_BYTES + 2 * len(piece))
+        try:
+            await self._write(h11.Data(piece))
+        finally:
+            timer.cancel()
+            self._count(-self._reserved_bytes)
+
+    def _on_stall(self, size: int) -> None:
+        try:
+            self._reserve(size)
+        except Overloaded:
+            self._writer.transport.abort()
 
     async def _expire_at_disconnect(self, limit: asyncio.Timeout) -> None:
         with suppress(OSError):

@@ -36,7 +36,7 @@ log = logging.getLogger("kvstore.server.http")
 CLOSE_GRACE_S: Final = 1.0
 """Seconds for running requests to be answered when the node stops."""
 OVER_LIMIT_CONNECTIONS: Final = 64
-"""Connections beyond `limits.connections_max` that get an answer. Further ones are closed at once."""
+"""Connections beyond the limit of the node or of their host that get an answer. Further ones are closed at once."""
 GATEWAY_PATHS: Final = ("/v1/", "/page/")
 _METHODS: Final = ("GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS")
 _NEEDS_TLS: Final = (
@@ -88,18 +88,17 @@ class HttpServer:
         await asyncio.gather(*self._connections.values(), return_exceptions=True)
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if len(self._connections) >= self._runtime.config.limits.connections_max + OVER_LIMIT_CONNECTIONS:
-            writer.transport.abort()
+        connection, counted = HttpConnection(reader, writer, self._limits), self._runtime.gate.connections
+        over_limit = len(self._connections) - counted.by_protocol["http"]
+        if not connection.open(counted) and over_limit >= OVER_LIMIT_CONNECTIONS:
+            connection.close()
             return
-        connection = HttpConnection(reader, writer, self._limits)
 
         def on_done(_: object) -> None:
             del self._connections[connection]
-            writer.transport.abort()
+            connection.close()
 
-        self._connections[connection] = asyncio.create_task(
-            connection.serve(self._respond, self._runtime.gate.connections)
-        )
+        self._connections[connection] = asyncio.create_task(connection.serve(self._respond))
         self._connections[connection].add_done_callback(on_done)
 
     async def _respond(self, request: Request) -> Response:

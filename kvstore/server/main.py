@@ -230,8 +230,9 @@ class Listeners:
         self.frontend = frontend(runtime, listen, self._http) if frontend is not None else None
         self._calls = RunningCalls()
         self._setting_root: asyncio.Task[None] | None = None
-        self.framed = FramedEndpoint()
-        self._relay = GrpcRelay(runtime.tls) if runtime.tls.is_enabled else None
+        strangers = runtime.gate.connections.strangers
+        self.framed = FramedEndpoint(strangers)
+        self._relay = GrpcRelay(runtime.tls, strangers) if runtime.tls.is_enabled else None
         self.fault_injector = _create_fault_injector(runtime)
         self._grpc = grpc.aio.server(
             interceptors=[

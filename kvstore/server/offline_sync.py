@@ -26,7 +26,7 @@ from kvstore.core.errors import (
     WrongTimeline,
 )
 from kvstore.core.hybrid_clock import Stamp
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import NodeId
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.core.rights import Right
 from kvstore.node.effects import (
@@ -38,9 +38,8 @@ from kvstore.node.effects import (
 from kvstore.node.requests import AdmitRequest, Failure
 from kvstore.placement.nodes import HomeTable, OfflineLeader
 from kvstore.placement.ring import Ring
-from kvstore.replication.multileader.messages import Message
 from kvstore.server.access.caller import Caller
-from kvstore.server.access.sync_rules import check_offline_leader, check_sync_messages
+from kvstore.server.access.sync_rules import Messages, admit_sync_messages, check_offline_leader
 from kvstore.server.access.views import unknown_keyspace_for
 from kvstore.server.grpc_api.admin import AdminApi
 from kvstore.server.grpc_api.retry import commit_change
@@ -117,8 +116,8 @@ class SyncService(sync_pb2_grpc.SyncServicer):
     ) -> None:
         """Exchange messages until the leader disconnects or its session is no longer the current one."""
         caller = self._caller_of_call()
-        check = partial(check_sync_messages, caller, self._runtime)
-        stream = SyncStream(self._runtime, NodeId(hello.name), hello.keyspace, check)
+        admit = partial(admit_sync_messages, caller, self._runtime)
+        stream = SyncStream(self._runtime, NodeId(hello.name), hello.keyspace, admit)
 
         def check_session() -> None:
             nonlocal sent
@@ -174,10 +173,10 @@ class SyncStream:
         runtime: "NodeRuntime",
         peer: NodeId,
         keyspace: str,
-        check: Callable[[list[tuple[GroupId, Message]]], None] | None = None,
+        admit: Callable[[Messages], Awaitable[Messages]] | None = None,
     ) -> None:
-        """`check` raises KvError for received messages that are not allowed."""
-        self.peer, self._keyspace, self._runtime, self._check = peer, keyspace, runtime, check
+        """`admit` returns received messages as the replicas get them, or raises KvError if they are not allowed."""
+        self.peer, self._keyspace, self._runtime, self._admit = peer, keyspace, runtime, admit
         self._waiting: deque[pb.SyncMessage] = deque()
         self._waiting_bytes = 0
         self._has_output = asyncio.Event()
@@ -232,8 +231,8 @@ class SyncStream:
             ring = self._runtime.node.ring
             assert ring is not None, "the handshake requires a ring"
             messages = decode_sync(ring.keyspace(self._keyspace), message)
-            if self._check is not None:
-                self._check(messages)
+            if self._admit is not None:
+                messages = await self._admit(messages)
             self._runtime.submit(OfflineLeaderMessages(self.peer, messages))
 
     async def _write(self, write: Callable[[pb.SyncMessage], Awaitable[Any]]) -> None:

@@ -118,8 +118,8 @@ async def _execute(tx: AsyncTransaction[bytes], call: Call, body: Transaction) -
         async for _, record in _read_all(tx, list(run)):
             size += size_of(record)
             check_result_size(size)  # before the commit, so that the refusal is definite
-            call.request.reserve(size_of(record))
             found.append(Record.of(record))
+            call.request.reserve(len(msgspec.json.encode(found[-1])))
     return TransactionResult(succeeded=succeeded, records=found)
 
 

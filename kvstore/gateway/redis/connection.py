@@ -97,7 +97,8 @@ class Connection(asyncio.Protocol):
         transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         self.session = Session(self._server, self, next(self._server.connection_ids))
         try:
-            self.slot = self._server.runtime.gate.connections.open("redis", abort=self.transport.abort)
+            connections = self._server.runtime.gate.connections
+            self.slot = connections.open("redis", self.session.origin.address, abort=self.transport.abort)
         except Overloaded:
             self._refuse(RedisError("ERR max number of clients reached"))
             return

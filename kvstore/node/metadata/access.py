@@ -35,12 +35,13 @@ def with_access(state: "Metadata", change: ChangeAccess) -> "Metadata":
     return state if access is state.access else msgspec.structs.replace(state, epoch=state.epoch + 1, access=access)
 
 
-def known_access(node: "Node") -> Access | None:
+def known_access(node: "Node", *, has_caught_up: bool = False) -> Access | None:
     """Return the users and roles; None while the node has no metadata, and so must admit no client.
 
     A node that joins, or has lost its disk, applies old entries first. They may be from before the cluster was locked.
+    So its recovery must be complete, unless it `has_caught_up` with its peers.
     """
     metadata = node.groups.metadata
     if not metadata.epoch or node.ring is None or node.me not in node.ring.nodes:
         return None
-    return None if node.groups.metadata_group.group_metadata.voter_status else metadata.access
+    return metadata.access if has_caught_up or not node.groups.metadata_group.group_metadata.voter_status else None

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kvstore.core.ids import KeyspaceId, Millis
+from kvstore.core.watch_groups import quota_of
 from kvstore.node.replicas import Replicas
 from kvstore.node.storage.row_sizes import SCAN_ROWS, continue_pass, measure_rows
 from kvstore.node.storage.scrubber import data_of
@@ -42,12 +43,12 @@ class QuotaMeter:
     def usage(self) -> dict[str, tuple[int, int]]:
         """Return the size and the quota of each measured keyspace, by its name."""
         measured = ((self._limited[number], used) for number, used in self._used_bytes.items())
-        return {keyspace.name: (used, keyspace.settings.quota_bytes) for keyspace, used in measured}
+        return {each.name: (used, quota_of(each.name, each.settings.quota_bytes)) for each, used in measured}
 
     def _follow_keyspaces(self) -> None:
         keyspaces = self._replicas.metadata.keyspaces
         for before, after in keyspaces.changes_since(self._known):
-            if after is not None and after.settings.quota_bytes:
+            if after is not None and quota_of(after.name, after.settings.quota_bytes):
                 self._limited[after.id] = after
             elif before is not None:
                 self._limited.pop(before.id, None)

@@ -5,6 +5,7 @@ request; nodes trust each other.
 
     authentication.py  credentials, and the user that they prove
     passwords.py       hashes of passwords and tokens; password_checks.py queues and caches the checks
+    freshness.py       whether the users and roles of this node are recent enough
     root_password.py   the password of root from a file on the node
     audit.py           the log of administration
     caller.py          the rights of one user
@@ -12,6 +13,7 @@ request; nodes trust each other.
     data_rules.py      the rights that these requests need
     admin_rules.py     the rights that calls of the service Admin need
     sync_rules.py      the rights that offline leaders need
+    stamps.py          the times that users may bring, so that they cannot advance the clock
     operation_ids.py   separate operation ids for each user
     views.py           the ring, status reports and metrics without the keyspaces that a user has no rights in
     limits.py          connections, and operations per second

@@ -1,25 +1,32 @@
 """The rights that the calls of the service Admin need. A call without a rule is refused, also without users."""
 
 from collections.abc import Callable
-from time import time_ns
 from typing import Any, Final
 
 from google.protobuf.message import Message
 
 from kvstore.core.errors import PermissionDenied
-from kvstore.core.ids import METADATA_GROUP, GroupId, Millis
-from kvstore.core.rights import Right
+from kvstore.core.ids import METADATA_GROUP, GroupId
+from kvstore.core.rights import ALL_RIGHTS, Right
 from kvstore.core.text_format import quoted
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.node.client_records import decode_rows
 from kvstore.node.node import Node
 from kvstore.server.access.caller import Caller
-from kvstore.server.access.sync_rules import check_stamps
+from kvstore.server.access.stamps import check_reached
 from kvstore.v1 import access_pb2
 from kvstore.v1 import admin_pb2 as pb
 
 READ, ADMIN = Right.READ, Right.ADMIN
 CREATE_WATCH_GROUPS: Final = pb.CreateKeyspaceRequest(name=WATCH_GROUPS, mode="leader", partitions=1, if_absent=True)
+WITH_KNOWN_RIGHTS: Final = frozenset(
+    {"get_ring", "status", "why_not_gc", "list_conflicts", "count_conflicts", "list_access", "who_am_i"}
+)
+"""Calls that only show something, and are checked like reads of keys. The others need the latest metadata."""
+WITHOUT_METADATA_LEADER: Final = frozenset(
+    {"recover", "hold_level", "repair", "scrub", "backup_mark", "backup_page", "backup_log", "backup_access"}
+)
+"""Calls that an operator needs while group 0 has no leader. They are checked with the known rights then."""
 
 
 def check_admin_call(caller: Caller, node: Node, request: Message) -> None:
@@ -83,11 +90,10 @@ def _partition_admin(caller: Caller, node: Node, request: Any) -> None:
 
 
 def _restore_page(caller: Caller, node: Node, request: pb.RestorePageRequest) -> None:
-    """Restored stamps advance the clock that all keyspaces share."""
     _partition_admin(caller, node, request)
     if not caller.allows(ADMIN):
         records = decode_rows(request.rows, merges=False).values()
-        check_stamps(node.clock, Millis(time_ns() // 1_000_000), (each for one in records for each in one.siblings))
+        check_reached(node, caller.wall_ms(), max((each.stamp for one in records for each in one.siblings), default=0))
 
 
 def _backup_mark(caller: Caller, node: Node, request: pb.BackupMarkRequest) -> None:
@@ -97,6 +103,8 @@ def _backup_mark(caller: Caller, node: Node, request: pb.BackupMarkRequest) -> N
         _partition_admin(caller, node, request)
     elif not any(caller.allows(ADMIN, keyspace.name) for keyspace in keyspaces):
         raise caller.denied("admin on the keyspaces of the backup")
+    if caller.rights is not ALL_RIGHTS:
+        check_reached(node, caller.wall_ms(), request.closes)
 
 
 def _read_key(caller: Caller, node: Node, request: pb.WhyNotGcRequest) -> None:

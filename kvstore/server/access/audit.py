@@ -15,16 +15,14 @@ from google.protobuf.message import Message
 
 from kvstore.core.access.tokens import TOKEN
 from kvstore.core.errors import KvError, PermissionDenied, Unauthenticated
+from kvstore.server.access.admin_rules import WITH_KNOWN_RIGHTS
 
 log = logging.getLogger("kvstore.audit")
 log.setLevel(logging.INFO)
 
 client_address: Final = ContextVar("client_address", default="")
 """The address of the client whose call the current task serves. Each listener sets it."""
-UNAUDITED: Final = frozenset(
-    {"get_ring", "status", "why_not_gc", "list_conflicts", "count_conflicts", "list_access", "who_am_i"}
-    | {"backup_page", "backup_log", "restore_page"}
-)
+UNAUDITED: Final = WITH_KNOWN_RIGHTS | {"backup_page", "backup_log", "restore_page"}
 """Calls that only read, and the many pages of a backup or a restore. They are logged only if they are refused."""
 HIDDEN_FIELDS: Final = frozenset({"password", "restore", "request", "rows"})
 CHARACTERS_MAX: Final = 120

@@ -15,7 +15,7 @@ from kvstore.core.access.actions import NAME
 from kvstore.core.access.state import Access, Login
 from kvstore.core.access.tokens import token_id
 from kvstore.core.errors import NotReady, Unauthenticated
-from kvstore.node.metadata.access import known_access
+from kvstore.server.access.freshness import Freshness
 from kvstore.server.access.password_checks import PasswordChecks, RecentCounts
 from kvstore.server.access.passwords import PASSWORD_BYTES_MAX, hash_token
 
@@ -29,7 +29,7 @@ FAILURE_DELAY_S = 0.1
 FAILURE_DELAY_S_MAX = 1.0
 """Below the time that clients wait for a new connection, so that they get the error."""
 LOG_LINES_PER_S: Final = 20
-NO_METADATA: Final = "the node does not have the users of the cluster yet; nothing was done. Try again, or another node"
+NO_METADATA: Final = "the node lacks the present users of the cluster; nothing was done. Try again, or another node"
 MISSING: Final = "the cluster requires a login; nothing was done. Give a user and a password, a token or a certificate"
 WRONG: Final = "the user, password, token or certificate is wrong or no longer valid; nothing was done"
 
@@ -78,14 +78,15 @@ class Authenticator:
 
     def __init__(self, runtime: "NodeRuntime") -> None:
         self._runtime = runtime
+        self.freshness = Freshness(runtime)
         self.passwords = PasswordChecks()
         self._failures = RecentCounts()
         self._second, self._lines, self._unlogged = 0, 0, 0
 
     @property
     def access(self) -> Access | None:
-        """The users and roles to enforce. None: the node admits no client yet."""
-        access = known_access(self._runtime.node)
+        """The users and roles to enforce. None: the node admits no client now."""
+        access = self.freshness.access
         if access is not None and self._runtime.config.auth.root_password_file and not access.was_enabled:
             return None
         return access

@@ -7,10 +7,11 @@ from prometheus_client import Counter
 
 from kvstore.core.access.state import Access, Login, UserLimits
 from kvstore.core.errors import NotReady, PermissionDenied, Unauthenticated
+from kvstore.core.ids import Millis
 from kvstore.core.ranges import range_after
 from kvstore.core.rights import ALL_RIGHTS, CLUSTER, NO_RIGHTS, Grant, Right, Rights
 from kvstore.core.text_format import quoted
-from kvstore.server.access.authentication import Authenticator
+from kvstore.server.access.authentication import NO_METADATA, Authenticator
 
 NO_LIMITS: Final = UserLimits()
 
@@ -19,9 +20,9 @@ class Caller:
     """A handle of a login. Its rights are those in the present metadata. A gate has one handle for each login."""
 
     def __init__(
-        self, login: Login | None, authenticator: Authenticator, wall_ms: Callable[[], int], denials: Counter
+        self, login: Login | None, authenticator: Authenticator, wall_ms: Callable[[], Millis], denials: Counter
     ) -> None:
-        self.login, self._authenticator, self._wall_ms, self._denials = login, authenticator, wall_ms, denials
+        self.login, self._authenticator, self.wall_ms, self._denials = login, authenticator, wall_ms, denials
         self.name = login.user if login is not None else ""
         """Empty for a client without credentials."""
         self._access: Access | None = None
@@ -37,7 +38,7 @@ class Caller:
     def rights(self) -> Rights:
         """The present rights: the same object until they change. NO_RIGHTS only if `check` would raise an error."""
         access = self._authenticator.access
-        if access is not self._access or (self._expires_ms and self._expires_ms <= self._wall_ms()):
+        if access is not self._access or (self._expires_ms and self._expires_ms <= self.wall_ms()):
             self._follow(access)
         return self._rights
 
@@ -47,7 +48,7 @@ class Caller:
         self.open_partitions, self.operations_per_s = set(), self.limits.operations_per_s
         if access is not None and not access.enabled:
             self._rights = ALL_RIGHTS
-        elif access is not None and login is not None and access.is_valid(login, self._wall_ms()):
+        elif access is not None and login is not None and access.is_valid(login, self.wall_ms()):
             self._grants = access.grants_of(login.user)
             self._rights = before[1] if before[0] == self._grants else Rights(self._grants)
             self._expires_ms = access.tokens[login.token].expires_ms if login.token else 0
@@ -69,7 +70,7 @@ class Caller:
         if self.is_refused:
             raise self.refusal()
         if self._access is None:
-            raise NotReady("the node does not know the ring and the users yet")
+            raise NotReady(NO_METADATA)
 
     def refusal(self) -> Unauthenticated:
         """Return the error for a caller that `is_refused`."""

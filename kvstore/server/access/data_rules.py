@@ -10,16 +10,22 @@ whole: nothing is silently left out.
 
 import re
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.core.commands import Command, CommandBatch, Kind, PutBatch
 from kvstore.core.errors import InvalidRequest, PermissionDenied
 from kvstore.core.ids import GroupId, KeyspaceId
 from kvstore.core.rights import ALL_RIGHTS, NO_RIGHTS, Right
 from kvstore.core.text_format import quoted
-from kvstore.core.transaction_messages import CommitBatch, CommitRequest, PrepareRequest, Release, decode_any
+from kvstore.core.transaction_messages import (
+    CommitBatch,
+    CommitRequest,
+    PrepareRequest,
+    Release,
+    decode_any,
+    latest_earlier_stamp,
+)
 from kvstore.core.watch_groups import WATCH_GROUPS
-from kvstore.node.replicas import Replicas
 from kvstore.node.requests import (
     DataRequest,
     FeedRequest,
@@ -31,6 +37,10 @@ from kvstore.node.requests import (
 )
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.operation_ids import is_plain_batch
+from kvstore.server.access.stamps import check_reached
+
+if TYPE_CHECKING:
+    from kvstore.server.runtime import NodeRuntime
 
 READ, WRITE = Right.READ, Right.WRITE
 COMMAND_READS: Final[dict[int, bool]] = {
@@ -49,10 +59,10 @@ _GROUP_STATE: Final = re.compile(rb"(\d{1,10})/([^/]+)/")
 class DataRules:
     """Checks the requests of one caller. All methods raise PermissionDenied, or another KvError."""
 
-    __slots__ = ("_caller", "_groups", "_rights")
+    __slots__ = ("_caller", "_groups", "_rights", "_runtime")
 
-    def __init__(self, caller: Caller, groups: Replicas) -> None:
-        self._caller, self._groups, self._rights = caller, groups, caller.rights
+    def __init__(self, caller: Caller, runtime: "NodeRuntime") -> None:
+        self._caller, self._runtime, self._groups, self._rights = caller, runtime, runtime.node.groups, caller.rights
 
     def check(self, request: DataRequest) -> None:
         if self._rights is ALL_RIGHTS:
@@ -70,6 +80,10 @@ class DataRules:
         elif not (readable or writable or name == WATCH_GROUPS):
             raise self._caller.denied(f"a right in the keyspace of partition {partition}")
         return name
+
+    def _stamp(self, stamp: int) -> None:
+        if stamp:
+            check_reached(self._runtime.node, self._runtime.now().wall, stamp)
 
     # ── keys and ranges ──
 
@@ -100,11 +114,13 @@ class DataRules:
         self._keys(READ, keyspace, request.keys)
         if request.lock:  # even a shared lock blocks writers, and aborts younger transactions
             self._keys(WRITE, keyspace, request.keys)
+        self._stamp(request.as_of)
 
     def page(self, keyspace: str, request: PageRequest) -> None:
         start, end = request.start, request.end
         if not (self._is_own_group(keyspace, start) and end == b"/".join(start.split(b"/")[:2]) + b"0"):
             self._caller.require_range(READ, keyspace, start, end)
+        self._stamp(request.as_of)
 
     def history(self, keyspace: str, request: HistoryRequest) -> None:
         self._keys(READ, keyspace, [request.key])
@@ -134,6 +150,7 @@ class DataRules:
         self._keys(READ, keyspace, share.keys if share.snapshot else [check.key for check in share.checks])
         for each in share.ranges:
             self._caller.require_range(READ, keyspace, each.start, each.end)
+        self._stamp(latest_earlier_stamp(share))
 
     def commit(self, keyspace: str, commit: CommitRequest) -> None:
         for partition, data in commit.shares:
@@ -169,8 +186,10 @@ BATCH_RULES: Final[dict[type, Rule]] = {
 
 
 def is_in_open_partition(caller: Caller, request: DataRequest) -> bool:
-    """Return whether a request needs no check, because it stays in a keyspace whose keys are all allowed."""
-    if request.group not in caller.open_partitions:
+    """Return whether a request needs no check, because it stays in a keyspace whose keys are all allowed, and has
+    no stamp.
+    """
+    if request.group not in caller.open_partitions or getattr(request, "as_of", 0) != 0:
         return False
     return is_plain_batch(request.commands) if type(request) is WriteRequest else type(request) in REQUEST_RULES
 

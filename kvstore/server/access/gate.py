@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime
 
 POLL_S: Final = 0.25
-"""Seconds between two checks for the changes that come without a new ring: a token in use expires, or the node has
-caught up and begins to admit clients.
+"""Seconds between two checks for the changes that come without a new ring: a token in use expires, or the node begins
+or ceases to admit clients (`freshness.py`).
 """
 
 
@@ -33,9 +33,7 @@ class Gate:
         self._watchers: dict[Callable[[], None], None] = {}
         self._access: Access | None = None
         self._timer: TimerHandle | None = None
-        self.connections = Connections(
-            runtime.config.limits.connections_max, self.anonymous, refusals, runtime.metrics.registry
-        )
+        self.connections = Connections(runtime.config.limits, self.anonymous, refusals, runtime.metrics.registry)
         self.scheduler = Scheduler(runtime)
         self.guard = Guard(runtime, Rates(refusals))
         self.watch(self.guard.check_waiting)
@@ -77,13 +75,15 @@ class Gate:
         self._poll_later()
 
     def _poll_later(self) -> None:
-        if self._timer is None and (self._access is None or self._expiring_callers()):
+        has_bound = self.authenticator.freshness.bound_ms
+        if self._timer is None and (self._access is None or has_bound or self._expiring_callers()):
             self._timer = self._runtime.loop.call_later(POLL_S, self._poll)
 
     def _poll(self) -> None:
         self._timer = None
         if self._runtime.ended.done():
             return
+        self.authenticator.freshness.refresh()
         self.follow_metadata()
         if any(caller.is_refused for caller in self._expiring_callers()):
             self._publish()

@@ -60,7 +60,7 @@ class Guard:
 
     def check(self, caller: Caller, request: DataRequest) -> None:
         """Raise KvError unless the caller may make the request."""
-        DataRules(caller, self._runtime.node.groups).check(request)
+        DataRules(caller, self._runtime).check(request)
 
     def _reply(self, number: int, answer: Answer) -> None:
         waiting = self._waiting.pop(number, None)

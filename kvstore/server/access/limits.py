@@ -18,12 +18,14 @@ from kvstore.core.transaction_messages import (
     PrepareRequest,
     decode_any,
 )
+from kvstore.node.config import LimitsConfig
 from kvstore.node.requests import DataRequest, ReadRequest, WriteRequest
+from kvstore.server.access.authentication import host_of
 from kvstore.server.access.caller import Caller
 
 CONNECTION_RETRY_MS: Final = 1_000
 LOGIN_GRACE_S: Final = 2.0
-"""Seconds in which a connection without a login keeps its place on a node that is at its limit."""
+"""Seconds in which a connection without a login keeps its place, while its node or its host is at the limit."""
 PROTOCOLS: Final = ("grpc", "http", "redis")
 
 
@@ -35,6 +37,7 @@ class Refusals:
         counter = prometheus.Counter("kvstore_refusals", text, ["reason"], registry=registry)
         self.permission, self.rate = counter.labels("permission"), counter.labels("rate")
         self.user_connections = counter.labels("user_connections")
+        self.host_connections = counter.labels("host_connections")
         self.node_connections = counter.labels("node_connections")
 
 
@@ -89,36 +92,73 @@ def _writes_in(batch: object) -> int:
 # ── connections ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+class Strangers:
+    """The sockets of each host that have not logged in, by their protocol and the address of the client."""
+
+    def __init__(self, limit: int, anonymous: Caller, refusals: Refusals) -> None:
+        self._limit, self._anonymous, self._refusals = limit, anonymous, refusals
+        self.by_host: dict[str, dict[tuple[str, str], tuple[float, Callable[[], None]]]] = {}
+        """When each was opened, and the function that closes it; the oldest first."""
+
+    def add(self, protocol: str, address: str, abort: Callable[[], None]) -> None:
+        """Count a new socket. At the limit, close the oldest one of its host, or raise Overloaded if that is new."""
+        host = host_of(address)
+        if len(self.by_host.get(host, ())) >= self._limit and self._anonymous.is_refused:
+            self._refusals.host_connections.inc()
+            oldest, (since, abort_oldest) = next(iter(self.by_host[host].items()))
+            if monotonic() - since < LOGIN_GRACE_S:
+                raise _too_many(f"host {host}", self._limit, " without a login (limits.host_strangers_max)")
+            self.remove(*oldest)
+            abort_oldest()
+        self.by_host.setdefault(host, {})[protocol, address] = monotonic(), abort
+
+    def remove(self, protocol: str, address: str) -> None:
+        """Stop counting a socket that has logged in or is closed. May be repeated."""
+        sockets = self.by_host.get(host := host_of(address))
+        if sockets and sockets.pop((protocol, address), None) and not sockets:
+            del self.by_host[host]
+
+
 class Connections:
     """The client connections of a node, in all protocols. Those that lack a login cannot keep users out."""
 
     def __init__(
-        self, connections_max: int, anonymous: Caller, refusals: Refusals, registry: prometheus.CollectorRegistry
+        self, limits: LimitsConfig, anonymous: Caller, refusals: Refusals, registry: prometheus.CollectorRegistry
     ) -> None:
-        self._connections_max, self._anonymous, self._refusals = connections_max, anonymous, refusals
+        self._connections_max, self._anonymous, self._refusals = limits.connections_max, anonymous, refusals
+        self._host_connections_max = limits.host_connections_max
+        self.strangers = Strangers(limits.host_strangers_max, anonymous, refusals)
         self.without_login: dict[Connection, float] = {}
         """Since when each has had no user, the oldest first."""
         self.by_protocol: Counter[str] = Counter()
         self.by_user: Counter[str] = Counter()
+        self.by_host: Counter[str] = Counter()
         gauge = prometheus.Gauge("kvstore_connections", "Open connections of clients.", ["protocol"], registry=registry)
         for protocol in PROTOCOLS:
             gauge.labels(protocol).set_function(lambda protocol=protocol: self.by_protocol[protocol])  # type: ignore[misc]
 
     def open(
-        self, protocol: str, caller: Caller | None = None, *, abort: Callable[[], None] | None = None
+        self, protocol: str, address: str, caller: Caller | None = None, *, abort: Callable[[], None] | None = None
     ) -> "Connection":
         """Count a new connection, and assign it to its caller if that is known. Raises Overloaded.
 
-        A known administrator is admitted beyond the limit of the node, to be able to end a flood. `abort` closes the
+        A known administrator is admitted beyond the limits, to be able to end a flood. `abort` closes the
         socket, if the connection has no login and another one needs its place.
         """
         is_administrator = caller is not None and bool(caller.name) and caller.allows(Right.ADMIN)
+        host = host_of(address)
+        if 0 < self._host_connections_max <= self.by_host[host] and not is_administrator:
+            self._refusals.host_connections.inc()
+            raise _too_many(f"host {host}", self._host_connections_max, " (limits.host_connections_max)")
         if self.by_protocol.total() >= self._connections_max and not (is_administrator or self._make_room()):
             self._refusals.node_connections.inc()
             raise _too_many("this node", self._connections_max, " (limits.connections_max)")
+        if abort is not None:
+            self.strangers.add(protocol, address, abort)
         user = self.add_to_user(caller) if caller is not None else ""
         self.by_protocol[protocol] += 1
-        return Connection(self, protocol, user, abort)
+        self.by_host[host] += 1
+        return Connection(self, protocol, address, user, abort)
 
     def _make_room(self) -> bool:
         """Close the connection that has lacked a required login for the longest time. Return False if there is none."""
@@ -143,14 +183,21 @@ class Connections:
         if user:
             self.by_user[user] -= 1
 
+    def remove_from_host(self, host: str) -> None:
+        self.by_host[host] -= 1
+        if not self.by_host[host]:
+            del self.by_host[host]
+
 
 class Connection:
     """One counted connection."""
 
-    __slots__ = ("_abort", "_connections", "_protocol", "_user")
+    __slots__ = ("_abort", "_address", "_connections", "_protocol", "_user")
 
-    def __init__(self, connections: Connections, protocol: str, user: str, abort: Callable[[], None] | None) -> None:
-        self._connections, self._protocol, self._abort = connections, protocol, abort
+    def __init__(
+        self, connections: Connections, protocol: str, address: str, user: str, abort: Callable[[], None] | None
+    ) -> None:
+        self._connections, self._protocol, self._address, self._abort = connections, protocol, address, abort
         self._set_user(user)
 
     def _set_user(self, user: str) -> None:
@@ -165,6 +212,7 @@ class Connection:
         if self._protocol and caller.name != self._user:
             user = self._connections.add_to_user(caller)
             self._connections.remove_from_user(self._user)
+            self._connections.strangers.remove(self._protocol, self._address)
             self._set_user(user)
 
     def abort(self) -> None:
@@ -179,6 +227,8 @@ class Connection:
             self._connections.by_protocol[self._protocol] -= 1
             self._connections.remove_from_user(self._user)
             self._connections.without_login.pop(self, None)
+            self._connections.strangers.remove(self._protocol, self._address)
+            self._connections.remove_from_host(host_of(self._address))
             self._protocol = ""
 
 

@@ -15,6 +15,7 @@ from kvstore.core.commands import encode
 from kvstore.core.ids import CLIENT_ID_MAX
 from kvstore.core.transaction_messages import AnyBatch, CommitBatch, DecisionForgotten, decode_any, decode_lock_request
 from kvstore.node.requests import DataRequest, OutcomeRequest, ReadRequest, WriteRequest
+from kvstore.replication.multileader.change_sets import decode_commit, encode_commit
 
 _PLAIN_HEADS: Final = frozenset(bytes([0x90 + size, tag, 0xCF]) for size in range(2, 16) for tag in (0, 1))
 """MessagePack: a short array, the tag of CommandBatch or PutBatch, and the marker of a client id of 8 bytes."""
@@ -52,6 +53,18 @@ def with_ids_of(user: str, request: DataRequest) -> DataRequest:
     if type(request) is OutcomeRequest:
         return replace(request, client=client_id_of(user, request.client))
     return request
+
+
+def commit_with_ids_of(user: str, data: bytes) -> bytes:
+    """Return a commit of an offline leader with the client ids of this user. Raises Corruption."""
+    commit = decode_commit(data)
+    changes = [
+        replace(each, sibling=replace(each.sibling, client=client_id_of(user, each.sibling.client)))
+        if each.sibling.client
+        else each
+        for each in commit.changes
+    ]
+    return encode_commit(replace(commit, changes=changes))
 
 
 def _encoded_with_ids(user: str, data: bytes) -> bytes:

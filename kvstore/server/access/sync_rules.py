@@ -1,26 +1,31 @@
 """The rights that offline leaders need: `read` and `write` on their prefix.
 
 The replica sends an offline leader only keys with its prefix (`replication/multileader/log_shipping.py`). This module
-checks the other direction. Whatever the rights are, no record may stop a replica, or advance the node's clock far: all
-keyspaces share it, and their values would expire.
+checks the other direction. Whatever the rights are, no record may stop a replica. The clock of an offline leader may be
+ahead, so its writes wait until the clock of a node has reached them (`stamps.py`).
 """
 
-from collections.abc import Iterable
+import asyncio
 from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
 
 from kvstore.core.causality import Sibling
 from kvstore.core.errors import Corruption, MalformedFrame
-from kvstore.core.hybrid_clock import HybridClock, Stamp
-from kvstore.core.ids import GroupId, Millis
-from kvstore.core.rights import Right
+from kvstore.core.ids import GroupId
+from kvstore.core.rights import ALL_RIGHTS, Right
 from kvstore.node.client_records import checked_commit, checked_record
 from kvstore.node.replicas import Replicas
 from kvstore.replication.multileader.change_sets import Commit
 from kvstore.replication.multileader.messages import Applied, Commits, FetchState, Message, StateFetched, Truncated
 from kvstore.server.access.caller import Caller
+from kvstore.server.access.operation_ids import commit_with_ids_of
+from kvstore.server.access.stamps import ms_ahead
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime
+
+Messages = list[tuple[GroupId, Message]]
 
 
 def check_offline_leader(caller: Caller, keyspace: str, prefix: bytes) -> None:
@@ -29,21 +34,27 @@ def check_offline_leader(caller: Caller, keyspace: str, prefix: bytes) -> None:
     caller.require(Right.WRITE, keyspace, prefix)
 
 
-def check_sync_messages(caller: Caller, runtime: "NodeRuntime", messages: list[tuple[GroupId, Message]]) -> None:
-    """Check the messages of an offline leader. Raises PermissionDenied, InvalidRequest or ClockTooFarAhead."""
-    for group, message in messages:
+async def admit_sync_messages(caller: Caller, runtime: "NodeRuntime", messages: Messages) -> Messages:
+    """Check the messages of an offline leader, wait for the time of its writes, and return what the replicas get.
+
+    Raises PermissionDenied, InvalidRequest or ClockTooFarAhead.
+    """
+    while True:
         try:
-            siblings = _checked_siblings(caller, runtime.node.groups, group, message)
+            siblings = [one for each in messages for one in _checked_siblings(caller, runtime.node.groups, *each)]
         except Corruption as error:
             raise MalformedFrame(str(error)) from error
-        check_stamps(runtime.node.clock, runtime.now().wall, siblings)
+        ahead_ms = ms_ahead(runtime.node, runtime.now().wall, max((each.stamp for each in siblings), default=0))
+        if not ahead_ms or caller.rights is ALL_RIGHTS:
+            return [(group, _with_own_ids(caller, runtime.node.groups, group, each)) for group, each in messages]
+        await asyncio.sleep(ahead_ms / 1000)
 
 
-def check_stamps(clock: HybridClock, wall: Millis, siblings: Iterable[Sibling]) -> None:
-    """Raise ClockTooFarAhead if a write would advance the clock too far."""
-    stamp = Stamp(max((each.stamp for each in siblings), default=0))
-    if stamp > clock.latest:
-        clock.check(wall, stamp)
+def _with_own_ids(caller: Caller, groups: Replicas, group: GroupId, message: Message) -> Message:
+    """Give the writes the operation ids of the user. A leader of all keys may forward the writes of others."""
+    if not isinstance(message, Commits) or caller.has_all_keys(groups.place_of(group).keyspace.name):
+        return message
+    return replace(message, commits=[commit_with_ids_of(caller.name, data) for data in message.commits])
 
 
 def _checked_siblings(caller: Caller, groups: Replicas, group: GroupId, message: Message) -> list[Sibling]:

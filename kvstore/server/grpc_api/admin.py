@@ -49,7 +49,7 @@ from kvstore.placement.cluster_plan import ShowPlan
 from kvstore.placement.keyspaces import ALL_TO_ALL, STRATEGIES, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
-from kvstore.server.access.admin_rules import check_admin_call
+from kvstore.server.access.admin_rules import WITH_KNOWN_RIGHTS, WITHOUT_METADATA_LEADER, check_admin_call
 from kvstore.server.access.audit import audited, client_address
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.views import restrict_reply, unknown_keyspace_for
@@ -78,6 +78,9 @@ PROPAGATION_MS_MAX = 3_000
 """Milliseconds to wait until all running nodes have the ring with a created or dropped keyspace."""
 STATUS_MS_MAX = 1_500
 """Milliseconds for other nodes to report their status."""
+CATCH_UP_MS_MAX = 2_000
+"""Milliseconds to wait for the latest epoch, and again for its users and roles."""
+UNCONFIRMED_RIGHTS = "the metadata group does not confirm the rights; nothing was done. Try again, or another node"
 MOVES_NEED_LEVEL = "changes of members need format level 2: `kvstore cluster level` shows what it waits for"
 SERVICE = pb.DESCRIPTOR.services_by_name["Admin"]
 CALLS = {
@@ -102,12 +105,27 @@ class AdminApi(AccessApi, BackupApi):
                 return await getattr(self, name)(request, deadline_ms) or reply_type()
         with audited(name, request, caller.name):
             check_admin_call(caller, self._host.node, request)
+            if name not in WITH_KNOWN_RIGHTS and self._host.node.groups.metadata.access.users:
+                deadline_ms -= await self._catch_up(name, deadline_ms)
+                check_admin_call(caller, self._host.node, request)
             try:
                 reply = await getattr(self, name)(request, deadline_ms) or reply_type()
             except UnknownKeyspace as error:
                 raise unknown_keyspace_for(caller, error) from None
         restrict_reply(caller, request, reply)
         return reply
+
+    async def _catch_up(self, call: str, deadline_ms: int) -> int:
+        """Wait for the latest users and roles, and return the milliseconds that this took. Raises NotReady."""
+        if call in WITHOUT_METADATA_LEADER and self._host.node.leader_of(METADATA_GROUP) is None:
+            return 0
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        try:
+            await self._wait_for_latest_ring(min(CATCH_UP_MS_MAX, deadline_ms // 4))
+        except KvError as error:
+            raise NotReady(UNCONFIRMED_RIGHTS) from error
+        return int((clock() - began) * 1000)
 
     async def get_ring(self, request: pb.GetRingRequest, deadline_ms: int) -> ring_pb2.Ring:
         if request.latest:

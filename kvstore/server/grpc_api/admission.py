@@ -119,6 +119,7 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
             origin = self._tls.origin_of_call(context)
             is_node = origin.is_node and needs is Needs.NODE_OR_LOGIN
             caller = self._gate.anonymous if is_node else await self._authenticate(context, origin, needs)
+            self._gate.connections.strangers.remove("grpc", origin.address)
             key, channel = self._channel_of(origin.address, caller, is_session)
         channel.calls += 1
         channel.sessions += is_session
@@ -139,7 +140,7 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
             key = object()
         if key not in self._channels:
             share = Share(self._gate.scheduler, caller.name or host_of(address))
-            self._channels[key] = _Channel(self._gate.connections.open("grpc", caller), share)
+            self._channels[key] = _Channel(self._gate.connections.open("grpc", address, caller), share)
         return key, self._channels[key]
 
     async def _authenticate(self, context: Context, origin: Origin, needs: Needs | None) -> Caller:

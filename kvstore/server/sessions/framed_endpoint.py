@@ -10,10 +10,12 @@ import socket
 from functools import partial
 from typing import Final, cast
 
-from kvstore.core.errors import KvError
+from kvstore.core.errors import KvError, Overloaded
+from kvstore.server.access.limits import Strangers
 from kvstore.server.sessions.session import ServerSession
 from kvstore.server.tls.listener import TlsListener, bind_all
 from kvstore.server.tls.node_tls import NodeTls
+from kvstore.server.tls.origin import origin_of
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, TOKEN_BYTES, SessionFrameReader, encode_session_frame
 
@@ -28,7 +30,8 @@ connection, and that message might be lost.
 class FramedEndpoint:
     """The listening sockets, their connections, and the tickets that are valid."""
 
-    def __init__(self) -> None:
+    def __init__(self, strangers: Strangers) -> None:
+        self.strangers = strangers
         self.port = 0
         """The port on which it listens; 0 if it is not open."""
         self.greeting = secrets.token_bytes(TOKEN_BYTES)
@@ -81,6 +84,7 @@ class FramedConnection(asyncio.Protocol):
 
     _transport: asyncio.Transport
     _abort_timer: asyncio.TimerHandle
+    _address: str
 
     def __init__(self, endpoint: FramedEndpoint) -> None:
         self._endpoint = endpoint
@@ -92,6 +96,12 @@ class FramedConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
         self._abort_timer = asyncio.get_running_loop().call_later(TICKET_S_MAX, self.abort)
+        self._address = origin_of(transport).address
+        try:
+            self._endpoint.strangers.add("framed", self._address, self.abort)
+        except Overloaded:
+            self.abort()
+            return
         self._endpoint.connections.add(self)
         transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._transport.set_write_buffer_limits(1)  # replies wait in the session; with 0, TLS would always pause
@@ -101,6 +111,7 @@ class FramedConnection(asyncio.Protocol):
         self._is_closed = True
         self._abort_timer.cancel()
         self._endpoint.connections.discard(self)
+        self._endpoint.strangers.remove("framed", self._address)
         if self._session is not None:
             self._session.close()
 
@@ -121,6 +132,7 @@ class FramedConnection(asyncio.Protocol):
             self.abort()
         else:
             self._abort_timer.cancel()
+            self._endpoint.strangers.remove("framed", self._address)
             self._session.attach(self)
 
     def _pass_requests(self) -> None:

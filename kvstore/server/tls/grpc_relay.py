@@ -15,10 +15,11 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import grpc
 
-from kvstore.core.errors import NotConnected, TlsError
+from kvstore.core.errors import NotConnected, Overloaded, TlsError
+from kvstore.server.access.limits import Strangers
 from kvstore.server.grpc_api.errors import Context, Handler, handle_refusals
 from kvstore.server.tls.listener import LINGER_S, TlsListener, bind_all
-from kvstore.server.tls.origin import origin_of
+from kvstore.server.tls.origin import Origin, origin_of
 from kvstore.tls.certificates import HTTP2
 
 if TYPE_CHECKING:
@@ -32,8 +33,8 @@ _SCHEME: Final = "unix-abstract:"
 class GrpcRelay(grpc.aio.ServerInterceptor):
     """The client port of a node with TLS. It must be the first interceptor of the gRPC server."""
 
-    def __init__(self, tls: "NodeTls") -> None:
-        self._tls = tls
+    def __init__(self, tls: "NodeTls", strangers: Strangers) -> None:
+        self._tls, self.strangers = tls, strangers
         self.socket_name = _random_name()
         self.origins = tls.relayed
         self.connections: set[_ClientSide] = set()
@@ -141,6 +142,7 @@ class _ClientSide(_Side):
     """The connection of a client."""
 
     _connecting: asyncio.Task[None]
+    _origin: Origin
 
     def __init__(self, relay: GrpcRelay) -> None:
         self._relay, self._name = relay, _random_name()
@@ -149,8 +151,14 @@ class _ClientSide(_Side):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
+        self._origin = origin_of(transport)
+        try:
+            self._relay.strangers.add("grpc", self._origin.address, self.transport.abort)
+        except Overloaded:
+            self.transport.abort()
+            return
         self._relay.connections.add(self)
-        self._relay.origins[_SCHEME + self._name] = origin_of(transport)
+        self._relay.origins[_SCHEME + self._name] = self._origin
         self._connecting = asyncio.get_running_loop().create_task(self._connect())
 
     async def _connect(self) -> None:
@@ -182,6 +190,7 @@ class _ClientSide(_Side):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._relay.connections.discard(self)
+        self._relay.strangers.remove("grpc", self._origin.address)
         self._relay.origins.pop(_SCHEME + self._name, None)
         super().connection_lost(exc)
 

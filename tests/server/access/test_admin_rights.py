@@ -22,11 +22,12 @@ from kvstore.core.errors import (
     PermissionDenied,
     Unauthenticated,
 )
-from kvstore.core.hybrid_clock import STAMP_MAX
+from kvstore.core.hybrid_clock import STAMP_MAX, stamp_at, wall_of
 from kvstore.node.client_records import checked_commit
 from kvstore.node.status import NodeStatus
 from kvstore.replication.multileader.change_sets import Change, Commit, encode_commit
 from kvstore.server.access import admin_rules, views
+from kvstore.server.access.operation_ids import client_id_of
 from kvstore.server.grpc_api import admission
 from kvstore.server.grpc_api.admin import AdminApi
 from kvstore.server.main import _SERVICES
@@ -230,6 +231,27 @@ async def test_an_offline_leader_can_neither_stop_a_node_nor_advance_its_clock(c
     for message, kind in refusals:
         assert type(await refusal_of(await lead(user, prefix, message))) is kind, message
     assert cluster.one.node.clock.latest < STAMP_MAX
+
+
+async def test_the_writes_of_an_offline_leader_with_a_fast_clock_wait_for_their_time(cluster):
+    user, node = await add_user(cluster, *may("rw", "multileader", b"mine:")), cluster.one.node
+    stamp = stamp_at(cluster.one.now().wall + 300)
+    stream = await lead(user, b"mine:", commit(b"mine:early", 301, stamp=stamp))
+    await until(lambda: node.clock.latest >= stamp, "the write is not applied")
+    assert wall_of(stamp) <= cluster.one.now().wall + 5
+    stream.cancel()
+
+
+async def test_an_offline_leader_cannot_use_up_the_operation_ids_of_another_user(cluster):
+    user = await add_user(cluster, *may("rw", "multileader", b"mine:"))
+    other, group = await add_user(cluster, *may("rw", "multileader")), cluster.group_of(b"theirs:new", "multileader")
+    key = next(key for n in range(99) if cluster.group_of(key := b"mine:%d" % n, "multileader") == group)
+    forged = commit(key, 302, stamp=cluster.one.node.clock.latest, client=client_id_of(other.name, 7), sequence=1)
+    stream = await lead(user, b"mine:", forged)
+    await until(lambda: 302 in cluster.one.node.groups.multileader_partition(group).replica.vector, "it is not applied")
+    await other.write(group, PutBatch(7, 0, 1, [b"theirs:new"], [b"kept"]))
+    assert await cluster.root.keyspace("multileader").get("theirs:new") == b"kept"
+    stream.cancel()
 
 
 @pytest.mark.parametrize("value", [None, b"no delta"])

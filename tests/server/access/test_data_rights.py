@@ -13,6 +13,7 @@ from kvstore.core.change_feed import decode_changes
 from kvstore.core.commands import Command, CommandBatch, Condition, Kind, PutBatch, decode_results, encode
 from kvstore.core.crdt import updates
 from kvstore.core.errors import NotReady, PermissionDenied, TransactionExpired, UnknownKeyspace
+from kvstore.core.hybrid_clock import stamp_at
 from kvstore.core.transaction_messages import (
     AnyBatch,
     Check,
@@ -109,6 +110,12 @@ async def test_locks_and_transactions_need_only_the_prefix(cluster):
                 await tx.get(f"mine:tx{number}")
                 await tx.put(f"mine:tx{number}", strategy.encode())
         assert await db.get("mine:tx7") == strategy.encode()
+
+
+async def test_the_client_repeats_a_read_of_the_near_future_until_its_time_has_come(cluster):
+    db = (await (await add_user(cluster, *may("r"))).client()).keyspace("leader")
+    then = cluster.one.now().wall + 60
+    assert await db.get(THEIRS, as_of=stamp_at(then)) == b"secret" and cluster.one.now().wall >= then - 5
 
 
 async def test_a_watch_group_is_open_to_users_who_may_read_its_name(cluster):

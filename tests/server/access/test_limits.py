@@ -68,11 +68,11 @@ async def test_a_user_has_only_its_number_of_connections(cluster):
     async with overloaded():
         await user.kv.Session().read()
     with pytest.raises(Overloaded, match="limited to 1 connections") as caught:
-        cluster.one.gate.connections.open("redis", await user.caller())
+        cluster.one.gate.connections.open("redis", "", await user.caller())
     assert caught.value.retry_after_ms > 0 and refusals(cluster.one, "user_connections") == 2
     await session.end()
     await until(lambda: not cluster.one.gate.connections.by_user[user.name], "the connection still counts")
-    other = cluster.one.gate.connections.open("redis")
+    other = cluster.one.gate.connections.open("redis", "")
     other.assign(await user.caller())
     async with overloaded():
         await user.kv.Get(request)

@@ -120,7 +120,7 @@ async def test_a_token_that_expires_ends_its_watch(cluster):
     )
     watch = await watching(User(cluster, user.name, header=f"Bearer {token}"))
     caller = next(each for each in cluster.one.gate._callers.values() if each.login.token == token_id(token))
-    caller._wall_ms = lambda: now().wall + 60_000
+    caller.wall_ms = lambda: now().wall + 60_000
     reading = asyncio.ensure_future(watch.read())
     assert (await asyncio.wait([reading], timeout=5))[0], "the watch goes on"
     async with unauthenticated():

@@ -150,7 +150,7 @@ async def test_a_fixed_port_is_offered_to_all_clients_and_must_be_free(tmp_path:
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
 async def test_the_endpoint_listens_only_at_the_addresses_of_its_host(host: str) -> None:
-    endpoint = FramedEndpoint()
+    endpoint = FramedEndpoint(None)
     await endpoint.open(host, 0, 1)
     bound = {listener.getsockname()[:2] for server in endpoint._servers for listener in server.sockets}
     allowed = {address[:2] for *_, address in socket.getaddrinfo(host, endpoint.port)}

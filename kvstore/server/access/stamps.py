@@ -1,0 +1,39 @@
+"""Stamps that clients bring: snapshots of reads, transactions and backups, and writes with stamps of their own.
+
+A node advances its clock to such a stamp. All keyspaces share that clock, and their values expire by it. So a user's
+stamp is accepted only once the clock of some node has reached it. Stamps that nodes have issued are accepted at once,
+apart from the delay of a heartbeat.
+"""
+
+from statistics import median_high
+from typing import TYPE_CHECKING
+
+from kvstore.core.errors import NotReady
+from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.ids import Millis
+
+if TYPE_CHECKING:
+    from kvstore.node.node import Node
+
+
+def ms_ahead(node: "Node", wall: Millis, stamp: int) -> int:
+    """Return the milliseconds until the fastest clock of the nodes reaches a stamp. Raises ClockTooFarAhead.
+
+    A clock does not count if it is so far ahead of most others that its node refuses writes.
+    """
+    if stamp <= node.clock.latest:
+        return 0
+    offsets = [0, *(peer.clock_ahead_ms for peer in node.liveness.peers.values())]
+    trusted = median_high(offsets) + node.config.limits.clock_ahead_ms_max
+    fastest = Millis(wall + max(offset for offset in offsets if offset <= trusted))
+    node.clock.check(fastest, Stamp(stamp))
+    return max(0, wall_of(Stamp(stamp)) - fastest)
+
+
+def check_reached(node: "Node", wall: Millis, stamp: int) -> None:
+    """Raise NotReady, which clients retry, if no node's clock has reached a stamp. Raises ClockTooFarAhead."""
+    if ahead_ms := ms_ahead(node, wall, stamp):
+        raise NotReady(
+            f"the time of the request is {ahead_ms:,} ms ahead of the clocks of the nodes; nothing was done: try again "
+            "then, and check the clock of the client"
+        )

@@ -1,0 +1,75 @@
+"""A user cannot advance the clocks of the nodes, by which the values of other users expire."""
+
+import msgspec
+import pytest
+
+from kvstore.core.causality import Sibling, encode_single
+from kvstore.core.commands import Command, Kind, encode
+from kvstore.core.errors import ClockTooFarAhead, NotReady
+from kvstore.core.hybrid_clock import stamp_at, wall_of
+from kvstore.core.transaction_messages import CommitBatch, CommitRequest, PrepareRequest
+from kvstore.node.requests import PageRequest, ReadLevel, ReadRequest, WriteRequest
+from kvstore.sim.faults import ClockJump
+from kvstore.v1 import admin_pb2
+from tests.server.access.gated_simulation import GatedCluster
+from tests.server.access.locked_cluster import may
+
+SNAPSHOT = ReadLevel.SNAPSHOT
+
+
+@pytest.fixture
+def cluster():
+    with GatedCluster(partitions=2) as cluster:
+        cluster.lock(*may("a", "default"), *may("a", "causal"))
+        yield cluster
+
+
+def groups_of(cluster, keyspace="default"):
+    return [partition.group for partition in cluster["n1"].node.ring.keyspace(keyspace).partitions]
+
+
+def read_at(cluster, node, stamp):
+    group = cluster[node].node.ring.partition_of("default", b"k").group
+    return cluster.run(cluster[node].submit("app", ReadRequest(group, [b"k"], SNAPSHOT, as_of=stamp)))
+
+
+def test_no_request_with_a_future_stamp_shortens_a_ttl(cluster):
+    node, db = cluster["n1"], cluster.client()
+    db.create_keyspace("causal", mode="multileader", partitions=1)
+    db.put("lock", b"held", ttl=5)
+    future, group = stamp_at(node.now().wall + 9_000), node.node.ring.partition_of("default", b"k").group
+    (other,), (causal,) = set(groups_of(cluster)) - {group}, groups_of(cluster, "causal")
+    share = PrepareRequest(7, 0, 1, future, [], [], [Command(1, Kind.PUT, b"k", b"")])
+    prepared = msgspec.structs.replace(share, snapshot=0, prepared_at=future)
+    commit = CommitRequest(7, 0, 1, [(group, encode(prepared)), (other, encode(share))])
+    rows = encode([(b"k", encode_single(Sibling(9, 1, future, b"")))])
+    requests = [
+        ReadRequest(group, [b"k"], SNAPSHOT, as_of=future),
+        PageRequest(group, b"", limit=1, level=SNAPSHOT, as_of=future),
+        *(WriteRequest(group, encode(batch)) for batch in (share, prepared, commit, CommitBatch([{group: share}]))),
+    ]
+    calls = [admin_pb2.BackupMarkRequest(group=each, closes=future) for each in (group, causal)]
+    calls.append(admin_pb2.RestorePageRequest(group=causal, rows=rows))
+    cluster.run(node.submit("app", ReadRequest(group, [b"k"])))  # later requests for this partition skip some checks
+    for send, request in [*((node.submit, each) for each in requests), *((node.call, each) for each in calls)]:
+        with pytest.raises(NotReady, match="ahead of the clocks"):
+            cluster.run(send("app", request))
+    db.put("k", b"")
+    assert db.get("lock") == b"held"
+    assert all(wall_of(cluster[name].node.clock.latest) < wall_of(future) - 7_000 for name in cluster.nodes)
+    with pytest.raises(ClockTooFarAhead):
+        read_at(cluster, "n1", stamp_at(node.now().wall + 60_000))
+
+
+def test_the_stamps_of_a_fast_clock_are_valid_at_all_nodes_unless_it_is_far_ahead(cluster):
+    cluster.inject(ClockJump("n2", 4_000))
+    cluster.sleep(0.3)
+    for name in cluster.nodes:
+        stamp = stamp_at(cluster["n2"].now().wall - 50)
+        assert read_at(cluster, name, stamp).receipt.stamp == stamp
+        with pytest.raises(NotReady):
+            read_at(cluster, name, stamp_at(cluster["n2"].now().wall + 1_000))
+    cluster.inject(ClockJump("n2", 3_600_000))
+    cluster.sleep(0.3)
+    with pytest.raises(NotReady):
+        read_at(cluster, "n1", stamp_at(cluster["n1"].now().wall + 9_000))

@@ -1,0 +1,33 @@
+"""Readers write the state of their watch groups only up to a quota."""
+
+import pytest
+
+from kvstore.core import watch_groups
+from kvstore.core.commands import PutBatch, encode
+from kvstore.core.errors import StorageFull
+from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.node.requests import WriteRequest
+from kvstore.server.access.admin_rules import CREATE_WATCH_GROUPS
+from tests.server.access.gated_simulation import GatedCluster
+from tests.server.access.locked_cluster import may
+
+
+def test_the_state_of_watch_groups_has_a_quota_that_an_administrator_can_raise(monkeypatch):
+    monkeypatch.setattr(watch_groups, "WATCH_GROUPS_BYTES", 10_000)
+    with GatedCluster(1, partitions=1) as cluster:
+        cluster.lock(*may("r", "default"))
+        node = cluster["n1"]
+        cluster.run(node.call("app", CREATE_WATCH_GROUPS))
+        group, watched = node.node.ring.partition_of(WATCH_GROUPS, b"").group, node.node.ring.keyspace("default").id
+
+        def put(number):
+            batch = PutBatch(7, 0, number, [b"%d/group%d/member/a" % (watched, number)], [bytes(11_000)])
+            cluster.run(node.submit("app", WriteRequest(group, encode(batch))))
+            cluster.sleep(8)
+
+        put(1)
+        with pytest.raises(StorageFull, match="quota of 10,000"):
+            put(2)
+        cluster.client().alter_keyspace(WATCH_GROUPS, quota_bytes=50_000)
+        cluster.sleep(0.2)
+        put(3)
