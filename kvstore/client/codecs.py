@@ -138,6 +138,9 @@ class Structured(Generic[V]):
             raise CodecError(f"the value is not {wanted}: {error}") from None
         return found
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return type(self), (self.name, self._kind)
+
     @property
     def _type_name(self) -> str:
         return getattr(self._kind, "__name__", str(self._kind))

@@ -236,7 +236,7 @@ class OpenRequests:
             return
         if not 0 <= request.level <= ReadLevel.SNAPSHOT:
             raise InvalidRequest(f"read level {request.level}: there is no such level")
-        if request.level == ReadLevel.SNAPSHOT or isinstance(request, HistoryRequest):
+        if request.level == ReadLevel.SNAPSHOT or isinstance(request, HistoryRequest) or _is_closed_page(request):
             check_history_read(request, place)
         elif request.as_of:
             raise InvalidRequest("`as_of` requires the read level SNAPSHOT: other reads return the present state")
@@ -367,6 +367,12 @@ def _is_crdt_state(command: Command, types: tuple[updates.Type, ...]) -> bool:
         return all(kind in types for kind in decode(command.value).types)
     except Corruption:
         return False
+
+
+def _is_closed_page(request: ReadRequest | PageRequest) -> bool:
+    """Return whether it is a follower read of a snapshot that the leader has served at the position `after`."""
+    is_page = isinstance(request, PageRequest) and request.level == ReadLevel.FOLLOWER
+    return is_page and bool(request.as_of and request.after)
 
 
 def check_history_read(request: ReadRequest | PageRequest | HistoryRequest, place: Place) -> None:

@@ -6,6 +6,7 @@ streams.py         decompresses a file and converts its encoding to UTF-8
 json_pairs.py      reads JSON of any layout, also the exports of redis-dump, etcd, Consul, MongoDB and DynamoDB
 csv_pairs.py       reads CSV, TSV and the output of `redis-cli --csv`
 sqlite_pairs.py    reads SQLite databases and their SQL
+parquet.py         reads and writes Parquet
 redis_commands.py  executes commands of Redis, and converts its keys to pairs
 redis_dump.py      decodes the dumps of Redis
 """

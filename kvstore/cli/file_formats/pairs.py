@@ -13,7 +13,7 @@ from kvstore.cli.lexer import printable
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.limits import TTL_MS_MAX
 
-FORMATS = ("jsonl", "csv", "json", "tsv")
+FORMATS = ("jsonl", "csv", "json", "tsv", "parquet")
 REFUSED = 1
 """Exit code for files and lines that cannot be imported."""
 

@@ -4,7 +4,7 @@ import re
 from typing import BinaryIO
 
 from kvstore.cli.context import CommandRefused
-from kvstore.cli.file_formats import redis_commands, redis_dump, sqlite_pairs
+from kvstore.cli.file_formats import parquet, redis_commands, redis_dump, sqlite_pairs
 from kvstore.cli.file_formats.csv_pairs import read_csv
 from kvstore.cli.file_formats.json_pairs import REMARKS, read_json
 from kvstore.cli.file_formats.pairs import REFUSED, Entries, ReadOptions
@@ -16,7 +16,7 @@ _COMPRESSED = re.compile(r"\.(gz|zst|zstd)$", re.IGNORECASE)
 _PART_OF_LOG = re.compile(r"\.(base\.rdb|base\.aof|incr\.aof|aof\.manifest)$")
 """Names of the files of which an append-only file consists since Redis 7."""
 _OTHERS = {b"PK\x03\x04": "an Excel workbook or another ZIP file", b"\xd0\xcf\x11\xe0": "an old Excel workbook",
-           b"%PDF": "a PDF", b"PAR1": "a Parquet file"}  # fmt: skip
+           b"%PDF": "a PDF"}  # fmt: skip
 
 
 def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entries:
@@ -34,6 +34,8 @@ def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entrie
     head, stream = decompressed(stream)
     if head.startswith(sqlite_pairs.MAGIC):
         return sqlite_pairs.read_sqlite(stream, options)
+    if options.format == "parquet" or (options.format is None and parquet.is_parquet(head, name)):
+        return parquet.read_parquet(stream, options)
     if head.startswith(redis_dump.MAGICS):
         return read_dump(stream)
     if redis_commands.is_resp(head):

@@ -2,6 +2,7 @@
 
 jsonl   one document per line, as `json_pairs.py` describes it
 csv     key,value: a header, then one pair per row; expiry times are not included
+parquet the columns that `file_formats/parquet.py` describes
 """
 
 import os
@@ -35,7 +36,7 @@ from kvstore.cli.verbs.data import UNRESOLVED
 from kvstore.cli.verbs.history import AS_OF, read_view
 from kvstore.core.errors import KvError
 
-FORMATS = ("jsonl", "csv")
+FORMATS = ("jsonl", "csv", "parquet")
 CHUNK_BYTES = 1 << 16
 
 Value = tuple[bytes, datetime | None]
@@ -104,7 +105,7 @@ def _chunked(lines: Iterator[bytes]) -> Iterator[bytes]:
 
 
 _CSV_FILE = re.compile(r"\.csv(\.gz|\.zst)?$", re.IGNORECASE)
-_FILE_NAME = re.compile(r"\.(jsonl?|ndjson|csv|tsv|txt|dump|bak|gz|zst)$", re.IGNORECASE)
+_FILE_NAME = re.compile(r"\.(jsonl?|ndjson|csv|tsv|txt|dump|bak|gz|zst|parquet)$", re.IGNORECASE)
 
 
 @dataclass(slots=True)
@@ -122,7 +123,10 @@ class ExportProgress:
 def export(context: Context, parsed: Parsed) -> CliResult:
     began, done, to = time.perf_counter(), ExportProgress(), parsed.text("to")
     is_csv = context.settings.output == "csv" if to is None else _CSV_FILE.search(to)
-    form = parsed.text("format") or ("csv" if is_csv else "jsonl")
+    is_parquet = to is not None and to.lower().endswith(".parquet")
+    form = parsed.text("format") or ("parquet" if is_parquet else "csv" if is_csv else "jsonl")
+    if form == "parquet" and to is None and context.terminal.stdout_is_terminal:
+        raise CommandRefused("Parquet is no text for a terminal", "write it to a file: export --to FILE.parquet")
     result = BytesResult(chunks=(), progress=done.__str__)
     result.chunks = _export(context, parsed, form, done, result)
     if to is None:
@@ -141,10 +145,19 @@ def _export(context: Context, parsed: Parsed, form: str, done: ExportProgress, r
     prefix = [context.key(word) for word in parsed.words("prefix")]
     has_text_keys = context.settings.key_format == "text"
     names = [info.name for info in context.client.list_keyspaces()] if parsed.flag("all_keyspaces") else [None]
-    for number, name in enumerate(names):
-        space = read_view(context, parsed, name).space(codec=codecs.stored)
-        rows = _rows(space.scan_records(*prefix), form, done)
-        yield from write_rows(rows, form, name, has_header=not number, has_text_keys=has_text_keys)
+    spaces = {name: read_view(context, parsed, name).space(codec=codecs.stored) for name in names}
+    if form == "parquet":
+        from kvstore.cli.file_formats.parquet import write_parquet
+        from kvstore.client.arrow.partitions import read_records
+
+        snapshot = False if context.settings.consistency and not parsed.text("as_of") else None
+        records = {name: read_records(space, b"".join(prefix), snapshot) for name, space in spaces.items()}
+        named = ((name, *row) for name in names for row in _rows(records[name], form, done))
+        yield from write_parquet(named, parsed.flag("all_keyspaces"))
+    else:
+        for number, (name, space) in enumerate(spaces.items()):
+            rows = _rows(space.scan_records(*prefix), form, done)
+            yield from write_rows(rows, form, name, has_header=not number, has_text_keys=has_text_keys)
     if not done.keys and prefix and _FILE_NAME.search(word := str(parsed.word("prefix"))):
         raise CommandRefused(
             f"no key begins with {word}", f"to write to a file of this name: kvstore export --to {word}"
@@ -207,7 +220,7 @@ COMMANDS = (
         section="data",
         arguments=(Argument("prefix", ArgumentType.KEY, required=False, help="only keys with this prefix"),),
         options=(
-            Option("format", kind=ArgumentType.CHOICE, choices=FORMATS, help="jsonl (default) or csv"),
+            Option("format", kind=ArgumentType.CHOICE, choices=FORMATS, help="jsonl (default), csv or parquet"),
             Option(
                 "to",
                 kind=ArgumentType.FILE,
@@ -226,6 +239,8 @@ COMMANDS = (
             "Concurrent writes may or may not be included. With --as-of the export is a consistent snapshot; it\n"
             "must finish while this point in time is still in the history (keyspace describe shows how long that\n"
             "is).\n"
+            "Parquet is always a snapshot if the keyspace has a leader, unless --consistency is given. It contains\n"
+            "the same as jsonl.\n"
             "Expiry times are included in jsonl and restored by import; csv omits them, so such keys no longer\n"
             "expire.\n"
             "Counters, sets, maps … are exported in their stored form; importing them into a keyspace with\n"

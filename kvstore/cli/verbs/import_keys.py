@@ -497,7 +497,7 @@ COMMANDS = (
             'JSON with {"key": …, "value": …} per line or in an array, JSON with a field per key, or CSV and TSV with\n'
             "the columns key and value; see help formats. A time to live (ttl, expires) is kept. Other columns and\n"
             "fields are left out, with a note. Files of Redis, etcd, Consul, MongoDB, DynamoDB and SQLite are read,\n"
-            "too, and files compressed with gzip or zstd.\n"
+            "too, and Parquet, and files compressed with gzip or zstd.\n"
             "Lines that cannot be imported are reported with their numbers; all others are written. The import can\n"
             "be repeated safely.\n"
             "--all-or-nothing checks all lines first. Up to 10,000 keys and 8 MiB are then written in one\n"

@@ -119,14 +119,19 @@ class AsyncClient(AsyncSpace[bytes]):
         )
         tls = target.tls_files(tls_ca, tls_cert, tls_key)
         credentials = ClientCredentials(user, password, token, fspath(password_file)).or_else(target.credentials)
-        self._authorization = Authorization(credentials.or_environment() if link is create_transport else credentials)
-        if tls is not None and link is create_transport:
+        is_networked = link is create_transport
+        credentials = credentials.or_environment() if is_networked else credentials
+        self._authorization = Authorization(credentials)
+        if tls is not None and is_networked:
             link = partial(create_transport, tls=ClientCertificates(tls))
         if self._authorization.metadata():
             link = partial(_authorized_transport, link, self._authorization)
         self._target = replace(target, keyspace=keyspace or target.keyspace, options=options, tls=tls)
         super().__init__(self._create_runtime(target.endpoints, link), self._target.keyspace, b"", codecs.raw, options)
         self._runtime.cluster_map.zone, self._runtime.cluster_map.local = target.zone, target.local
+        if is_networked:
+            login = ClientCredentials(credentials.user, password_file=credentials.password_file)
+            self._runtime.target = Target(target.endpoints, zone=target.zone, tls=tls, credentials=login)
 
     def _create_runtime(self, endpoints: Sequence[str], link: Callable[[str], Transport]) -> ClientRuntime:
         """Create the runtime. Tests override this to replace the clock and the random numbers."""

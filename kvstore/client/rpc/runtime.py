@@ -33,6 +33,7 @@ from threading import get_ident
 from typing import Any, Final, Protocol
 from weakref import WeakSet
 
+from kvstore.client.config import Target
 from kvstore.client.deadlines import MACHINE, block_deadline
 from kvstore.client.rpc.batching import BYTES_MAX, OPERATIONS_MAX, Batchers, InFlightLimit
 from kvstore.client.rpc.connection_pool import ConnectionPool, RingUpdater
@@ -140,6 +141,8 @@ class ClientRuntime:
         """Puts to that node, each with a thread that waits for it. Threads add theirs."""
         self.describe_process = _describe_process
         """Returns the text by which others recognize this process, for example as the holder of a lock."""
+        self.target: Target | None = None
+        """The addresses, TLS files and login of this client; None if other processes cannot connect in that way."""
         self.closed = False
         self.latest_stamp = 0
         """The largest stamp in any receipt. A snapshot that begins now must include it."""

@@ -9,7 +9,7 @@ The history of a key is read in pages, too.
 
 from asyncio import Future
 from bisect import bisect_right
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -104,12 +104,15 @@ class ScanCursor:
         self.route = await self._find_route(self._deadline())
         self._mode = self.options.read_mode(self.route.info, self.route.timeline)
         self._page_bytes = min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, SCAN_BYTES // (2 * len(self.route.groups))))
-        return [self._pages(group) for group in self.route.groups]
+        return [self._pages(group) for group in self._groups()]
+
+    def _groups(self) -> Sequence[GroupId]:
+        return self.route.groups
 
     def _pages(self, group: GroupId) -> PartitionPages:
         return PartitionPages(group, self._request_page, self._range.start)
 
-    def _page(self, start: bytes) -> pb.Page:
+    def _page(self, group: GroupId, start: bytes) -> pb.Page:
         """Build the request for a page."""
         what = self._range
         return pb.Page(
@@ -125,7 +128,7 @@ class ScanCursor:
         )
 
     def _request_page(self, group: GroupId, start: bytes) -> "Future[Any]":
-        batch = ScanPageCall(self.route, group, self._deadline(), self._page(start), self._mode.session)
+        batch = ScanPageCall(self.route, group, self._deadline(), self._page(group, start), self._mode.session)
         future = batch.create_future(self._runtime.loop)
         future.add_done_callback(_retrieve_error)
         self._runtime.dispatcher.enqueue(batch)

@@ -214,8 +214,8 @@ class TransactionScan(ScanCursor):
     def _pages(self, group: GroupId) -> PartitionPages:
         return TrackedPages(self, group) if self.attempt.is_serializable else super()._pages(group)
 
-    def _page(self, start: bytes) -> pb.Page:
-        page = super()._page(start)
+    def _page(self, group: GroupId, start: bytes) -> pb.Page:
+        page = super()._page(group, start)
         if self._as_of:
             page.level, page.as_of = pb.READ_LEVEL_SNAPSHOT, self._as_of
         return page

@@ -1,0 +1,117 @@
+"""Reads partitions as of one instant, from any replica.
+
+1. Each leader returns a stamp that is not before any write it has acknowledged. The largest one is the instant.
+2. Each leader serves a snapshot read of the range at the instant. It first waits until all writes up to the instant are
+   applied and no further one can come (`node/leader/proposals.py`). The receipt has its position in the log.
+3. Pages are follower reads as of the instant. A replica serves them once it has applied the log up to that position,
+   and otherwise forwards them to the leader. Below format level 2 the leader serves all pages.
+"""
+
+from asyncio import gather
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from kvstore.client.aio.view import KeyspaceView
+from kvstore.client.options import Options
+from kvstore.client.records import Record
+from kvstore.client.rpc.read_requests import PageRow, ScanPageCall
+from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.scan import Range, ScanCursor
+from kvstore.client.rpc.session_state import SessionTracker
+from kvstore.core.causality import encode_context
+from kvstore.core.errors import HistoryGone, InvalidRequest, UnknownKeyspace
+from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.ids import GroupId
+from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.versions import Version
+from kvstore.v1 import kv_pb2 as pb
+
+if TYPE_CHECKING:
+    from kvstore.client.sync.space import Space
+
+WITHOUT_SNAPSHOT = "with snapshot=False, or --consistency on the command line, partitions are read as they are"
+
+
+@dataclass(frozen=True, slots=True)
+class ReadPlan:
+    """What to read, and as of when. It is valid for all clients of the cluster."""
+
+    range: Range
+    positions: dict[GroupId, bytes]
+    """The partitions, each with the position from which on a replica has the snapshot."""
+    instant: Version | None
+
+
+class _PlanCursor(ScanCursor):
+    def __init__(self, view: KeyspaceView[Any], plan: ReadPlan, options: Options) -> None:
+        super().__init__(view._runtime, view._route, plan.range, options, lambda: view._deadline(None))
+        self._plan = plan
+
+    def _groups(self) -> list[GroupId]:
+        if not self._plan.positions.keys() <= set(self.route.groups):
+            raise UnknownKeyspace(f"keyspace {self.route.info.name!r} was dropped and created again: read it anew")
+        return list(self._plan.positions)
+
+    def _page(self, group: GroupId, start: bytes) -> pb.Page:
+        page = super()._page(group, start)
+        if self._plan.instant is not None and self._runtime.cluster_map.level >= GROUPS_LEVEL:
+            page.level, page.after = pb.READ_LEVEL_FOLLOWER, self._plan.positions[group]
+        return page
+
+
+async def _probe(view: KeyspaceView[Any], route: Route, what: Range, as_of: int) -> dict[GroupId, bytes]:
+    """Read one key of the range at each leader, as of a stamp (0: the present). Return their positions."""
+    page = pb.Page(start=what.start, end=what.end, limit=1, keys_only=True, level=pb.READ_LEVEL_SNAPSHOT, as_of=as_of)
+    tracker = SessionTracker()
+    calls = [ScanPageCall(route, group, view._deadline(None), page, tracker) for group in route.groups]
+    answers = [call.create_future(view._runtime.loop) for call in calls]
+    for call in calls:
+        view._runtime.dispatcher.enqueue(call)
+    await gather(*answers)
+    return {group: encode_context(tracker.state.positions.get(group, {})) for group in route.groups}
+
+
+async def plan_read(view: KeyspaceView[Any], prefix: str | bytes, snapshot: bool | None) -> ReadPlan:
+    """Fix the partitions and the instant: that of the view, else the present. `snapshot` is as in `to_arrow`."""
+    what, options = view._range_of(prefix, "", "", None, False), view._options
+    route = await view._route(view._deadline(None))
+    if snapshot is False and options.snapshot is not None:
+        raise InvalidRequest("as_of and snapshot=False cannot be combined: leave one of them out")
+    as_of = options.read_mode(route.info, route.timeline).as_of
+    if snapshot:
+        options._reject_snapshot(route.info)
+    if snapshot is False or route.is_causal:
+        return ReadPlan(what, dict.fromkeys(route.groups, b""), None)
+    with _explained():
+        if not as_of:
+            await _probe(view, route, what, 0)
+            as_of = view._runtime.latest_stamp
+        positions = await _probe(view, route, what, as_of)
+    return ReadPlan(what, positions, Version(route.timeline, route.groups[0], Stamp(as_of)))
+
+
+def read_chunks(space: "Space[Any]", plan: ReadPlan) -> Iterator[tuple[ScanCursor, list[PageRow]]]:
+    """Yield the rows in the order of their keys. The next pages of all partitions are fetched meanwhile."""
+    cursor = _PlanCursor(space._inner, plan, space._inner._options.changed(as_of=plan.instant))
+    try:
+        with _explained():
+            while rows := space._thread.run(cursor.chunk()):
+                yield cursor, rows
+    finally:
+        space._thread.post(cursor.close)
+
+
+def read_records(space: "Space[bytes]", prefix: bytes, snapshot: bool | None) -> Iterator[Record[bytes]]:
+    """Yield the records with a prefix, with all their siblings."""
+    for cursor, rows in read_chunks(space, space._thread.run(plan_read(space._inner, prefix, snapshot))):
+        yield from (space._inner._record(cursor.route, *row) for row in rows)
+
+
+@contextmanager
+def _explained() -> Iterator[None]:
+    try:
+        yield
+    except HistoryGone as error:
+        raise HistoryGone(f"{error}; {WITHOUT_SNAPSHOT}", **error.facts) from None

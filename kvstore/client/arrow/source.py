@@ -1,0 +1,135 @@
+"""ArrowSource: the keys of a space as a table that is read in batches."""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+import pyarrow as pa
+
+from kvstore.client.arrow import require
+from kvstore.client.arrow.columns import Column, check_fields, columns_of, infer, type_of_codec
+from kvstore.client.arrow.partitions import ReadPlan, plan_read, read_chunks
+from kvstore.client.arrow.portable import PortableSpace
+from kvstore.client.sync.space import Space
+from kvstore.core.errors import CodecError, InvalidRequest
+from kvstore.core.text_format import format_names
+from kvstore.core.versions import Version
+
+
+@dataclass(frozen=True, eq=False, repr=False)
+class ArrowSource:
+    """A table that holds no rows: each use reads them from the cluster, in the order of their keys.
+
+    It has the Arrow C stream interface, so `pyarrow.table`, `polars.DataFrame` and queries of DuckDB accept it. It can
+    be pickled; the copy has the name of the user and of the password file, but no password or token.
+    """
+
+    schema: Any
+    _space: PortableSpace
+    _plan: ReadPlan
+    _shape: Any
+    _key_column: str
+
+    @property
+    def instant(self) -> Version | None:
+        """The instant of the snapshot, for `as_of` of other reads; None if the table is no snapshot."""
+        return self._plan.instant
+
+    def partitions(self) -> list["ArrowSource"]:
+        """Return a table for each partition, all as of the same instant."""
+        plans = (replace(self._plan, positions=dict([each])) for each in self._plan.positions.items())
+        return [replace(self, _plan=plan) for plan in plans]
+
+    def reader(self) -> Any:
+        """Return a `pyarrow.RecordBatchReader`. It raises the errors of `scan`, and CodecError."""
+        return pa.RecordBatchReader.from_batches(self.schema, self._batches())
+
+    def __arrow_c_schema__(self) -> Any:
+        return self.schema.__arrow_c_schema__()
+
+    def __arrow_c_stream__(self, requested_schema: Any = None) -> Any:
+        return self.reader().__arrow_c_stream__(requested_schema)
+
+    def to_dask(self) -> Any:
+        """Return a Dask DataFrame with one task for each partition. Its columns have Arrow types."""
+        frames, empty = require("dask.dataframe", "dask"), _to_pandas(self.schema.empty_table())
+        with require("dask", "dask").config.set({"dataframe.convert-string": False}):
+            return frames.from_map(_read_frame, self.partitions(), meta=empty, label="kvstore", enforce_metadata=False)
+
+    def __dask_tokenize__(self) -> Any:
+        return self._space.token, tuple(self._plan.positions), tuple(self.schema.names)
+
+    def __repr__(self) -> str:
+        return f"<ArrowSource columns={self.schema.names} partitions={len(self._plan.positions)} as_of={self.instant}>"
+
+    def _batches(self) -> Iterator[Any]:
+        names = self.schema.names
+        columns = [column for column in columns_of(self._shape) if column.field.name in names]
+        for keys, values in _decoded(self._space.open(), self._plan, bool(columns)):
+            try:
+                arrays = self._arrays(columns, values)
+            except CodecError:
+                for key, value in zip(keys, values, strict=True):
+                    try:
+                        self._arrays(columns, [value])
+                    except CodecError as error:
+                        raise _at_key(key, error) from None
+                raise
+            arrays[self._key_column] = pa.array(keys, pa.binary())
+            yield pa.record_batch([arrays[name] for name in names], schema=self.schema)
+
+    def _arrays(self, columns: list[Column], values: list[Any]) -> dict[str, Any]:
+        check_fields(self._shape, values)
+        arrays = {}
+        for field, cells_of in columns:
+            try:
+                arrays[field.name] = pa.array(cells_of(values), field.type)
+            except (ValueError, TypeError, OverflowError) as error:
+                raise CodecError(f"column {field.name!r} of type {field.type}: {error}") from None
+        return arrays
+
+
+def _decoded(space: Space[Any], plan: ReadPlan, with_values: bool) -> Iterator[tuple[list[bytes], list[Any]]]:
+    """Yield chunks of keys and their values."""
+    view = space._inner
+    for cursor, rows in read_chunks(space, replace(plan, range=replace(plan.range, keys_only=not with_values))):
+        keys, values = [view._key_of(row) for row in rows], []
+        try:
+            for row in rows if with_values else ():
+                values.append(view._pair_of(cursor, row)[1])
+        except CodecError as error:
+            raise _at_key(keys[len(values)], error) from None
+        yield keys, values
+
+
+def _at_key(key: bytes, error: CodecError) -> CodecError:
+    return CodecError(f"the value of key {key!r} cannot be read: {error}", key=key)
+
+
+def _to_pandas(table: Any) -> Any:
+    return table.to_pandas(types_mapper=require("pandas", "dask").ArrowDtype)
+
+
+def _read_frame(source: ArrowSource, columns: list[str] | None = None) -> Any:
+    """Read a partition. Dask passes the columns that the computation uses."""
+    names = source.schema.names if columns is None else columns
+    schema = pa.schema(map(source.schema.field, names or source.schema.names[:1]))
+    return _to_pandas(replace(source, schema=schema).reader().read_all())[names]
+
+
+def open_source(
+    space: Space[Any], prefix: str | bytes, chosen: Sequence[str] | None, key_column: str, snapshot: bool | None
+) -> ArrowSource:
+    """Fix the instant and the columns; see `to_arrow`."""
+    if chosen is not None and (isinstance(chosen, str) or not 0 < len(chosen) == len(set(chosen))):
+        raise InvalidRequest(f"columns must be a list of different names, got {chosen!r}")
+    plan, shape = space._thread.run(plan_read(space._inner, prefix, snapshot)), type_of_codec(space._inner._codec)
+    if shape is Any:
+        shape = infer((values for _, values in _decoded(space, plan, True)), chosen)
+    fields = {column.field.name: column.field for column in columns_of(shape)}
+    if key_column in fields:
+        raise InvalidRequest(f"the values have a column {key_column!r}: give the keys another name with key_column")
+    fields = {key_column: pa.field(key_column, pa.binary()), **fields}
+    if missing := [name for name in chosen or () if name not in fields]:
+        raise InvalidRequest(f"the values have no column {format_names(missing)}")
+    return ArrowSource(pa.schema(map(fields.get, chosen or fields)), PortableSpace(space), plan, shape, key_column)
