@@ -34,6 +34,7 @@ from kvstore.core.errors import (
     UnknownKeyspace,
     WrongMode,
 )
+from kvstore.core.ids import GroupId
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.typed_values import escape
 from kvstore.gateway.redis.leases import LeasedAttempt
@@ -69,8 +70,8 @@ def check_bytes_read(size: int) -> None:
 class _ShortPages(ScanCursor):
     """A scan whose pages are small enough to be merged on the event loop of a node."""
 
-    def _page(self, start: bytes) -> pb.Page:
-        page = super()._page(start)
+    def _page(self, group: GroupId, start: bytes) -> pb.Page:
+        page = super()._page(group, start)
         page.limit = min(page.limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
         return page
 
