@@ -154,6 +154,12 @@ def test_a_field_of_the_last_value_is_a_column_and_batches_are_bounded(db):
     assert sum(map(len, batches)) == 121 and max(batch.nbytes for batch in batches) < 5 << 20
 
 
+def test_batches_of_sparse_values_are_bounded(db):
+    space = db.space(codec=codecs.json)
+    space.put_many({str(number): {f"f{number % 1000}": 1} for number in range(1500)})
+    assert [len(batch) for batch in space.to_arrow().reader()] == [1000, 500]
+
+
 @pytest.mark.parametrize("later", [{"a": 1.5}, {"a": True}, {"a": 1, "b": 2}, 5])
 def test_without_a_snapshot_a_changed_value_is_not_misread(db, later):
     space = db.space(codec=codecs.json)

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 
@@ -14,6 +14,9 @@ from kvstore.client.sync.space import Space
 from kvstore.core.errors import CodecError, InvalidRequest
 from kvstore.core.text_format import format_names
 from kvstore.core.versions import Version
+
+CELLS_MAX: Final = 1_000_000
+"""Limits a batch of small values with many different fields."""
 
 
 @dataclass(frozen=True, eq=False, repr=False)
@@ -65,7 +68,7 @@ class ArrowSource:
     def _batches(self) -> Iterator[Any]:
         names = self.schema.names
         columns = [column for column in columns_of(self._shape) if column.field.name in names]
-        for keys, values in _decoded(self._space.open(), self._plan, bool(columns)):
+        for keys, values in _decoded(self._space.open(), self._plan, len(columns)):
             try:
                 arrays = self._arrays(columns, values)
             except CodecError:
@@ -89,17 +92,18 @@ class ArrowSource:
         return arrays
 
 
-def _decoded(space: Space[Any], plan: ReadPlan, with_values: bool) -> Iterator[tuple[list[bytes], list[Any]]]:
-    """Yield chunks of keys and their values."""
-    view = space._inner
-    for cursor, rows in read_chunks(space, replace(plan, range=replace(plan.range, keys_only=not with_values))):
-        keys, values = [view._key_of(row) for row in rows], []
-        try:
-            for row in rows if with_values else ():
-                values.append(view._pair_of(cursor, row)[1])
-        except CodecError as error:
-            raise _at_key(keys[len(values)], error) from None
-        yield keys, values
+def _decoded(space: Space[Any], plan: ReadPlan, width: int) -> Iterator[tuple[list[bytes], list[Any]]]:
+    """Yield chunks of keys and their values, for `width` columns of values; 0: without values."""
+    view, step = space._inner, CELLS_MAX // max(1, width)
+    for cursor, rows in read_chunks(space, replace(plan, range=replace(plan.range, keys_only=not width))):
+        for some in (rows[start : start + step] for start in range(0, len(rows), step)):
+            keys, values = [view._key_of(row) for row in some], []
+            try:
+                for row in some if width else ():
+                    values.append(view._pair_of(cursor, row)[1])
+            except CodecError as error:
+                raise _at_key(keys[len(values)], error) from None
+            yield keys, values
 
 
 def _at_key(key: bytes, error: CodecError) -> CodecError:
@@ -125,7 +129,7 @@ def open_source(
         raise InvalidRequest(f"columns must be a list of different names, got {chosen!r}")
     plan, shape = space._thread.run(plan_read(space._inner, prefix, snapshot)), type_of_codec(space._inner._codec)
     if shape is Any:
-        shape = infer((values for _, values in _decoded(space, plan, True)), chosen)
+        shape = infer((values for _, values in _decoded(space, plan, 1)), chosen)
     fields = {column.field.name: column.field for column in columns_of(shape)}
     if key_column in fields:
         raise InvalidRequest(f"the values have a column {key_column!r}: give the keys another name with key_column")
