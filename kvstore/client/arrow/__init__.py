@@ -10,12 +10,12 @@ portable.py    lets other processes open a space
 from importlib import import_module
 from typing import Any
 
-from kvstore.core.errors import ConfigError
+from kvstore.core.errors import InvalidRequest
 
 
 def require(module: str, extra: str) -> Any:
-    """Import a module of an engine. Raises ConfigError if it is not installed."""
+    """Import a module of an engine. Raises InvalidRequest if it is not installed."""
     try:
         return import_module(module)
     except ImportError as error:
-        raise ConfigError(f"this needs {module} ({error}): pip install 'kvstore[{extra}]'") from None
+        raise InvalidRequest(f"this needs {module} ({error}): pip install 'kvstore[{extra}]'") from None
