@@ -93,7 +93,7 @@ class AsyncParameters:
 class AsyncWorker:
     """One worker of the parameters, for one thread or task. Created by `worker`. Each iteration ends with one push.
 
-    Calls wait while the slowest worker is more than `delay` iterations behind; then they raise DeadlineExceeded.
+    Calls wait while the slowest worker is more than `delay` iterations behind, at most until their timeout.
     """
 
     def __init__(self, parameters: AsyncParameters, number: int) -> None:

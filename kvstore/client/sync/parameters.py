@@ -36,7 +36,7 @@ class Parameters(Handle):
 class Worker(Handle):
     """One worker of the parameters, for one thread or task. Created by `worker`. Each iteration ends with one push.
 
-    Calls wait while the slowest worker is more than `delay` iterations behind; then they raise DeadlineExceeded.
+    Calls wait while the slowest worker is more than `delay` iterations behind, at most until their timeout.
     """
 
     _inner: AsyncWorker
