@@ -5,6 +5,7 @@ retries, transactions and watches from the client, and the node checks its right
 
     gateways.py     opens and closes the gateways of a node
     clients.py      the clients inside the node, one for each user
+    commit_delay.py lets the writes of many busy connections share one log entry
     redis/          the Redis protocol
     http/           the HTTP API
     grpc_services/  sessions, locks and transactions as unary calls

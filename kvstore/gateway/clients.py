@@ -12,6 +12,7 @@ from typing import TypeVar
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import NotConnected
+from kvstore.gateway.commit_delay import CommitDelay
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.fairness import Share
 from kvstore.server.grpc_api.admin import AdminApi, InProcessAdmin
@@ -31,6 +32,8 @@ class LocalClients:
     def __init__(self, runtime: NodeRuntime) -> None:
         self._runtime = runtime
         self._clients: dict[Caller, AsyncClient] = {}
+        self.delays: dict[Caller, CommitDelay] = {}
+        """That of each client."""
         self._closing: set[asyncio.Task[None]] = set()
         runtime.gate.watch(self._drop_refused)
 
@@ -44,12 +47,14 @@ class LocalClients:
         client = self._clients.get(caller)
         if client is None:
             runtime = self._runtime
-            client = AsyncClient(URL, link=lambda address: LocalTransport(runtime, caller, address))
+            delay = self.delays[caller] = CommitDelay(runtime)
+            client = AsyncClient(URL, link=lambda address: LocalTransport(runtime, caller, address, delay))
             self._clients[caller] = client
         return client
 
     def _drop_refused(self) -> None:
         for caller in [caller for caller in self._clients if caller.is_refused]:
+            del self.delays[caller]
             closing = self._runtime.loop.create_task(_close_later(self._clients.pop(caller)))
             self._closing.add(closing)
             closing.add_done_callback(self._closing.discard)
@@ -73,14 +78,14 @@ async def _close_later(client: AsyncClient) -> None:
 class LocalTransport(InProcessAdmin):
     """See `kvstore.client.rpc.transport.Transport`."""
 
-    def __init__(self, runtime: NodeRuntime, caller: Caller, address: str) -> None:
-        self._runtime, self._caller, self._address = runtime, caller, address
+    def __init__(self, runtime: NodeRuntime, caller: Caller, address: str, delay: CommitDelay) -> None:
+        self._runtime, self._caller, self._address, self._delay = runtime, caller, address, delay
         self._session: ServerSession | None = None
         self._listener: Listener | None = None
 
     @property
     def writable(self) -> bool:
-        return self._session is not None and self._session.is_reading
+        return self._session is not None and self._session.is_reading and not self._delay.holds_back(self.on_writable)
 
     def open(self, hello: pb.SessionHello, listener: Listener) -> None:
         self._listener = listener

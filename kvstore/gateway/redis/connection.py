@@ -79,10 +79,12 @@ class Connection(asyncio.Protocol):
         self._waiting: list[Pending] = []
         """Commands that are accepted and not started."""
         self._running = self._window_bytes = self._queued_bytes = 0
-        self._work: asyncio.Future[Any] | None = None
-        """The task or the future of the running commands."""
+        self._work: asyncio.Task[None] | None = None
+        """The task of the running commands, which the loop references only weakly."""
         self._is_alone = False
         """Whether a command that runs alone waits or runs."""
+        self._written_at = 0.0
+        """When the last single write was answered."""
         self._window = WINDOW_MIN
         self._is_scheduled = self._is_output_full = self._is_input_paused = self._is_closing = self._is_lost = False
         self.has_ended = False
@@ -207,6 +209,8 @@ class Connection(asyncio.Protocol):
         parsed.clear()
         self._queue.append(pending)
         self._running = 1
+        if session.delay is not None:
+            session.delay.on_command(self, command.writes)
         return True
 
     def _accept_commands(self) -> bool:
@@ -269,6 +273,8 @@ class Connection(asyncio.Protocol):
         if count < TOGETHER_MIN:
             count = 1
         started, self._waiting, self._running = waiting[:count], waiting[count:], count
+        if self.session.delay is not None:
+            self.session.delay.on_command(self, started[0].command.writes)
         if count > 1 or not self._start_shortcut(started[0]):
             self._work = self._loop.create_task(run_in_order(self.session, started, self._finish))
 
@@ -276,7 +282,6 @@ class Connection(asyncio.Protocol):
         shortcut, database = pending.command.shortcut, self.session.database
         if shortcut is None or database is None or (future := shortcut.start(database, pending.words)) is None:
             return False
-        self._work = future
         future.add_done_callback(partial(self._end_shortcut, pending, shortcut, database), context=self._context)
         return True
 
@@ -292,7 +297,7 @@ class Connection(asyncio.Protocol):
     def _finish(self, pending: Pending, reply: Reply) -> None:
         """Handle the end of a command."""
         pending.reply = data = self._encode(reply, REPLY_BYTES_MAX)
-        self._server.command_seconds.labels(pending.command.name).observe(monotonic() - pending.since)
+        self._server.command_seconds.labels(pending.command.name).observe(seconds := monotonic() - pending.since)
         self._running -= 1
         self._window_bytes -= pending.size
         if pending.command.is_alone:
@@ -303,10 +308,14 @@ class Connection(asyncio.Protocol):
         self._work, parser = None, self._parser
         if len(self._queue) > 1 or parser.parsed or parser.buffer or self.has_ended or self.transport.is_closing():
             self._serve()
-        else:  # the usual case
-            self._queue.clear()
-            self._queued_bytes = 0
-            self.transport.write(data)
+            return
+        self._queue.clear()  # the usual case: nothing follows
+        self._queued_bytes = 0
+        self.transport.write(data)
+        if pending.command.writes:
+            if pending.since - self._written_at < seconds and self.session.delay is not None:
+                self.session.delay.expect(self, seconds)  # its pause was shorter than its write
+            self._written_at = pending.since + seconds
 
     # ── input and output ──
 

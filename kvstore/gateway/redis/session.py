@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.rights import NO_RIGHTS
+from kvstore.gateway.commit_delay import CommitDelay
 from kvstore.gateway.redis.keys import Database
 from kvstore.gateway.redis.replies import NO_AUTH, RedisError, Reply
 from kvstore.server.access.authentication import Credentials
@@ -50,6 +51,8 @@ class Session:
         """The selected database, once it was used."""
         self.databases: dict[str, Database] = {}
         """All that were used since the login."""
+        self.delay: CommitDelay | None = None
+        """That of their client."""
         self.written: dict[str, dict[int, bytes]] = {}
         """`Database.written` of each keyspace."""
         self.multi: OpenMulti | None = None
@@ -80,6 +83,7 @@ class Session:
 
     async def database_named(self, keyspace: str) -> Database:
         client = await self.client()
+        self.delay = self.server.gateways.clients.delays[self.caller]
         if keyspace not in self.databases:
             self.databases[keyspace] = Database(client, keyspace, self.written.setdefault(keyspace, {}))
         return self.databases[keyspace]
