@@ -129,6 +129,13 @@ def test_single_commands_obey_the_state_of_their_connection(redis):
     assert "wrong number" in replies[2] and replies[4:7] == [b"QUEUED", [b"OK"], b"2"] and "only (P)SUB" in replies[8]
 
 
+def test_a_pipeline_spans_groups(nodes, redis):
+    nodes.client().create_keyspace("spread", replicas=1)
+    redis("SELECT spread")
+    for form, reply in (("SET {} 1", b"OK"), ("INCR {}", 2), ("GET {}", b"2")):
+        assert redis.pipeline([form.format(i) for i in range(12)]) == [reply] * 12
+
+
 def test_contended_pipelines_lose_no_increment(nodes):
     with ThreadPoolExecutor() as pool:
         commands = ["INCR a", "INCR b"] * 6
