@@ -216,6 +216,11 @@ def test_rows_that_do_not_fit_are_refused(db, table, error):
     assert list(db.scan()) == []
 
 
+def test_text_is_not_taken_as_base64(db):
+    with pytest.raises(errors.CodecError, match="Expected `bytes`"):
+        db.space(codec=codecs.msgpack(Everything)).write_arrow(pa.table({"key": [1], "blob": ["abcd"]}))
+
+
 def test_duckdb_polars_and_dask_read_and_write(db):
     duckdb, polars, _ = map(pytest.importorskip, ["duckdb", "polars", "dask.dataframe"])
     space = db.space("a", codec=codecs.typed_json(Photo))

@@ -64,6 +64,10 @@ def test_rights_copies_forks_and_a_node_that_is_killed(tmp_path, monkeypatch):
             with portable._client_of(*copy._space._address[:2]):
                 assert pa.table(copy) == pa.table(source)
 
+            target, timeline = copy._space._address[:2]
+            with portable._client_of(target, timeline ^ 1) as of_another_cluster, pytest.raises(errors.WrongTimeline):
+                of_another_cluster.get("a:1")
+
             fork = multiprocessing.get_context("fork")
             results = fork.Queue()
             child = fork.Process(target=count_rows, args=(source, results))

@@ -89,8 +89,8 @@ def test_a_keyspace_without_history_is_exported_with_a_consistency(db, line, tmp
     ],
 )
 def test_types_of_other_programs(db, line, cells, stored):
-    done = line("import", "-", stdin=file_of({"Key": [7], "VALUE": cells, "other": [1]}))
-    assert done.code == 0 and "columns left out: other" in done.err and db.get("7") == stored
+    done = line("import", "-", stdin=file_of({"Key": [7], "VALUE": cells, "siblings": [1]}))
+    assert done.code == 0 and "columns left out: siblings" in done.err and db.get("7") == stored
 
 
 @pytest.mark.parametrize("engine", ["duckdb", "polars"])

@@ -64,7 +64,7 @@ def write_parquet(
 
 
 def read_parquet(stream: BinaryIO, options: ReadOptions) -> Entries:
-    """Yield the pairs of a file. Instead of lines, the rows are counted."""
+    """Yield the pairs of a file, numbered by rows. Raises CommandRefused."""
     pa, parquet = require("pyarrow", "arrow"), require("pyarrow.parquet", "arrow")
     with TemporaryFile() as copy:  # the description of the file is at its end
         shutil.copyfileobj(stream, copy, 1 << 20)
@@ -77,7 +77,7 @@ def read_parquet(stream: BinaryIO, options: ReadOptions) -> Entries:
                 page_checksum_verification=True,
                 coerce_int96_timestamp_unit="us",
             )
-            roles = _roles_of(file.schema_arrow.names, options)
+            roles = _roles_of(file.schema_arrow, options)
             omitted = [name for name in file.schema_arrow.names if name not in roles.values()]
             if omitted and not options.whole_rows:
                 yield Note(f"columns left out: {quoted_names(omitted)}")
@@ -88,16 +88,16 @@ def read_parquet(stream: BinaryIO, options: ReadOptions) -> Entries:
                     yield _pair_of(number, row, roles, options)
                 except ValueError as error:
                     yield BadLine.from_error(number, error)
-        except (pa.ArrowException, OSError, ValueError, OverflowError, KeyError) as error:
+        except (pa.ArrowException, OSError, ValueError, OverflowError, LookupError, TypeError) as error:
             raise CommandRefused(f"the Parquet file cannot be read: {error}", exit_code=REFUSED) from error
 
 
-def _roles_of(names: list[str], options: ReadOptions) -> dict[str, str]:
+def _roles_of(schema: Any, options: ReadOptions) -> dict[str, str]:
     """Return the columns with the key, the value, and as far as they exist the expiry, siblings and keyspace."""
-    by_lower = {name.lower(): name for name in names}
-    wanted = {"key": options.key_column or "key"} | (
-        {} if options.whole_rows else {"value": options.value_column or "value"}
-    )
+    names, by_lower = schema.names, {name.lower(): name for name in schema.names}
+    wanted = {"key": options.key_column or "key"}
+    if not options.whole_rows:
+        wanted["value"] = options.value_column or "value"
     roles = {role: name if name in names else by_lower.get(name.lower(), "") for role, name in wanted.items()}
     if not all(roles.values()) or len(set(names)) < len(names):
         what = f"the file needs the columns {' and '.join(wanted.values())}, each once; it has {quoted_names(names)}"
@@ -105,8 +105,8 @@ def _roles_of(names: list[str], options: ReadOptions) -> dict[str, str]:
     others = {lower: name for lower, name in by_lower.items() if name not in roles.values()}
     if expiry := next((name for lower, name in others.items() if lower in EXPIRY_NAMES), None):
         roles["expires"] = expiry
-    if not options.whole_rows and set(others) - {"keyspace"} == {"expires", "siblings"}:  # an export
-        roles |= others
+    if not options.whole_rows and "siblings" in names and "struct<value: " in str(schema.field("siblings").type):
+        roles |= {name: name for name in ("siblings", "keyspace") if name in names}  # an export
     return roles
 
 
@@ -138,18 +138,14 @@ def _pair_of(number: int, row: dict[str, Any], roles: dict[str, str], options: R
         Pair(number, key, _bytes(each["value"], "value"), expiry_from(name, _plain_time(each.get("expires"))))
         for each in cells.get("siblings") or [cells]
     )
-    return Pair(number, key, first.value, first.expires, tuple(others), cells.get("keyspace") or "")
+    return Pair(number, key, first.value, first.expires, tuple(others), str(cells.get("keyspace") or ""))
 
 
 def _plain_time(cell: Any) -> Any:
     """Return a time as text, so that one without a zone is refused."""
-    return (
-        f"{cell.total_seconds()}s"
-        if isinstance(cell, timedelta)
-        else cell.isoformat()
-        if isinstance(cell, datetime)
-        else cell
-    )
+    if isinstance(cell, timedelta):
+        return f"{cell.total_seconds()}s"
+    return cell.isoformat() if isinstance(cell, datetime) else cell
 
 
 def _bytes(cell: Any, name: str) -> bytes:

@@ -25,9 +25,8 @@ def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None)
     if hasattr(table, "to_delayed"):
         dask, portable = require("dask", "dask"), PortableSpace(space)
         space.info()  # the tasks get the addresses of all nodes
-        return sum(
-            dask.compute(*(dask.delayed(_write_part)(portable, part, key_column, ttl) for part in table.to_delayed()))
-        )
+        tasks = [dask.delayed(_write_part)(portable, part, key_column, ttl) for part in table.to_delayed()]
+        return sum(dask.compute(*tasks))
     if hasattr(table, "reset_index"):  # pandas would add an index without a name as a column
         table = pa.Table.from_pandas(table, preserve_index=any(table.index.names))
     if not hasattr(table, "__arrow_c_stream__"):
@@ -55,11 +54,10 @@ def _value_function(kind: Any, schema: Any, key_column: str) -> Callable[[dict[s
     """Return the function from a row to its value. Raises InvalidRequest if a column would be lost."""
     if key_column not in schema.names or len(set(schema.names)) < len(schema):
         raise InvalidRequest(f"the table needs different column names, and {key_column!r}: it has {schema.names}")
-    fields = list(schema) if kind is Any else [column.field for column in columns_of(kind)]
-    names = [
-        field.name for field in fields if field.name in schema.names and (kind is not Any or field.name != key_column)
-    ]
-    if lost := [name for name in schema.names if name != key_column and name not in names]:
+    given = [field for field in schema if field.name != key_column]
+    fields = given if kind is Any else [column.field for column in columns_of(kind)]
+    names = [field.name for field in fields if field.name in schema.names]
+    if lost := [field.name for field in given if field.name not in names]:
         raise InvalidRequest(f"the codec has no field for the column {format_names(lost)}; nothing was written")
     is_whole = names == [VALUE] if kind is Any else fields_of(kind) is None
     if is_whole and not names:
@@ -71,7 +69,9 @@ def _value_function(kind: Any, schema: Any, key_column: str) -> Callable[[dict[s
         try:
             cells |= {name: codecs.json.decode(row[name].encode()) for name in texts if isinstance(row[name], str)}
             value = cells[VALUE] if is_whole else cells
-            return value.encode() if kind is bytes and isinstance(value, str) else msgspec.convert(value, kind)
+            if kind is bytes and isinstance(value, str):
+                return value.encode()
+            return msgspec.convert(value, kind, builtin_types=(bytes,))  # otherwise text would be taken as base64
         except ValueError as error:
             raise CodecError(f"the row with key {row[key_column]!r} does not fit the codec: {error}") from None
 

@@ -79,6 +79,16 @@ def test_a_replica_that_lags_does_not_serve_the_snapshot(served_by):
         assert content(reader, plan_of(reader)) == OLD and behind not in served_by
 
 
+def test_a_snapshot_outlasts_the_hand_over_of_its_partition():
+    with SimCluster(partitions=1) as cluster:
+        db = cluster.client()
+        db.put_many(OLD)
+        plan, other = plan_of(db), follower_of(db)
+        db.put_many(dict.fromkeys(OLD, b"new"))
+        db.hand_over(db.partitions()[0].group, other)
+        assert content(db, plan) == OLD
+
+
 def test_the_instant_includes_the_writes_of_all_leaders_whatever_their_clocks_are():
     with SimCluster(partitions=4) as cluster:
         cluster.inject(ClockJump("n2", 150))
