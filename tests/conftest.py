@@ -1,7 +1,9 @@
 """Shared by all tests: the scheduling of real clusters, the settings of hypothesis, broken rules, the summary."""
 
 import gc
+import logging
 import os
+from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
@@ -46,6 +48,16 @@ def pytest_collection_finish(session: pytest.Session) -> None:
         stack = ExitStack()
         stack.enter_context(RULES[name].broken())
         session.config.add_cleanup(stack.close)
+
+
+@pytest.fixture(autouse=True)
+def default_logging() -> Iterator[None]:
+    """Undo `set_up_logs`, which would hide the records of all later tests from `caplog`."""
+    yield
+    logger = logging.getLogger("kvstore")
+    logger.handlers.clear()
+    logger.setLevel(logging.NOTSET)
+    logger.propagate = True
 
 
 @pytest.fixture

@@ -20,8 +20,7 @@ def node(up: dict[str, bool], leads: list[bool]) -> Node:
 
 
 @pytest.fixture(autouse=True)
-def received(caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(logging.getLogger("kvstore"), "propagate", True)
+def received(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "kvstore.server.cluster")
 
 

@@ -144,11 +144,8 @@ async def test_the_status_document(tmp_path: Path) -> None:
         assert (await fetch(cluster, "n1", "/"))[1].startswith("kvstore node n1: ")
 
 
-async def test_a_client_that_does_not_use_http_is_not_logged(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_client_that_does_not_use_http_is_not_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async with running_cluster(tmp_path, 1) as cluster:
-        monkeypatch.setattr(logging.getLogger("kvstore"), "propagate", True)
         listen = cluster.config("n1").listen
         assert listen is not None
         host, port = listen.http.split(":")

@@ -29,9 +29,16 @@ from tests.client.fake_leaderless import FakeLeaderlessCluster
 from tests.client.real_node import served
 from tests.conventions import sync_client
 
+EARLIER_THREADS: set[threading.Thread] = set()
+
+
+@pytest.fixture(autouse=True)
+def ignore_threads_of_other_tests() -> None:
+    EARLIER_THREADS.update(threading.enumerate())
+
 
 def client_threads() -> list[threading.Thread]:
-    return [thread for thread in threading.enumerate() if thread.name == "kvstore-client"]
+    return [thread for thread in set(threading.enumerate()) - EARLIER_THREADS if thread.name == "kvstore-client"]
 
 
 @pytest.fixture
@@ -298,7 +305,8 @@ def test_sync_and_async_clients_have_the_same_methods(asynchronous: type, synchr
     # What the synchronous face is made from.
     inner = sync_client.INTERNAL
     attributes = {"failed", "versions"}  # of an AsyncBatch: they are there when it is made
-    assert set(public(asynchronous)) - inner == set(public(synchronous)) - {"mapping"} - attributes
+    blocking = {"mapping", "to_arrow", "write_arrow"}
+    assert set(public(asynchronous)) - inner == set(public(synchronous)) - blocking - attributes
 
 
 @pytest.mark.parametrize(("asynchronous", "synchronous"), PAIRS)

@@ -1,7 +1,6 @@
 """The HTTP port of a cluster with TLS and users."""
 
 import asyncio
-import logging
 import os
 import ssl
 from base64 import b64encode
@@ -169,8 +168,7 @@ async def test_idle_connections_without_a_login_give_way_to_users(api, monkeypat
     writer.close()
 
 
-async def test_administration_is_audited_with_user_and_address(api, monkeypatch, caplog):
-    monkeypatch.setattr(logging.getLogger("kvstore"), "propagate", True)
+async def test_administration_is_audited_with_user_and_address(api, caplog):
     assert (await api.put("audited", json={"partitions": 1}, headers=basic("root"))).status == 201
     (line,) = (line for line in caplog.messages if "user=root" in line)
     assert "audited" in line and "127.0.0.1:" in line and PASSWORD not in caplog.text

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import logging
 import os
 
 import pytest
@@ -122,7 +121,6 @@ async def test_problems_say_whether_a_write_may_have_happened(
 
 
 async def test_a_bug_is_logged_and_its_write_is_indefinite(api, monkeypatch, caplog):
-    monkeypatch.setattr(logging.getLogger("kvstore"), "propagate", True)
     monkeypatch.setattr(AsyncSpace, "put", lambda *arguments, **named: 1 / 0)
     answer = await api.put("default/keys/k")
     assert (answer.status, answer.json["maybe_applied"]) == (500, True)
