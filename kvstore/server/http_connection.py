@@ -120,13 +120,13 @@ class HttpConnection:
         """Answer the next request. Return whether the connection stays open."""
         self._parser = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
         try:
-            request = await self._read_request()
-        except HttpError as error:
-            await self._send(error_response(error), has_body=True)
-            return False
-        if request is None:
-            return False
-        try:
+            try:
+                request = await self._read_request()
+            except HttpError as error:
+                await self._send(error_response(error), has_body=True)
+                return False
+            if request is None:
+                return False
             self.is_busy = True
             await self._send(await respond(request), has_body=request.method != "HEAD")
         finally:

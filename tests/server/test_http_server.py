@@ -197,4 +197,5 @@ async def test_connections_carry_several_requests_and_end_at_bodies_and_long_hea
         assert await raw(cluster, b"GET /" + b"a" * 100_000) == b""
         assert await raw(cluster, b"\n" * 100_000 + b"GET / HTTP/1.0\n\n") == b""
         assert await raw(cluster, b"GET / HTTP/1.1\r\n" + b"a: b\r\n" * 10_000) == b""
+        assert cluster.listeners["n1"]._http._limits.free_bytes == cluster.one.config.limits.queue_bytes_max
         assert (await fetch(cluster, "n1", "/healthz"))[0] == 200
