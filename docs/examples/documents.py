@@ -1,7 +1,4 @@
-"""The photo service as documents with secondary indexes, while two versions of its program write them.
-
-python docs/examples/documents.py [--photos N] [--url URL]
-"""
+"""The photo service as documents with secondary indexes, while two versions of its program write them."""
 
 import asyncio
 from collections.abc import Coroutine, Iterable
@@ -82,6 +79,8 @@ async def add_tags(db: Keyspace, model: dict[bytes, TaggedPhoto], data: photos.D
         await tagged.find(tags="cat")
     except kvstore.errors.InvalidRequest:
         print('  find(tags="cat") is refused: the field has no index yet.')
+    else:
+        raise click.ClickException("find answered without an index")
 
 
 async def change_in_version_1(tx: kvstore.AsyncTransaction[bytes], key: bytes, owner: int | None) -> None:
@@ -146,12 +145,15 @@ async def run(client: kvstore.AsyncClient, data: photos.DataSet) -> None:
 
 
 @click.command(help=__doc__)
-@click.option("--photos", "photo_count", type=click.IntRange(min=1), default=3_000, help="Number of photos.")
+@click.option("--photos", "photo_count", type=click.IntRange(min=1), default=3_000, show_default=True)
 @click.option("--url", help="Use a temporary keyspace of this cluster, instead of starting three nodes.")
 def main(photo_count: int, url: str | None) -> None:
     with ExitStack() as stack:
         url = url or stack.enter_context(LocalCluster(3)).url
-        asyncio.run(run(kvstore.AsyncClient(url, timeout=30), photos.DataSet(photo_count)))
+        try:
+            asyncio.run(run(kvstore.AsyncClient(url, timeout=30), photos.DataSet(photo_count)))
+        except kvstore.errors.KvError as error:
+            raise click.ClickException(f"{error.code}: {error}") from None
 
 
 if __name__ == "__main__":

@@ -3,16 +3,17 @@
 from hashlib import blake2b
 from typing import Any
 
-import msgspec.inspect
+from msgspec import NODEFAULT, Struct
+from msgspec.inspect import DataclassType, DictType, StructType, TypedDictType, type_info
 
 from kvstore.client.codecs import json
-from kvstore.core.errors import CodecError
+from kvstore.core.errors import CodecError, InvalidRequest
 
 DOCUMENTS, ENTRIES, CATALOG = b"doc/", b"index/", b"indexes"
 ENTRY_BYTES = len(ENTRIES) + 16 + 32  # with the id of the index and a term
 
 
-class Index(msgspec.Struct, forbid_unknown_fields=True):
+class Index(Struct, forbid_unknown_fields=True):
     """An index, as the catalog stores it. `default` is the value of documents that lack the field."""
 
     field: str
@@ -50,9 +51,12 @@ def stored_terms(data: bytes | None, field: str, default: Any) -> list[bytes]:
 
 def fields_of(kind: Any) -> dict[str, tuple[str, Any]]:
     """Return the stored name and the default of each field of a type. Without a constant default it is `[]`."""
+    info = type_info(kind)
+    if not isinstance(info, StructType | DataclassType | TypedDictType | DictType) or getattr(info, "array_like", 0):
+        raise InvalidRequest(f"documents are JSON objects of one type: use a struct, a dataclass or dict, not {kind}")
     return {
-        each.name: (each.encode_name, [] if each.default is msgspec.NODEFAULT else as_json(each.default))
-        for each in getattr(msgspec.inspect.type_info(kind), "fields", ())
+        each.name: (each.encode_name, [] if each.default is NODEFAULT else as_json(each.default))
+        for each in getattr(info, "fields", ())
     }
 
 
@@ -65,15 +69,9 @@ def keep_unknown(stored: Any, known: Any, new: Any) -> Any:
     if all(isinstance(each, dict) for each in (stored, known, new)):
         unknown = {name: value for name, value in stored.items() if name not in known and name not in new}
         return {name: keep_unknown(stored.get(name), known.get(name), new[name]) for name in new} | unknown
-    if all(isinstance(each, list) for each in (stored, known, new)) and _has_unknown(stored, known):
-        if json.encode(new[: len(known)]) != json.encode(known):  # elements have no identity
+    if all(isinstance(each, list) for each in (stored, known, new)):
+        complete = [*map(keep_unknown, stored, known, known), *stored[len(known) :], *known[len(stored) :]]
+        if complete != known and json.encode(new[: len(known)]) != json.encode(known):  # elements have no identity
             raise CodecError("a changed list has fields that this type lacks; nothing was written: use the newer type")
-        return stored + new[len(known) :]
+        return new if complete == known else stored + new[len(known) :]
     return new
-
-
-def _has_unknown(stored: Any, known: Any) -> bool:
-    if isinstance(stored, list) and isinstance(known, list):
-        return len(stored) > len(known) or any(map(_has_unknown, stored, known))
-    are_objects = isinstance(stored, dict) and isinstance(known, dict)
-    return are_objects and any(name not in known or _has_unknown(stored[name], known[name]) for name in stored)

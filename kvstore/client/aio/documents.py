@@ -12,14 +12,15 @@ from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.document_format import CATALOG, DOCUMENTS, Index, as_json, stored_terms, terms_of
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Ttl
-from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest, KeyTooLarge, TransactionError
-from kvstore.core.limits import KEY_BYTES_MAX, TTL_MS_MAX
+from kvstore.core.commands import EDITS_LEVEL, Command, Kind
+from kvstore.core.errors import DuplicateValue, InvalidRequest, KeyTooLarge, TransactionError
+from kvstore.core.limits import KEY_BYTES_MAX
 
 V = TypeVar("V")
 T = TypeVar("T")
 Tx = AsyncTransactionSpace[bytes]
 STEP_KEYS = 200
-EXPIRY_MARGIN_MS = 60_000  # entries outlive their document, because each partition expires values by itself
+EXPIRY_MARGIN_MS = 120_000  # entries outlive their document: its ttl starts at the commit, and clocks differ
 _WRITE_LOCKS: WeakKeyDictionary[object, Lock] = WeakKeyDictionary()  # by transaction: writes must see earlier entries
 
 
@@ -42,15 +43,14 @@ class AsyncDocuments(Generic[V]):
         name, data = encode_key(key), self._codec.encode(document)
         if len(name) > (limit := KEY_BYTES_MAX - len(self._space._prefix) - form.ENTRY_BYTES):
             raise KeyTooLarge(f"the key of a document has at most {limit} bytes here, not {len(name)}", key=name)
-        if not isinstance(as_json(self._codec.decode(data)), dict):
-            raise CodecError(f"a document must be a JSON object, got {type(document).__name__}")
+        self._codec.decode(data)  # encoding does not check the types of fields
         await self._write(name, data, ttl)
 
     async def delete(self, key: Key) -> bool:
         """Delete a document and its index entries. Returns whether it existed."""
         return await self._write(encode_key(key), None, None)
 
-    async def find(self, **fields: Any) -> dict[bytes, V]:
+    async def find(self, /, **fields: Any) -> dict[bytes, V]:
         """Return the documents that have all these values, by key, as of one instant. One field needs an index."""
         if any(isinstance(as_json(value), list | dict) for value in fields.values()):
             raise InvalidRequest("find compares single values, not lists or objects: pass one element of a list")
@@ -106,6 +106,8 @@ class AsyncDocuments(Generic[V]):
         if data is not None and old is not None:
             known, decode = as_json(self._codec.decode(old)), codecs.json.decode
             data = codecs.json.encode(form.keep_unknown(decode(old), known, decode(data)))
+        if ttl is None:  # the entries follow the default that this client knows, so the document must do so, too
+            ttl = (await tx._route(tx._deadline(None))).info.ttl_ms / 1000 or None
         await (tx.delete(DOCUMENTS + key) if data is None else tx.put(DOCUMENTS + key, data, ttl=ttl))
         for index in catalog.values():
             await _add_entries(tx, index, key)
@@ -142,21 +144,19 @@ async def _backfill(tx: Tx, index: Index, key: bytes) -> None:
 async def _add_entries(tx: Tx, index: Index, key: bytes) -> None:
     if (row := await tx.read_stored(DOCUMENTS + key, for_update=True)) is None:
         return
-    deadline = tx._deadline(None)
-    now_ms = row.expires and await tx._attempt.now_ms(await tx._route(deadline), tx._stored_key(CATALOG), deadline)
     for term in stored_terms(row.value, index.field, index.default):
         holder = await tx.get_for_update(index.entry(term), key) if index.is_unique(term) else key
         other = None if holder == key else await tx.get_for_update(DOCUMENTS + holder)
         if term in stored_terms(other, index.field, index.default):
             raise DuplicateValue(f"{key!r} has the {index.field!r} of {holder!r}, which must be unique", key=holder)
-        await _put(tx, index.entry(term, key), key, row.expires and max(0, row.expires - now_ms) + EXPIRY_MARGIN_MS)
+        await _put(tx, index.entry(term, key), key, row.expires and row.expires + EXPIRY_MARGIN_MS)
 
 
-async def _put(tx: Tx, key: bytes, value: bytes, ttl_ms: int) -> None:
-    """Write a value. With a `ttl_ms` of 0 it never expires, whatever the default of the keyspace."""
-    await tx.put(key, value, ttl=min(ttl_ms, TTL_MS_MAX) / 1000 or None)
-    if not ttl_ms and (await tx._route(tx._deadline(None))).info.ttl_ms:
-        await tx.persist(key)
+async def _put(tx: Tx, key: bytes, value: bytes, expires: int) -> None:
+    """Write a value that expires at this time (0: never), also if the keyspace has just got a default ttl."""
+    route, key = await tx._route(until := tx._deadline(None)), tx._stored_key(key)
+    kind = Kind.PUT_UNTIL if expires or tx._runtime.cluster_map.level >= EDITS_LEVEL else Kind.PUT
+    await tx._attempt.write(route, Command(0, kind, key, tx._encode_checked(value, key, route), ttl_ms=expires), until)
 
 
 async def _find(tx: Tx, wanted: list[tuple[bytes, str, Any]]) -> list[tuple[bytes, bytes]]:

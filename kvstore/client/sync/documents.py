@@ -27,7 +27,7 @@ class Documents(Handle, Generic[V]):
         """Delete a document and its index entries. Returns whether it existed."""
         return self._thread.run(self._inner.delete(key))
 
-    def find(self, **fields: Any) -> dict[bytes, V]:
+    def find(self, /, **fields: Any) -> dict[bytes, V]:
         """Return the documents that have all these values, by key, as of one instant. One field needs an index."""
         return self._thread.run(self._inner.find(**fields))
 

@@ -205,7 +205,7 @@ def test_entries_expire_after_their_document(cluster, db, users):
     users.create_index("tags")
     expires = db.read("u/doc/1").expires
     later = [(each.expires - expires).total_seconds() for each in db.scan_records("u/index/") if each.value == b"1"]
-    assert len(later) == 3 and all(59 < seconds < 61 for seconds in later)
+    assert len(later) == 3 and all(119 < seconds < 121 for seconds in later)
     assert all(each.expires is None for each in db.scan_records("u/index/") if each.value == b"2")
     cluster.sleep(3)
     assert list(users.find(city="Oslo")) == [b"2"]
@@ -219,7 +219,30 @@ def test_the_default_ttl_of_a_keyspace_applies_to_documents_but_not_to_the_catal
     db.documents("u/", User).put("1", User("Ada"))
     assert db.read("u/indexes").expires is None
     (entry,) = db.scan_records("u/index/")
-    assert (entry.expires - db.read("u/doc/1").expires).total_seconds() > 59
+    assert (entry.expires - db.read("u/doc/1").expires).total_seconds() > 119
+
+
+@pytest.mark.parametrize(("before", "after"), [(None, 2), (2, 0)])
+def test_entries_outlive_documents_although_the_client_has_an_old_default_ttl(cluster, before, after):
+    client, name = cluster.async_client(), f"altered{after}"
+    stale = cluster.run(client.create_keyspace(name, ttl=before, partitions=1))
+    cluster.run(client.alter_keyspace(name, ttl=after))
+    db = client.keyspace(name)
+    route = client._runtime.cluster_map.route(name)
+    route.info = stale
+    cluster.run(db.documents("u/", User).create_index("name"))
+    cluster.run(db.documents("u/", User).put("1", User("Ada")))
+    assert route.info is stale
+    document, entry, catalog = cluster.client().keyspace(name).scan_records()
+    assert catalog.expires is None and document.expires is not None
+    assert entry.expires is None or (entry.expires - document.expires).total_seconds() > 119
+
+
+def test_a_field_may_have_any_name(db):
+    links = db.documents("u/", dict)
+    links.create_index("self")
+    links.put("1", {"self": "/1"})
+    assert links.find(self="/1") == {b"1": {"self": "/1"}}
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
@@ -246,7 +269,8 @@ def test_mistakes_are_refused(db, users):
         (errors.InvalidRequest, "as_of", lambda: db.with_options(as_of="1s").documents("u/", User)),
         (errors.KeyTooLarge, "at most 4", lambda: db.documents("v/", User).put("k" * 430, User("Ada"))),
         (errors.CodecError, "str", lambda: users.put("1", User(5))),
-        (errors.CodecError, "JSON object", lambda: db.documents("u/", list).put("1", [1])),
+        (errors.InvalidRequest, "JSON objects", lambda: db.documents("u/", list)),
+        (errors.InvalidRequest, "one type", lambda: db.documents("u/", User | None)),
     ]:
         with pytest.raises(error, match=message):
             call()

@@ -62,6 +62,11 @@ def test_unknown_fields_are_kept_at_every_depth_and_known_ones_can_be_removed():
     }
 
 
+def test_unknown_fields_in_inner_lists_and_in_short_arrays_are_kept():
+    assert keep_unknown([[{"a": 1, "b": 2}]], [[{"a": 1}]], [[{"a": 1}], []]) == [[{"a": 1, "b": 2}], []]
+    assert keep_unknown([1, 2], [1], [1]) == [1, 2] and keep_unknown([1], [1, 0], [3, 4]) == [3, 4]
+
+
 def test_a_list_is_changed_only_if_no_unknown_field_is_lost():
     assert rewritten({"visits": [{"city": "Rome"}]}, Old(visits=[Place("Lima")])) == {"visits": [{"city": "Lima"}]}
     with pytest.raises(CodecError, match="newer type"):
