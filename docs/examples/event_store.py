@@ -239,7 +239,8 @@ class EventStore(Generic[E]):
     async def erase(self, person: int) -> None:
         """Destroy the encryption key, and delete what it has encrypted. After an error, call it again."""
         with suppress(Erased):
-            if not await self._commit(person, 1):  # also shows that this folder has the right key
+            first = await self._commit(person, 1)  # also shows that this folder has the right key
+            if not first and not await self.db.exists(f"erased/{person:d}"):  # a restored folder has the key again
                 raise InvalidRequest(f"person {person} has no events in this keyspace; nothing was erased")
         await self.db.put(f"erased/{person:d}", b"")  # without this right, the key stays
         self.keys.destroy(person)

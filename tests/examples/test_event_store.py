@@ -152,6 +152,15 @@ async def test_erasure_overwrites_the_key_and_deletes_the_rows_of_one_person(sto
         await append(store, 1, 0)
 
 
+async def test_a_key_that_a_restored_folder_has_again_is_destroyed_again(store):
+    file = store.keys.folder / "1.key"
+    copy = file.read_bytes()
+    await store.erase(1)
+    file.write_bytes(copy)
+    await store.erase(1)
+    assert file.read_bytes() == event_store.DESTROYED
+
+
 async def test_a_process_that_ends_during_an_erasure_leaves_nothing_readable(store):
     await store.catch_up(Account)
     store.keys.destroy(1)
