@@ -86,10 +86,10 @@ class SpeedView:
 
     def __init__(self, code: int, partitions: int, checkpoint: Checkpoint, open_windows: Windows) -> None:
         self.code, self.partitions, self.checkpoint = code, partitions, checkpoint
-        self._open: dict[int, set[TagEvent]] = {}
-        self._changed: set[int] = set()
-        for event in events_of(open_windows):  # count again: another version of the code may have stored them
-            self._add(event)
+        self._open = {window: events_of({window: row}) for window, row in open_windows.items()}
+        self._changed = {  # windows that another version of the code has stored are counted again
+            window for window, row in open_windows.items() if any(value.code != code for value in row.values())
+        }
 
     def step(self, change: Event[bytes]) -> None:
         state = self.checkpoint
@@ -111,15 +111,12 @@ class SpeedView:
         if event.seconds < state.closed:
             state.late += 1
             return
-        self._add(event)
+        self._open.setdefault(window_of(event.seconds), set()).add(event)  # a set: events may be delivered twice
+        self._changed.add(window_of(event.seconds))
         seconds = min(event.seconds, change.version.wall // 1000)  # a wrong clock must not close future windows
         state.newest = max(state.newest, seconds)
         if change.kind is not EventKind.SNAPSHOT:
             state.clocks[change.version.group] = max(state.clocks.get(change.version.group, 0), seconds)
-
-    def _add(self, event: TagEvent) -> None:
-        self._open.setdefault(window_of(event.seconds), set()).add(event)  # a set: events may be delivered twice
-        self._changed.add(window_of(event.seconds))
 
     def pop_changes(self) -> Windows:
         """Return the windows to store with the checkpoint, and free the closed ones."""

@@ -116,6 +116,14 @@ def test_a_new_version_of_the_code_counts_the_open_windows_again():
     }
 
 
+def test_a_restart_writes_only_the_windows_that_change():
+    """After a long snapshot, one transaction could not hold all open windows."""
+    old = view_after(*(change(TagEvent(seconds, 1, "cat"), scanned=b"") for seconds in (1, 61)))
+    view = layers.SpeedView(2, 1, old.checkpoint, old.pop_changes())
+    view.step(change(TagEvent(62, 2, "cat")))
+    assert counts(view.pop_changes()) == {(60, "cat"): 2}
+
+
 @pytest.mark.parametrize("key", [b"other", b"1/1/cat", b"0000000001/01/cat", b"0000000001/1/", b"0000000001/1/\xff"])
 def test_other_keys_are_reported_and_not_counted(key):
     view = view_after(Event(EventKind.PUT, key, b"", Version(1, 0, 1)))
