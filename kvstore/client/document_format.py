@@ -11,6 +11,7 @@ from kvstore.core.errors import CodecError, InvalidRequest
 
 DOCUMENTS, ENTRIES, CATALOG = b"doc/", b"index/", b"indexes"
 ENTRY_BYTES = len(ENTRIES) + 16 + 32  # with the id of the index and a term
+OBJECT_TYPES = StructType, DataclassType, TypedDictType, DictType
 
 
 class Index(Struct, forbid_unknown_fields=True):
@@ -52,7 +53,7 @@ def stored_terms(data: bytes | None, field: str, default: Any) -> list[bytes]:
 def fields_of(kind: Any) -> dict[str, tuple[str, Any]]:
     """Return the stored name and the default of each field of a type. Without a constant default it is `[]`."""
     info = type_info(kind)
-    if not isinstance(info, StructType | DataclassType | TypedDictType | DictType) or getattr(info, "array_like", 0):
+    if not isinstance(info, OBJECT_TYPES) or getattr(info, "array_like", False):
         raise InvalidRequest(f"documents are JSON objects of one type: use a struct, a dataclass or dict, not {kind}")
     return {
         each.name: (each.encode_name, [] if each.default is NODEFAULT else as_json(each.default))
