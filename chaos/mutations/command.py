@@ -24,8 +24,11 @@ from chaos.simulation.run import config_of, run_seed
 _INCONCLUSIVE = re.compile(r"[\w ]+: (TypeError|AttributeError|MemoryError): ")
 """The patch no longer fits the code, or the run has reached the memory limit. That shows nothing about the rule."""
 _FAILED_TEST = re.compile(r"^FAILED ([^\s\[]+).*? - (.*)", re.MULTILINE)
+_SKIPPED_TEST = re.compile(r"^SKIPPED .*?: (could not import '.+?')", re.MULTILINE)
 MEMORY_BYTES_MAX = 4 << 30
 """A broken rule can make a run grow without end."""
+NOT_RUN = "not run"
+"""Begins the message of a detection whose test lacks an engine."""
 UNSPECIFIC_CHECKS = ("no node crashes", "progress", "convergence")
 """Checks that do not name the broken rule. In the table, any other check may replace them."""
 
@@ -55,7 +58,7 @@ def detect(name: str, seeds: Iterable[int], seconds: int, check: str = "") -> De
 
 def detect_by_tests(name: str, tests: Sequence[str]) -> Detection:
     """Run these tests with the rule broken, until one fails."""
-    command = [sys.executable, "-m", "pytest", "-x", "-rf", "--tb=no", "-m", "not cluster", "--broken", name, *tests]
+    command = [sys.executable, "-m", "pytest", "-x", "-rfs", "--tb=no", "-m", "not cluster", "--broken", name, *tests]
     with limit_memory(MEMORY_BYTES_MAX):
         output = subprocess.run(
             command,
@@ -66,6 +69,8 @@ def detect_by_tests(name: str, tests: Sequence[str]) -> Detection:
             check=False,
         ).stdout
     failed = _FAILED_TEST.search(output)
+    if failed is None and (skipped := _SKIPPED_TEST.search(output)):
+        return Detection(name, None, "", f"{NOT_RUN}: {skipped[1]}; install the extra `examples`")
     if failed is None or _INCONCLUSIVE.match(f"test: {failed[2]}"):
         return Detection(name, None, "", output[-1_000:])
     return Detection(name, None, failed[1], failed[2])
@@ -191,6 +196,8 @@ def _passes(mode: str, seed: int, seconds: int) -> bool:
 
 
 def _format_detection(detection: Detection, expected: str) -> str:
+    if detection.message.startswith(NOT_RUN):
+        return f"{detection.name:28} {detection.message}"
     if detection.seed is None:
         return f"{detection.name:28} {f'detected by {detection.check}' if detection.check else 'not detected'}"
     line = f"{detection.name:28} detected by seed {detection.seed}, by: {detection.check}"
