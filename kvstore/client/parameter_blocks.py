@@ -1,11 +1,13 @@
 """Layout: how a numpy array of parameters is divided into blocks, each of which is one key with a vector."""
 
 from collections.abc import Iterator, Mapping
+from functools import partial
 from math import prod
 from typing import Annotated, Any, Final
 
 import msgspec
 
+from kvstore.client.arrow import require
 from kvstore.core.edits import AddVector
 from kvstore.core.errors import InvalidRequest, NotANumber, NumberOutOfRange
 from kvstore.core.vectors import LENGTH_MAX, WORKERS_MAX, Dtype, vector_of
@@ -16,14 +18,8 @@ Rows = Any
 """Positions on the first axis: a range, integers, or None for all."""
 AMOUNT_MAX: Final = 1e30
 """Less than half the spacing of the largest float32. So no sum overflows, and no block refuses a committed push."""
-
-
-def import_numpy() -> Any:
-    try:
-        import numpy
-    except ImportError:
-        raise InvalidRequest("parameters need numpy: pip install 'kvstore[examples]'") from None
-    return numpy
+_STORED: Final = {"float32": "<f4", "float64": "<f8"}
+import_numpy: Final = partial(require, "numpy", "examples")
 
 
 class Layout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -59,7 +55,7 @@ class Layout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         numpy, flat = import_numpy(), positions.ravel()
         found = numpy.zeros(len(flat), self.dtype)
         for block, places in self.by_block(flat):
-            numbers = numpy.frombuffer(vector_of(values[block], self.dtype, self.block).numbers, self._stored_dtype)
+            numbers = numpy.frombuffer(vector_of(values[block], self.dtype, self.block).numbers, _STORED[self.dtype])
             found[places] = numbers[flat[places] % self.block]
         return found.reshape(positions.shape)
 
@@ -74,18 +70,14 @@ class Layout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         sums = numpy.bincount(places, amounts.ravel().astype("float64"), len(flat))
         if (abs(sums) > AMOUNT_MAX).any():
             raise NumberOutOfRange(f"a push adds at most {AMOUNT_MAX:g} to a parameter; nothing was written")
-        flat, sums, edits = flat[sums != 0], sums[sums != 0].astype(self._stored_dtype), {}
+        flat, sums, edits = flat[sums != 0], sums[sums != 0], {}
         for block, places in self.by_block(flat):
-            numbers, indexes = sums[places], (flat[places] % self.block).astype("<u2")
+            numbers, indexes = sums[places].astype(_STORED[self.dtype]), (flat[places] % self.block).astype("<u2")
+            sparse = indexes.tobytes()
             if numbers.nbytes + indexes.nbytes >= self.block * numbers.itemsize:
-                numbers, indexes = numpy.bincount(indexes, numbers, self.block).astype(self._stored_dtype), None
-            sparse = None if indexes is None else indexes.tobytes()
+                numbers, sparse = numpy.bincount(indexes, numbers, self.block).astype(numbers.dtype), None
             edits[block] = AddVector(self.dtype, self.block, numbers.tobytes(), sparse, worker, push)
         return edits
-
-    @property
-    def _stored_dtype(self) -> Any:
-        return import_numpy().dtype(self.dtype).newbyteorder("<")
 
 
 def _array_of(given: Any, kinds: str, what: str) -> Array:

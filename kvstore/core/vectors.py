@@ -5,10 +5,11 @@
 Each sum is one correctly rounded addition, and the log orders them, so all replicas have the same bits.
 """
 
-import struct
+import sys
+from array import array
 from math import isfinite
-from operator import add
-from typing import Annotated, Final, Literal
+from operator import ge
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
@@ -47,34 +48,27 @@ def check_sizes(dtype: Dtype, length: int, numbers: bytes, indexes: bytes | None
     """Check that there is a number for each index, or else for each position. Raises InvalidRequest."""
     count = length if indexes is None else len(indexes) / 2
     if count % 1 or count > length or len(numbers) != count * NUMBER_BYTES[dtype]:
-        raise InvalidRequest(
-            f"a vector of {length} {dtype} takes a number for each position, or for each of up to {length} indexes of "
-            f"2 bytes; got {len(numbers)} bytes for {count:g} numbers; nothing was written"
-        )
+        wanted = f"a vector of {length} {dtype} takes a number for each position, or for each index of 2 bytes"
+        raise InvalidRequest(f"{wanted}; got {len(numbers)} bytes for {count:g} numbers; nothing was written")
 
 
 def sums_of(vector: Vector, numbers: bytes, indexes: bytes | None) -> bytes:
     """Return the numbers of a vector with these added. Raises NotANumber, NumberOutOfRange or InvalidRequest."""
-    code, size = _FORMATS[vector.dtype], NUMBER_BYTES[vector.dtype]
-    layout = struct.Struct(f"<{len(numbers) // size}{code}")
-    amounts = layout.unpack(numbers)
+    sums, amounts = (_swapped(array(_FORMATS[vector.dtype], data)) for data in (vector.numbers, numbers))
+    places = range(len(sums)) if indexes is None else _swapped(array("H", indexes))
     if not all(map(isfinite, amounts)):
         raise NotANumber("the vector to add has a NaN or an infinity; nothing was written")
-    old, offsets = vector.numbers, [size * each for (each,) in struct.iter_unpack("<H", indexes or b"")]
-    if indexes is not None:
-        if offsets != sorted(set(offsets)) or (offsets and offsets[-1] >= len(old)):
-            raise InvalidRequest(f"indexes must increase, and be below {len(old) // size}; nothing was written")
-        old = b"".join([old[at : at + size] for at in offsets])
-    sums = list(map(add, layout.unpack(old), amounts))
-    try:
-        new = layout.pack(*sums) if all(map(isfinite, sums)) else None
-    except OverflowError:
-        new = None
-    if new is None:
+    if indexes and any(map(ge, places, [*places[1:], len(sums)])):
+        raise InvalidRequest(f"indexes must increase, and be below {len(sums)}; nothing was written")
+    for place, amount in zip(places, amounts, strict=True):
+        sums[place] += amount
+    if not all(map(isfinite, sums if indexes is None else map(sums.__getitem__, places))):
         raise NumberOutOfRange(f"a sum would exceed the range of {vector.dtype}; nothing was written")
-    if indexes is None:
-        return new
-    changed = bytearray(vector.numbers)
-    for nth, at in enumerate(offsets):
-        changed[at : at + size] = new[nth * size : nth * size + size]
-    return bytes(changed)
+    return _swapped(sums).tobytes()
+
+
+def _swapped(items: "array[Any]") -> "array[Any]":
+    """Convert between little-endian and the byte order of the machine."""
+    if sys.byteorder == "big":
+        items.byteswap()
+    return items

@@ -106,6 +106,21 @@ def test_a_missing_field_of_a_typed_dict_is_null(db):
     space = db.space(codec=codecs.typed_json(TypedDict("Row", {"a": NotRequired[int]})))
     space.put("1", {})
     assert rows_of(space.to_arrow()) == [{"key": b"1", "a": None}]
+    assert space.write_arrow(space.to_arrow()) == 1 and space.get("1") == {}
+
+
+@pytest.mark.parametrize("zone", ["UTC", "Europe/Rome"])
+def test_times_in_nanoseconds_are_written(db, zone):
+    space = db.space(codec=codecs.typed_json(Photo))
+    space.write_arrow(pa.table({"key": [1], "size": [1], "at": pa.array([NOON], pa.timestamp("ns", zone))}))
+    assert space.get("1") == Photo(1, NOON)
+
+
+def test_what_is_no_table_is_refused(db):
+    pandas = pytest.importorskip("pandas")
+    for table in [[], pa.chunked_array([[1]]), pandas.Series([1]), pandas.DataFrame({"key": [1, "a"]})]:
+        with pytest.raises(errors.InvalidRequest, match="no Arrow table"):
+            db.write_arrow(table)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,6 @@ from decimal import Decimal
 import pytest
 
 import kvstore
-from kvstore.cli.file_formats import parquet
 from tests.cli.real_client import command_line_on
 
 pa, pq = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
@@ -32,7 +31,7 @@ def file_of(table, **options):
 
 
 def test_an_export_returns_with_expiry_siblings_and_types(db, line, tmp_path, monkeypatch):
-    monkeypatch.setattr(parquet, "GROUP_BYTES", 1000)
+    monkeypatch.setattr("kvstore.cli.file_formats.parquet.GROUP_BYTES", 1000)
     db.create_keyspace("carts", mode="leaderless")
     carts, path = db.keyspace("carts"), str(tmp_path / "all.parquet")
     db.put_many({b"\xff": b"\x00\xfe", "empty": b"", "a": b"1", "b": b"2"})
@@ -60,6 +59,18 @@ def test_exports_to_a_pipe_of_a_prefix_and_of_the_past(db, line):
         assert pq.read_table(io.BytesIO(out))["value"].to_pylist() == values
         assert line("import", "-", "--dry-run", stdin=gzip.compress(out)).code == 0
     assert "--to" in line("export", "--format", "parquet", is_terminal=True).err
+
+
+def test_the_name_of_a_compressed_file_chooses_the_format(line, tmp_path):
+    assert line("export", "--to", str(path := tmp_path / "all.Parquet.gz")).code == 0
+    assert gzip.decompress(path.read_bytes()).startswith(b"PAR1")
+
+
+def test_a_column_names_the_keyspace_as_in_csv(db, line):
+    db.create_keyspace("other", partitions=1)
+    table = {"keyspace": ["default", "other"], "key": ["a", "a"], "value": ["1", "2"]}
+    assert line("import", "-", stdin=file_of(table)).code == 0
+    assert (db.get("a"), db.keyspace("other").get("a")) == (b"1", b"2")
 
 
 def test_a_keyspace_without_history_is_exported_with_a_consistency(db, line, tmp_path):

@@ -28,29 +28,24 @@ from kvstore.cli.file_formats.pairs import (
 from kvstore.cli.formats import json_bytes
 from kvstore.client import codecs
 from kvstore.client.arrow import require
+from kvstore.client.arrow.columns import rows_of
 
+pa, pq = require("pyarrow", "arrow"), require("pyarrow.parquet", "arrow")
 GROUP_BYTES = 16 << 20
 """Approximate memory for the rows of one row group."""
 ROW_BYTES = 400
 BATCH_ROWS = 256
 
 
-def is_parquet(head: bytes, name: str) -> bool:
-    return head.startswith((b"PAR1\x15", b"PAR1\x19")) or name.lower().endswith(".parquet")
-
-
 def write_parquet(
     rows: Iterable[tuple[str | None, bytes, Sequence[tuple[bytes, datetime | None]]]], has_keyspaces: bool
 ) -> Iterator[bytes]:
     """Yield a file in chunks, from keyspaces, keys and their values. After an exception it has no valid end."""
-    pa, sink = require("pyarrow", "arrow"), io.BytesIO()
     value = [("value", pa.binary()), ("expires", pa.timestamp("ms", "UTC"))]
     first = [("keyspace", pa.string())] if has_keyspaces else []
     schema = pa.schema([*first, ("key", pa.binary()), *value, ("siblings", pa.list_(pa.struct(value)))])
-    group, size = [], 0
-    with require("pyarrow.parquet", "arrow").ParquetWriter(
-        sink, schema, compression="zstd", write_page_checksum=True
-    ) as writer:
+    sink, group, size = io.BytesIO(), [], 0
+    with pq.ParquetWriter(sink, schema, compression="zstd", write_page_checksum=True) as writer:
         for keyspace, key, values in rows:
             ends = {"siblings": values} if len(values) > 1 else {"value": values[0][0], "expires": values[0][1]}
             group.append({"keyspace": keyspace, "key": key, **ends})
@@ -65,12 +60,10 @@ def write_parquet(
 
 def read_parquet(stream: BinaryIO, options: ReadOptions) -> Entries:
     """Yield the pairs of a file, numbered by rows. Raises CommandRefused."""
-    pa, parquet = require("pyarrow", "arrow"), require("pyarrow.parquet", "arrow")
     with TemporaryFile() as copy:  # the description of the file is at its end
         shutil.copyfileobj(stream, copy, 1 << 20)
-        copy.flush()
         try:
-            file = parquet.ParquetFile(
+            file = pq.ParquetFile(
                 copy,
                 buffer_size=1 << 20,
                 pre_buffer=False,
@@ -82,8 +75,7 @@ def read_parquet(stream: BinaryIO, options: ReadOptions) -> Entries:
             if omitted and not options.whole_rows:
                 yield Note(f"columns left out: {quoted_names(omitted)}")
             batches = file.iter_batches(BATCH_ROWS, columns=None if options.whole_rows else list({*roles.values()}))
-            rows = (row for batch in batches for row in _rows_of(pa, batch))
-            for number, row in enumerate(rows, start=1):
+            for number, row in enumerate((row for batch in batches for row in rows_of(batch)), start=1):
                 try:
                     yield _pair_of(number, row, roles, options)
                 except ValueError as error:
@@ -102,30 +94,11 @@ def _roles_of(schema: Any, options: ReadOptions) -> dict[str, str]:
     if not all(roles.values()) or len(set(names)) < len(names):
         what = f"the file needs the columns {' and '.join(wanted.values())}, each once; it has {quoted_names(names)}"
         raise CommandRefused(what, "name them with --key-column, and --value-column or --whole-rows", exit_code=REFUSED)
-    others = {lower: name for lower, name in by_lower.items() if name not in roles.values()}
-    if expiry := next((name for lower, name in others.items() if lower in EXPIRY_NAMES), None):
-        roles["expires"] = expiry
-    if not options.whole_rows and "siblings" in names and "struct<value: " in str(schema.field("siblings").type):
-        roles |= {name: name for name in ("siblings", "keyspace") if name in names}  # an export
+    for lower, name in by_lower.items():
+        is_siblings = name == "siblings" and not options.whole_rows and "struct<value: " in str(schema.field(name).type)
+        if name not in roles.values() and (is_siblings or lower == "keyspace" or lower in EXPIRY_NAMES):
+            roles.setdefault("expires" if lower in EXPIRY_NAMES else lower, name)
     return roles
-
-
-def _rows_of(pa: Any, batch: Any) -> Any:
-    """Return the rows as dicts. Times with nanoseconds, which Python's types would lose, become text."""
-
-    def exact(field: Any) -> Any:
-        kind = field.type
-        if pa.types.is_struct(kind):
-            return field.with_type(pa.struct(map(exact, kind)))
-        if pa.types.is_map(kind):
-            return field.with_type(pa.map_(exact(kind.key_field), exact(kind.item_field)))
-        if hasattr(kind, "value_field"):
-            return field.with_type(pa.large_list(exact(kind.value_field)))
-        if getattr(kind, "unit", "") == "ns":
-            return field.with_type(pa.duration("us") if pa.types.is_duration(kind) else pa.string())
-        return field
-
-    return batch.cast(pa.schema(map(exact, batch.schema))).to_pylist(maps_as_pydicts="strict")
 
 
 def _pair_of(number: int, row: dict[str, Any], roles: dict[str, str], options: ReadOptions) -> Pair:
@@ -143,9 +116,7 @@ def _pair_of(number: int, row: dict[str, Any], roles: dict[str, str], options: R
 
 def _plain_time(cell: Any) -> Any:
     """Return a time as text, so that one without a zone is refused."""
-    if isinstance(cell, timedelta):
-        return f"{cell.total_seconds()}s"
-    return cell.isoformat() if isinstance(cell, datetime) else cell
+    return f"{cell.total_seconds()}s" if isinstance(cell, timedelta) else msgspec.to_builtins(cell)
 
 
 def _bytes(cell: Any, name: str) -> bytes:

@@ -4,7 +4,7 @@ import re
 from typing import BinaryIO
 
 from kvstore.cli.context import CommandRefused
-from kvstore.cli.file_formats import parquet, redis_commands, redis_dump, sqlite_pairs
+from kvstore.cli.file_formats import redis_commands, redis_dump, sqlite_pairs
 from kvstore.cli.file_formats.csv_pairs import read_csv
 from kvstore.cli.file_formats.json_pairs import REMARKS, read_json
 from kvstore.cli.file_formats.pairs import REFUSED, Entries, ReadOptions
@@ -34,8 +34,11 @@ def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entrie
     head, stream = decompressed(stream)
     if head.startswith(sqlite_pairs.MAGIC):
         return sqlite_pairs.read_sqlite(stream, options)
-    if options.format == "parquet" or (options.format is None and parquet.is_parquet(head, name)):
-        return parquet.read_parquet(stream, options)
+    is_parquet = head.startswith((b"PAR1\x15", b"PAR1\x19")) or name.lower().endswith(".parquet")
+    if options.format == "parquet" or (options.format is None and is_parquet):
+        from kvstore.cli.file_formats.parquet import read_parquet
+
+        return read_parquet(stream, options)
     if head.startswith(redis_dump.MAGICS):
         return read_dump(stream)
     if redis_commands.is_resp(head):

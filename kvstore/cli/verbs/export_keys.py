@@ -104,7 +104,7 @@ def _chunked(lines: Iterator[bytes]) -> Iterator[bytes]:
     yield b"".join(waiting)
 
 
-_CSV_FILE = re.compile(r"\.csv(\.gz|\.zst)?$", re.IGNORECASE)
+_EXTENSION = re.compile(r"\.(csv|parquet)(\.gz|\.zst)?$", re.IGNORECASE)
 _FILE_NAME = re.compile(r"\.(jsonl?|ndjson|csv|tsv|txt|dump|bak|gz|zst|parquet)$", re.IGNORECASE)
 
 
@@ -122,9 +122,8 @@ class ExportProgress:
 
 def export(context: Context, parsed: Parsed) -> CliResult:
     began, done, to = time.perf_counter(), ExportProgress(), parsed.text("to")
-    is_csv = context.settings.output == "csv" if to is None else _CSV_FILE.search(to)
-    is_parquet = to is not None and to.lower().endswith(".parquet")
-    form = parsed.text("format") or ("parquet" if is_parquet else "csv" if is_csv else "jsonl")
+    named = _EXTENSION.search(f".{context.settings.output}" if to is None else to)
+    form = parsed.text("format") or (named[1].lower() if named else "jsonl")
     if form == "parquet" and to is None and context.terminal.stdout_is_terminal:
         raise CommandRefused("Parquet is no text for a terminal", "write it to a file: export --to FILE.parquet")
     result = BytesResult(chunks=(), progress=done.__str__)

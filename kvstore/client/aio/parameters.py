@@ -20,18 +20,8 @@ from kvstore.client.aio.view import time_limit_of
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Acks, Options
 from kvstore.client.parameter_blocks import Array, Layout, Rows, import_numpy
-from kvstore.core import edits
+from kvstore.core import edits, errors
 from kvstore.core.commands import EDITS_LEVEL, edits_unavailable
-from kvstore.core.errors import (
-    ChangeIncomplete,
-    DeadlineExceeded,
-    InvalidRequest,
-    KvError,
-    LockLost,
-    PreconditionFailed,
-    ValueTooLarge,
-    WrongType,
-)
 from kvstore.core.vectors import NUMBER_BYTES, vector_of
 from kvstore.core.versions import Version
 
@@ -67,7 +57,7 @@ class AsyncParameters:
     async def worker(self, number: int, *, timeout: float | str | None = None) -> "AsyncWorker":
         """Start or restart a worker: complete its last push, and make an earlier holder of the number fail."""
         if type(number) is not int or not 0 <= number < self._layout.workers:
-            raise InvalidRequest(f"workers have the numbers 0 to {self._layout.workers - 1}, got {number!r}")
+            raise errors.InvalidRequest(f"workers have the numbers 0 to {self._layout.workers - 1}, got {number!r}")
         worker = AsyncWorker(self, number)
         with time_limit_of(self._space, timeout):
             await worker._take_over(timeout)
@@ -85,7 +75,7 @@ class AsyncParameters:
             pause = min(_POLL_S_MAX, max(_POLL_S_MIN, (clock() - began) / 8))
             if clock() + pause + _POLL_S_MAX >= deadline:
                 late = [number for number, each in enumerate(counts) if each < count]
-                raise DeadlineExceeded(f"workers {late} have not made push {count}: start them, or wait longer")
+                raise errors.DeadlineExceeded(f"workers {late} have not made push {count}: start them, or wait longer")
             await sleep(pause)
         return min(counts)
 
@@ -122,8 +112,8 @@ class AsyncWorker:
             await self._wait_for_slowest(timeout)
             try:
                 version = await self._space.put(self._key, commit, if_version=self._version, timeout=timeout)
-            except PreconditionFailed:
-                raise LockLost(
+            except errors.PreconditionFailed:
+                raise errors.LockLost(
                     f"worker {self._number} was started again, or its last push failed; nothing was written: stop, "
                     "or call `worker` again"
                 ) from None
@@ -137,8 +127,8 @@ class AsyncWorker:
             try:
                 push, changes = _PUSHES.decode(commit)
             except (msgspec.DecodeError, UnicodeError):
-                raise WrongType(f"the key {self._key} of these parameters holds no push") from None
-            with suppress(PreconditionFailed):
+                raise errors.WrongType(f"the key {self._key} of these parameters holds no push") from None
+            with suppress(errors.PreconditionFailed):
                 version = await self._space.put(
                     self._key, commit, if_absent=not last.exists, if_version=last.version, timeout=timeout
                 )
@@ -155,8 +145,8 @@ class AsyncWorker:
                 await self._parameters._wait_for("committed", push, timeout)
             await gather(*(space.edit(f"block/{block}", edit, timeout=timeout) for block, edit in changes.items()))
             await space.edit("added", count, timeout=timeout)
-        except KvError as error:
-            raise ChangeIncomplete(
+        except errors.KvError as error:
+            raise errors.ChangeIncomplete(
                 f"push {push} of worker {self._number} is committed; call `worker` again to complete it. It stopped at "
                 f"{error.code}: {error}"
             ) from error
@@ -174,21 +164,21 @@ async def open_parameters(view: "AsyncSpace[Any]", name: Key, **settings: Any) -
     try:
         layout = msgspec.convert(settings, Layout)
     except msgspec.ValidationError as error:
-        raise InvalidRequest(f"not valid for parameters: {error}") from None
+        raise errors.InvalidRequest(f"not valid for parameters: {error}") from None
     layout = msgspec.structs.replace(layout, block=min(layout.block, prod(layout.shape)))
     if view._options.snapshot is not None:
-        raise InvalidRequest("parameters have no snapshots: open them without as_of")
+        raise errors.InvalidRequest("parameters have no snapshots: open them without as_of")
     space = view._raw_space(Options(acks=Acks.MAJORITY, timeout_s=view._options.timeout_s))
     space, info, wanted = space.space(encode_key(name) + b"/"), await space.info(), msgspec.json.encode(layout)
     if info.is_leaderless or space._runtime.cluster_map.level < EDITS_LEVEL:
         raise edits_unavailable(info.mode)
     if info.ttl_ms:
-        raise InvalidRequest(f"keyspace {info.name!r} has a default ttl, so blocks would expire: use another one")
+        raise errors.InvalidRequest(f"keyspace {info.name!r} has a default ttl, so blocks would expire: use another")
     if (size := layout.block * NUMBER_BYTES[layout.dtype] + 9 * layout.workers + 32) > info.value_bytes_max:
-        raise ValueTooLarge(f"a block needs {size} bytes, the keyspace allows {info.value_bytes_max}: lower `block`")
+        raise errors.ValueTooLarge(f"a block has {size} bytes, the limit is {info.value_bytes_max}: lower `block`")
     while (stored := await space.get("layout")) is None:
-        with suppress(PreconditionFailed):
+        with suppress(errors.PreconditionFailed):
             await space.put("layout", wanted, if_absent=True)
     if stored != wanted:
-        raise WrongType(f"parameters {name!r} exist with {stored[:200]!r}, not {wanted!r}: use these, or another name")
+        raise errors.WrongType(f"parameters {name!r} exist with {stored[:200]!r}: use these settings, or another name")
     return AsyncParameters(space, layout)

@@ -10,12 +10,13 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
-import pyarrow as pa
 from msgspec import inspect
 
 from kvstore.client import codecs
+from kvstore.client.arrow import require
 from kvstore.core.errors import CodecError, InvalidRequest
 
+pa: Final = require("pyarrow", "arrow")
 VALUE: Final = "value"
 """The column of values that have no fields."""
 COLUMNS_MAX: Final = 1_000
@@ -128,6 +129,23 @@ def _with_zone(moment: datetime) -> datetime:
     return moment
 
 
+def rows_of(batch: Any) -> Any:
+    """Return the rows of a record batch as dicts. Times with nanoseconds, which Python's types lack, become text."""
+
+    def exact(field: Any) -> Any:
+        if "[ns" not in str(kind := field.type):
+            return field
+        if pa.types.is_struct(kind):
+            return field.with_type(pa.struct(map(exact, kind)))
+        if pa.types.is_map(kind):
+            return field.with_type(pa.map_(exact(kind.key_field), exact(kind.item_field)))
+        if hasattr(kind, "value_field"):
+            return field.with_type(pa.large_list(exact(kind.value_field)))
+        return field.with_type(pa.duration("us") if pa.types.is_duration(kind) else pa.string())
+
+    return batch.cast(pa.schema(map(exact, batch.schema))).to_pylist(maps_as_pydicts="strict")
+
+
 # ── values without a type ─────────────────────────────────────────────────────────────────────────────────────────────
 
 
@@ -139,10 +157,6 @@ def _kinds_of(cells: list[Any]) -> set[Any]:
     return kinds
 
 
-def _has_fields(value: Any) -> bool:
-    return type(value) is dict and all(type(name) is str for name in value)
-
-
 def infer(chunks: Iterable[list[Any]], chosen: Sequence[str] | None) -> Any:
     """Return the shape of values for `columns_of`. Raises InvalidRequest if they have too many fields."""
     whole: set[Any] = set()
@@ -150,7 +164,7 @@ def infer(chunks: Iterable[list[Any]], chosen: Sequence[str] | None) -> Any:
     has_fields = True
     for values in chunks:
         whole |= _kinds_of(values)
-        has_fields = has_fields and all(map(_has_fields, values))
+        has_fields = has_fields and all(type(value) is dict and set(map(type, value)) <= {str} for value in values)
         for name in dict.fromkeys(name for value in values for name in value) if has_fields else ():
             if chosen is None or name in chosen:
                 kinds.setdefault(name, set()).update(_kinds_of(_cells_of_field(name, values)))

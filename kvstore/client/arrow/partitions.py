@@ -11,7 +11,7 @@ from asyncio import gather
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.options import Options
@@ -20,6 +20,7 @@ from kvstore.client.rpc.read_requests import PageRow, ScanPageCall
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.rpc.session_state import SessionTracker
+from kvstore.client.sync.space import Space
 from kvstore.core.causality import encode_context
 from kvstore.core.errors import HistoryGone, InvalidRequest, UnknownKeyspace
 from kvstore.core.hybrid_clock import Stamp
@@ -27,11 +28,6 @@ from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.versions import Version
 from kvstore.v1 import kv_pb2 as pb
-
-if TYPE_CHECKING:
-    from kvstore.client.sync.space import Space
-
-WITHOUT_SNAPSHOT = "with snapshot=False, or --consistency on the command line, partitions are read as they are"
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +88,7 @@ async def plan_read(view: KeyspaceView[Any], prefix: str | bytes, snapshot: bool
     return ReadPlan(what, positions, Version(route.timeline, route.groups[0], Stamp(as_of)))
 
 
-def read_chunks(space: "Space[Any]", plan: ReadPlan) -> Iterator[tuple[ScanCursor, list[PageRow]]]:
+def read_chunks(space: Space[Any], plan: ReadPlan) -> Iterator[tuple[ScanCursor, list[PageRow]]]:
     """Yield the rows in the order of their keys. The next pages of all partitions are fetched meanwhile."""
     cursor = _PlanCursor(space._inner, plan, space._inner._options.changed(as_of=plan.instant))
     try:
@@ -103,7 +99,7 @@ def read_chunks(space: "Space[Any]", plan: ReadPlan) -> Iterator[tuple[ScanCurso
         space._thread.post(cursor.close)
 
 
-def read_records(space: "Space[bytes]", prefix: bytes, snapshot: bool | None) -> Iterator[Record[bytes]]:
+def read_records(space: Space[bytes], prefix: bytes, snapshot: bool | None) -> Iterator[Record[bytes]]:
     """Yield the records with a prefix, with all their siblings."""
     for cursor, rows in read_chunks(space, space._thread.run(plan_read(space._inner, prefix, snapshot))):
         yield from (space._inner._record(cursor.route, *row) for row in rows)
@@ -114,4 +110,5 @@ def _explained() -> Iterator[None]:
     try:
         yield
     except HistoryGone as error:
-        raise HistoryGone(f"{error}; {WITHOUT_SNAPSHOT}", **error.facts) from None
+        other_way = "with snapshot=False, or --consistency on the command line, partitions are read as they are"
+        raise HistoryGone(f"{error}; {other_way}", **error.facts) from None

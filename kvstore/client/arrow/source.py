@@ -45,7 +45,9 @@ class ArrowSource:
 
     def reader(self) -> Any:
         """Return a `pyarrow.RecordBatchReader`. It raises the errors of `scan`, and CodecError."""
-        return pa.RecordBatchReader.from_batches(self.schema, self._batches())
+        columns = [column for column in columns_of(self._shape) if column.field.name in self.schema.names]
+        chunks = _decoded(self._space.open(), self._plan, len(columns))
+        return pa.RecordBatchReader.from_batches(self.schema, (self._batch(columns, *chunk) for chunk in chunks))
 
     def __arrow_c_schema__(self) -> Any:
         return self.schema.__arrow_c_schema__()
@@ -65,31 +67,19 @@ class ArrowSource:
     def __repr__(self) -> str:
         return f"<ArrowSource columns={self.schema.names} partitions={len(self._plan.positions)} as_of={self.instant}>"
 
-    def _batches(self) -> Iterator[Any]:
-        names = self.schema.names
-        columns = [column for column in columns_of(self._shape) if column.field.name in names]
-        for keys, values in _decoded(self._space.open(), self._plan, len(columns)):
-            try:
-                arrays = self._arrays(columns, values)
-            except CodecError:
-                for key, value in zip(keys, values, strict=True):
-                    try:
-                        self._arrays(columns, [value])
-                    except CodecError as error:
-                        raise _at_key(key, error) from None
-                raise
-            arrays[self._key_column] = pa.array(keys, pa.binary())
-            yield pa.record_batch([arrays[name] for name in names], schema=self.schema)
-
-    def _arrays(self, columns: list[Column], values: list[Any]) -> dict[str, Any]:
-        check_fields(self._shape, values)
-        arrays = {}
-        for field, cells_of in columns:
-            try:
+    def _batch(self, columns: list[Column], keys: list[bytes], values: list[Any]) -> Any:
+        arrays, place = {self._key_column: pa.array(keys, pa.binary())}, ""
+        try:
+            check_fields(self._shape, values)
+            for field, cells_of in columns:
+                place = f"column {field.name!r} of type {field.type}: "
                 arrays[field.name] = pa.array(cells_of(values), field.type)
-            except (ValueError, TypeError, OverflowError) as error:
-                raise CodecError(f"column {field.name!r} of type {field.type}: {error}") from None
-        return arrays
+        except (ValueError, TypeError, OverflowError) as error:
+            if len(keys) > 1:  # find the key
+                for key, value in zip(keys, values, strict=True):
+                    self._batch(columns, [key], [value])
+            raise _at_key(keys[0], f"{place}{error}") from None
+        return pa.record_batch([arrays[name] for name in self.schema.names], schema=self.schema)
 
 
 def _decoded(space: Space[Any], plan: ReadPlan, width: int) -> Iterator[tuple[list[bytes], list[Any]]]:
@@ -106,7 +96,7 @@ def _decoded(space: Space[Any], plan: ReadPlan, width: int) -> Iterator[tuple[li
             yield keys, values
 
 
-def _at_key(key: bytes, error: CodecError) -> CodecError:
+def _at_key(key: bytes, error: object) -> CodecError:
     return CodecError(f"the value of key {key!r} cannot be read: {error}", key=key)
 
 
