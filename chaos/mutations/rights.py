@@ -94,6 +94,11 @@ RULES = (
         replace_with(sync_rules, "_check_commit", do_nothing),
     ),
     Rule(
+        "offline-actors-need-proofs",
+        "An offline leader whose user has only a prefix writes only as an actor whose proof it has.",
+        replace_with(sync_rules, "_check_actor", do_nothing),
+    ),
+    Rule(
         "offline-ids-have-a-user",
         "The writes of an offline leader with a prefix cannot have the operation ids of another user.",
         replace_with(sync_rules, "commit_with_ids_of", lambda user, data: data),

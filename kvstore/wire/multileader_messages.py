@@ -34,12 +34,12 @@ MESSAGE_BYTES = 1 << 20
 
 
 def _put_commits(addressed: pb.Addressed, message: Commits) -> None:
-    addressed.commits.id = message.id
+    addressed.commits.id, addressed.commits.proof = message.id, message.proof
     addressed.commits.commits.extend(message.commits)
 
 
 def _commits_of(it: pb.Commits) -> Commits:
-    return Commits(it.id, list(it.commits))
+    return Commits(it.id, list(it.commits), it.proof)
 
 
 def _put_applied(addressed: pb.Addressed, message: Applied) -> None:

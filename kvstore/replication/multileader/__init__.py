@@ -17,7 +17,7 @@ Read `change_sets.py` first: it explains the idea in one page.
 
     change_sets.py        commits, vectors, causal order; table of records
     messages.py           messages between leaders               log.py              the log of a leader, and its replay
-    effects.py            client requests, results, effects
+    effects.py            client requests, results, effects      actors.py           new actors, and their proofs
     replica.py            events and reads                       step_log.py         one log entry for each step
     writes.py             client writes                          log_shipping.py     sends commits to other leaders
     tombstone_gc.py       removal of tombstones                  state_transfer.py   for leaders that no log can serve

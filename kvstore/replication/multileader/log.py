@@ -31,7 +31,8 @@ class LoggedStep(msgspec.Struct, array_like=True, frozen=True, gc=False):
     `actor`: the actor as which the leader writes. `vector`: what it has applied after the step. `position`: the bytes
     of all commits so far. `whole_from`: the last entry with merged records, whose writes are not in the log
     individually; only after it the log has every write of other leaders. `merged_vector`: the merged records may depend
-    on all these writes, and `vector` lacks some of them; empty: it lacks none.
+    on all these writes, and `vector` lacks some of them; empty: it lacks none. `proof`: that of the actor
+    (`actors.py`); 0 is not stored.
     """
 
     actor: int
@@ -41,6 +42,7 @@ class LoggedStep(msgspec.Struct, array_like=True, frozen=True, gc=False):
     commits: list[LoggedCommit]
     records: list[Record] = []
     merged_vector: Context = {}
+    proof: int = 0
 
 
 EMPTY_STEP: Final = LoggedStep(0, {}, 0, 0, [])
@@ -51,7 +53,7 @@ _STEPS = msgspec.msgpack.Decoder(LoggedStep)
 
 
 def encode_step(step: LoggedStep) -> bytes:
-    return _ENCODER.encode(step)
+    return _ENCODER.encode(step if step.proof else msgspec.structs.astuple(step)[:-1])
 
 
 def decode_step(payload: bytes) -> LoggedStep:

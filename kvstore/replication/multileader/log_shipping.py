@@ -271,7 +271,7 @@ class Link:
             if size >= settings.batch_bytes or (commits and (self._position >= upto or self.has_more)):
                 self._sent_id += 1
                 self.sent_commits += len(commits)
-                out.send.append((self.peer, Commits(self._sent_id, commits)))
+                out.send.append((self.peer, Commits(self._sent_id, commits, replica.proof)))
                 commits, size = [], 0
             if self.has_more:
                 break

@@ -9,10 +9,17 @@ from kvstore.replication.multileader.change_sets import Record
 
 
 class Commits(msgspec.Struct, frozen=True, gc=False):
-    """Commits to apply. All of them are on the sender's disk. `id` counts up during an incarnation of the sender."""
+    """Commits to apply. All of them are on the sender's disk. `id` counts up during an incarnation of the sender.
+
+    `proof`: that of the sender's actor (`actors.py`); 0: it has none.
+    """
 
     id: int
     commits: list[bytes]
+    proof: int = 0
+
+    def __repr__(self) -> str:
+        return f"Commits(id={self.id}, commits={self.commits})"  # the proof is secret
 
 
 class Applied(msgspec.Struct, frozen=True, gc=False):

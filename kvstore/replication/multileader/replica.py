@@ -15,6 +15,7 @@ from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
+from kvstore.replication.multileader.actors import draw_actor
 from kvstore.replication.multileader.change_sets import RecordTable, decode_commit, is_ready
 from kvstore.replication.multileader.effects import (
     Effects,
@@ -83,7 +84,12 @@ class MultileaderReplica:
         self.me, self.membership, self.settings, self.table, self.clock = me, membership, settings, table, clock
         self.log = log
         self.persisted = log.last
-        self.actor = (not is_new_actor and log.step.actor) or rng.getrandbits(63) | 1
+        self.links = {node: Link(node) for node in membership.living if node != me}
+        self.down: set[NodeId] = set()
+        self.set_offline_leaders(offline_relations or {})
+        self.actor, self.proof = log.step.actor, log.step.proof
+        if is_new_actor or not self.actor:
+            self.actor, self.proof = draw_actor(rng, with_proof=self.is_partial)
         self.vector: Context = log.step.vector
         """What this leader has applied. Never changed in place."""
         self.merged_vector: Context = log.step.merged_vector if recovering else {}
@@ -92,10 +98,7 @@ class MultileaderReplica:
         """What it had applied when the present membership began, or at the start."""
         self.counter = self.vector.get(self.actor, 0)
         """Number of this leader's latest write, including this step."""
-        self.links = {node: Link(node) for node in membership.living if node != me}
         self.log_shipper = LogShipper()
-        self.down: set[NodeId] = set()
-        self.set_offline_leaders(offline_relations or {})
         self.causal_buffer, self._applies_left = CausalBuffer(settings.inbox_bytes_max), COMMITS_PER_STEP
         self.writes, self.reads, self.row_repair = OpenWrites(), LocalReads(), RowRepair()
         self.is_recovering = recovering and any(link.is_source for link in self.links.values())
@@ -112,6 +115,7 @@ class MultileaderReplica:
         self.tombstone_collector = TombstoneCollector(self)
         self.tree_build = HashTreeBuild()
         self._damage: list[bytes] = []
+        self._replace_unproven_actor()
 
     # ── status ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -293,6 +297,7 @@ class MultileaderReplica:
             case Applied():
                 self._detect_old_disk(decode_context(message.vector))
                 self.links[sender].on_applied(self, message, out)
+                self._replace_unproven_actor()
                 self.writes.on_replicated(self, out)
             case Truncated():
                 self._on_truncated(now, sender, message, out)
@@ -318,9 +323,18 @@ class MultileaderReplica:
         if vector.get(self.actor, 0) > self.counter:
             self.write_as_another()
 
+    def _replace_unproven_actor(self) -> None:
+        """Switch to an actor with a proof if this leader has a prefix, and an older version drew the present one.
+
+        The cluster must have all its writes first: a leader with a prefix sends only those of its present actor.
+        """
+        if not self.proof and self.is_partial and self._count_replicated_writes() >= self.counter:
+            self.write_as_another()
+
     def write_as_another(self) -> None:
         """From now on our writes have the numbers of a new actor."""
-        self.actor, self.counter = self._rng.getrandbits(63) | 1, 0
+        self.actor, self.proof = draw_actor(self._rng, with_proof=self.is_partial)
+        self.counter = 0
         self.step_log.on_new_actor()
 
     def _on_truncated(self, now: Instant, sender: NodeId, message: Truncated, out: Effects) -> None:

@@ -216,7 +216,9 @@ def _log(
     log = replica.log
     position = log.step.position + sum(len(commit.data) for commit in commits)
     whole_from = log.last + 1 if lacks else log.step.whole_from
-    step = LoggedStep(replica.actor, vector, position, whole_from, commits, records, replica.merged_vector)
+    step = LoggedStep(
+        replica.actor, vector, position, whole_from, commits, records, replica.merged_vector, replica.proof
+    )
     index: Index = log.append(step)
     out.append.append(Entry(LOG_TERM, index, encode_step(step)))
 

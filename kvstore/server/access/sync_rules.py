@@ -14,8 +14,10 @@ from kvstore.core.causality import Sibling
 from kvstore.core.errors import Corruption, MalformedFrame
 from kvstore.core.ids import GroupId
 from kvstore.core.rights import ALL_RIGHTS, Right
+from kvstore.core.text_format import quoted
 from kvstore.node.client_records import checked_commit, checked_record
 from kvstore.node.replicas import Replicas
+from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import Commit
 from kvstore.replication.multileader.messages import Applied, Commits, FetchState, Message, StateFetched, Truncated
 from kvstore.server.access.caller import Caller
@@ -66,9 +68,9 @@ def _checked_siblings(caller: Caller, groups: Replicas, group: GroupId, message:
     if isinstance(message, Commits):
         commits = [checked_commit(data, merges=settings.merges) for data in message.commits]
         if not caller.has_all_keys(settings.name):
-            actors = _actors_of_nodes(groups, group)
             for commit in commits:
-                _check_commit(caller, settings.name, commit, actors)
+                _check_commit(caller, settings.name, commit)
+                _check_actor(caller, settings.name, commit, message.proof)
         return [change.sibling for commit in commits for change in commit.changes]
     if not isinstance(message, Applied | Truncated | FetchState):
         check_offline_leader(caller, settings.name, b"")
@@ -77,15 +79,19 @@ def _checked_siblings(caller: Caller, groups: Replicas, group: GroupId, message:
     return [sibling for versions in checked for sibling in versions.siblings]
 
 
-def _check_commit(caller: Caller, keyspace: str, commit: Commit, actors: set[int]) -> None:
-    if commit.left_out or commit.origin in actors:  # it would take the place of writes to other keys
+def _check_commit(caller: Caller, keyspace: str, commit: Commit) -> None:
+    if commit.left_out:  # it would take the place of writes to other keys
         check_offline_leader(caller, keyspace, b"")
     for change in commit.changes:
         caller.require(Right.WRITE, keyspace, change.key)
 
 
-def _actors_of_nodes(groups: Replicas, group: GroupId) -> set[int]:
-    host = groups.multileader_partition(group)
-    if host is None:
-        return set()
-    return {host.replica.actor, *(link.actor for link in host.replica.links.values() if link.offline_relation is None)}
+def _check_actor(caller: Caller, keyspace: str, commit: Commit, proof: int) -> None:
+    """Check that all dots of a commit belong to the actor of the proof."""
+    if commit.origin != actor_of(proof):
+        raise caller.denied(
+            f"read and write on all keys of keyspace {quoted(keyspace)} to send writes without the proof of their "
+            "actor. If an older version wrote them, open the database once as a user with these rights and call sync"
+        )
+    if any(each.sibling.dot != (commit.origin, number) for number, each in enumerate(commit.changes, commit.first)):
+        raise MalformedFrame("a write has a dot that does not belong to its commit")

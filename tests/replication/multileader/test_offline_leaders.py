@@ -10,10 +10,13 @@ from kvstore.core.errors import QuorumUnreachable
 from kvstore.core.ids import NodeId
 from kvstore.placement.keyspaces import RING, STAR
 from kvstore.replication.multileader import log_shipping
+from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import Change, Commit, decode_commit, encode_commit
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, Policy
 from kvstore.replication.multileader.effects import Refused
 from kvstore.replication.multileader.log_shipping import OfflineRelation
+from kvstore.replication.multileader.messages import Commits
+from kvstore.replication.multileader.replica import MultileaderReplica
 from tests.replication.multileader.cluster import MultileaderCluster
 from tests.replication.multileader.test_random_runs import RandomRun, check_end, check_once
 
@@ -162,3 +165,44 @@ def test_a_write_on_a_single_disk_does_not_block_a_leader_with_a_prefix() -> Non
     cluster.run(6_000)
     for name in cluster.names:
         assert cluster.tables[name].known(b"a").values == [b"stays"], name
+
+
+def test_a_leader_with_a_prefix_keeps_its_proof_and_nodes_store_none() -> None:
+    cluster = MultileaderCluster(3, 1, {"some": b"a"})
+    cluster.write(SOME, b"a", b"1")
+    cluster.run(500)
+    actor = cluster.replicas[SOME].actor
+    cluster.crash(SOME)
+    cluster.start(SOME)
+    proof = cluster.replicas[SOME].proof
+    assert cluster.replicas[SOME].actor == actor == actor_of(proof)
+    assert not any(proof.to_bytes(8) in entry for entry in cluster.disks[N1].entries.values())
+    assert str(proof) not in repr(Commits(1, [], proof))
+
+
+def test_the_actor_of_a_proof_is_the_same_in_every_version() -> None:
+    assert actor_of(7) == 0x6B851EEEC27E2B7E
+
+
+@pytest.mark.parametrize("has_written", [False, True])
+def test_an_actor_without_a_proof_is_replaced_once_two_nodes_have_its_writes(has_written, monkeypatch) -> None:
+    with monkeypatch.context() as older:
+        older.setattr(MultileaderReplica, "is_partial", False)
+        cluster = MultileaderCluster(3, 1, {"some": b"a"})
+        cluster.write(N1, b"a0", b"0")
+        cluster.run(500)
+        cluster.cut_off(N2, N3)
+        if has_written:
+            cluster.write(SOME, b"a1", b"1")
+        cluster.run(500)
+        cluster.crash(SOME)
+    cluster.start(SOME)
+    assert bool(cluster.replicas[SOME].proof) is not has_written
+    cluster.run(500)
+    assert bool(cluster.replicas[SOME].proof) is not has_written
+    cluster.heal()
+    cluster.run(500)
+    assert cluster.replicas[SOME].actor == actor_of(cluster.replicas[SOME].proof)
+    cluster.write(SOME, b"a2", b"2")
+    cluster.run(500)
+    assert all_have(cluster, b"a2", b"2") and all_have(cluster, b"a1", b"1") is has_written

@@ -25,6 +25,7 @@ from kvstore.core.errors import (
 from kvstore.core.hybrid_clock import STAMP_MAX, stamp_at, wall_of
 from kvstore.node.client_records import checked_commit
 from kvstore.node.status import NodeStatus
+from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import Change, Commit, encode_commit
 from kvstore.server.access import admin_rules, views
 from kvstore.server.access.operation_ids import client_id_of
@@ -185,11 +186,12 @@ async def refusal_of(stream):
     return None
 
 
-def commit(key, origin=99, left_out=0, stamp=1, **fields):
+def commit(key, proof=99, left_out=0, stamp=1, origin=None, **fields):
+    origin = origin or actor_of(proof)
     change = Change(key, Sibling(origin, 1, stamp, b"offline", **fields))
     return {
         "commits": peer_pb2.Commits(
-            id=1, commits=[encode_commit(Commit(origin, 1, 1 + left_out, {}, [change], left_out))]
+            id=1, commits=[encode_commit(Commit(origin, 1, 1 + left_out, {}, [change], left_out))], proof=proof
         )
     }
 
@@ -206,7 +208,7 @@ async def test_an_offline_leader_exchanges_only_the_keys_of_its_prefix(cluster):
     actor = cluster.one.node.groups.multileader_partition(cluster.group_of(b"k", "multileader")).replica.actor
     for message in (
         commit(b"theirs:key", 101),
-        commit(b"mine:note", actor),
+        commit(b"mine:note", origin=actor),
         commit(b"mine:note", 103, left_out=5),
         {"fetch_tree": peer_pb2.FetchTree(id=1)},
         {"state_fetched": peer_pb2.StateFetched(id=1, vector=b"\x90")},
@@ -222,7 +224,7 @@ async def test_an_offline_leader_can_neither_stop_a_node_nor_advance_its_clock(c
         (commit(b"mine:" + b"k" * 600, 201), KeyTooLarge),
         (commit(b"mine:k", 202, client=-1), MalformedFrame),
         (commit(b"mine:k", 203, expires=1 << 60), MalformedFrame),
-        (commit(b"mine:k", -204), MalformedFrame),
+        (commit(b"mine:k", origin=-204), MalformedFrame),
         (commit(b"mine:k", 205, stamp=STAMP_MAX), ClockTooFarAhead),
     ]
     if not prefix:
@@ -248,7 +250,8 @@ async def test_an_offline_leader_cannot_use_up_the_operation_ids_of_another_user
     key = next(key for n in range(99) if cluster.group_of(key := b"mine:%d" % n, "multileader") == group)
     forged = commit(key, 302, stamp=cluster.one.node.clock.latest, client=client_id_of(other.name, 7), sequence=1)
     stream = await lead(user, b"mine:", forged)
-    await until(lambda: 302 in cluster.one.node.groups.multileader_partition(group).replica.vector, "it is not applied")
+    replica = cluster.one.node.groups.multileader_partition(group).replica
+    await until(lambda: actor_of(302) in replica.vector, "it is not applied")
     await other.write(group, PutBatch(7, 0, 1, [b"theirs:new"], [b"kept"]))
     assert await cluster.root.keyspace("multileader").get("theirs:new") == b"kept"
     stream.cancel()

@@ -1,0 +1,31 @@
+"""Actors of leaders, and the proof that one belongs to an offline leader.
+
+Commits with the numbers of another actor would take the place of that actor's writes, whatever their keys. An offline
+leader with a prefix may lack the right to those keys. So its actor is a hash of a random *proof*, which it stores in
+its log and sends only to nodes, with its commits. Other leaders see the actor, and cannot compute the proof from it.
+
+These actors are even and all others are odd, so no proof fits the actor of a node.
+"""
+
+from functools import lru_cache
+from hashlib import pbkdf2_hmac
+from random import Random
+from typing import Final
+
+_ITERATIONS: Final = 256
+"""An actor has only 62 free bits, so the search for its proof is slowed down. Stored actors depend on this number."""
+
+
+def draw_actor(rng: Random, *, with_proof: bool) -> tuple[int, int]:
+    """Return a new actor and its proof; 0: it has none."""
+    if not with_proof:
+        return rng.getrandbits(63) | 1, 0
+    proof = rng.getrandbits(64) or 1
+    return actor_of(proof), proof
+
+
+@lru_cache(maxsize=4096)
+def actor_of(proof: int) -> int:
+    """Return the actor that belongs to a proof."""
+    digest = pbkdf2_hmac("sha256", proof.to_bytes(8), b"kvstore actor", _ITERATIONS, 8)
+    return int.from_bytes(digest) >> 2 << 1
