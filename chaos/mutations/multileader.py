@@ -4,23 +4,41 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from chaos.mutations.patching import Rule, combine, replace_with, return_false, return_true, wrap_with
-from kvstore.core.causality import Context, Sibling, Versions
+from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true, wrap_with
+from kvstore.core.causality import Context, Sibling, Versions, descends
 from kvstore.core.ids import Millis
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.multileader import conflict_policies, replica, state_transfer, tombstone_gc, writes
 from kvstore.replication.multileader.change_sets import Commit, decode_commit
 from kvstore.replication.multileader.effects import Answer, Effects
 from kvstore.replication.multileader.local_reads import LocalReads
+from kvstore.replication.multileader.log import Log
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.messages import Commits
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.replication.multileader.state_transfer import StateTransfer
 from kvstore.replication.multileader.step_log import StepLog
+from kvstore.server.home_cluster import SyncBarrier
 
 
 def _ignore_dependencies(commit: Commit, vector: Context) -> bool:
     return vector.get(commit.origin, 0) == commit.first - 1
+
+
+def _refuse_overlap(commit: Commit, vector: Context) -> bool:
+    return vector.get(commit.origin, 0) == commit.first - 1 and descends(vector, commit.needs)
+
+
+def _only_present_actor(self: MultileaderReplica, has: Context) -> set[int]:
+    return {self.actor}
+
+
+def _only_present_writes(init: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: SyncBarrier, leader: MultileaderReplica) -> None:
+        init(self, leader)
+        self._local_vector = {leader.actor: leader.counter}
+
+    return broken
 
 
 def _apply_twice(original: Callable[..., None]) -> Callable[..., None]:
@@ -146,5 +164,25 @@ RULES = (
         "lacked-is-sent",
         "Commits that a leader lacks for a while are sent by any leader that has them, whatever the topology.",
         replace_with(Link, "_find_stuck", _find_no_gaps),
+    ),
+    _multileader_rule(
+        "former-actors-are-sent",
+        "An offline leader on a copy of its folder keeps and sends the unsent writes of its former actors.",
+        replace_with(MultileaderReplica, "own_actors_for", _only_present_actor),
+    ),
+    _multileader_rule(
+        "former-actors-survive-restart",
+        "An offline leader finds its former actors in its log at each start.",
+        replace_with(Log, "load_former_actors", do_nothing),
+    ),
+    _multileader_rule(
+        "sync-waits-for-former-actors",
+        "The sync of an offline leader also waits for the writes of its former actors.",
+        wrap_with(SyncBarrier, "__init__", _only_present_writes),
+    ),
+    _multileader_rule(
+        "overlapping-commits-apply",
+        "A commit is applied also if an overlapping one has brought some of its numbers.",
+        replace_with(replica, "is_ready", _refuse_overlap),
     ),
 )

@@ -398,7 +398,9 @@ class SyncBarrier:
 
     def __init__(self, replica: MultileaderReplica) -> None:
         self.replica = replica
-        self._local_vector = {replica.actor: replica.counter}
+        self._local_vector = replica.own_writes
+        if replica.log.may_lack_former_actors:  # any applied write may be a local one
+            self._local_vector = replica.vector | self._local_vector
         self._peer_vectors: dict[NodeId, Context] = {}
 
     def is_in_sync(self) -> bool:

@@ -80,8 +80,12 @@ def decode_commit(data: bytes) -> Commit:
 
 
 def is_ready(commit: Commit, vector: Context) -> bool:
-    """Return whether all dependencies of a commit are applied and the commit itself is not."""
-    return vector.get(commit.origin, 0) == commit.first - 1 and descends(vector, commit.needs)
+    """Return whether all dependencies of a commit are applied and the commit itself is not, or only in part.
+
+    Correct leaders apply whole commits, so a vector never ends inside one. But a modified offline leader can send
+    overlapping commits to different nodes, and the later writes of each node depend on the commit that it got.
+    """
+    return commit.first - 1 <= vector.get(commit.origin, 0) < commit.last and descends(vector, commit.needs)
 
 
 # ── records of a leader ───────────────────────────────────────────────────────────────────────────────────────────────

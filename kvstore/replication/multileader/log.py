@@ -9,7 +9,7 @@ At a start the entries are replayed into the table, which may contain some of th
 
 from collections import deque
 from collections.abc import Callable, Collection
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -73,6 +73,13 @@ start.
 """
 
 
+class FormerActor(NamedTuple):
+    """An actor as which an offline leader wrote: the number of its last write here, and its proof."""
+
+    last: int
+    proof: int
+
+
 class Log:
     """The entries from `begins` on. Only the vector of that first one is used: the log can continue for leaders that
     have applied it.
@@ -96,6 +103,25 @@ class Log:
         """The position of the entry `begins`, as far as known."""
         self._tail: deque[Numbered] = deque()
         self._tail_bytes = 0
+        self.former_actors: dict[int, FormerActor] = {}
+        """Only of an offline leader: no other leader may have their writes, so it sends them like its present ones."""
+        self.may_lack_former_actors = False
+
+    def load_former_actors(self) -> None:
+        """Find the actors of the entries before those of the last actor. The search ends at a damaged entry."""
+        index, step = self.last, self.step
+        try:
+            while self.at(self.start_index).actor != step.actor:
+                index = self._last_before(step.actor, index)
+                step = self.at(index)
+                if last := step.vector.get(step.actor):
+                    self.former_actors[step.actor] = FormerActor(last, step.proof)
+        except Corruption:
+            self.may_lack_former_actors = True
+
+    def _last_before(self, actor: int, upto: Index) -> Index:
+        """Return the entry before the first one of an actor, which has the entry `upto`. Raise Corruption."""
+        return _find_last(lambda index: self.at(index).actor != actor, self.start_index, upto)
 
     def append(self, step: LoggedStep) -> Index:
         """Append an entry and return its index."""
@@ -147,7 +173,7 @@ class Log:
 
     def floor_for(self, actors: Collection[int]) -> Index:
         """Return the first index after which no write of these actors is missing."""
-        others = any(actor != self.step.actor for actor in actors)
+        others = any(actor != self.step.actor and actor not in self.former_actors for actor in actors)
         return Index(max(self.start_index, self.step.whole_from)) if others else self.start_index
 
     def find_position(self, has: Context, actors: Collection[int], upto: Index) -> Index | None:

@@ -23,11 +23,13 @@ only the keys with that prefix. It gets commits without the other changes and ap
 own keys it knows everything.
 
 For an offline leader, the nodes of the cluster are its *home*: it fetches state from them, and does not wait for them
-either.
+either. On a copy of its disk it writes as a new actor. The writes of its *former actors* still count as its own, since
+the original may never send them. If both do, the nodes recognise them by their numbers.
 """
 
 from collections.abc import Collection, Sequence
 from enum import IntEnum
+from itertools import groupby
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
@@ -165,7 +167,7 @@ class Link:
             return log.start_index
         place = log.find_position(self.vector, replica.vector, upto)
         if place is None:
-            place = log.find_position(self.vector, {replica.actor}, upto)
+            place = log.find_position(self.vector, replica.own_actors_for(self.vector), upto)
         if place is None:
             place = upto  # the log is of no use to it
         return min(place, self._state_fetch[0]) if self._state_fetch is not None else place
@@ -248,7 +250,9 @@ class Link:
                 return
         settings, log, upto = replica.settings, replica.log, self._may_send_upto(replica)
         actors = replica.vector if self._sends_all else self._actors(replica)
-        commits: list[bytes] = []
+        relation = self.offline_relation
+        ends = None if relation is None or relation.can_forward else replica.own_writes
+        commits: list[tuple[int, bytes]] = []
         size, turn_ends = 0, self._position + _STEPS_PER_TURN
         while self._position < upto and self._sent_id - self._answered_id < settings.messages_max:
             try:
@@ -260,26 +264,32 @@ class Link:
                 self._position = index
                 for origin, last, data in step.commits:
                     if self._sent.get(origin, 0) < last and origin in actors and origin != self.actor:
+                        if ends is not None and last > ends[origin]:
+                            continue  # written by the original of this copy
                         self._sent[origin] = last
-                        commits.append(
-                            data if self.offline_relation is None else self.offline_relation.filter_commit(data)
-                        )
+                        commits.append((origin, data if relation is None else relation.filter_commit(data)))
                         size += len(data)
                 if size >= settings.batch_bytes:
                     break
             self.has_more = self._position >= turn_ends
             if size >= settings.batch_bytes or (commits and (self._position >= upto or self.has_more)):
-                self._sent_id += 1
-                self.sent_commits += len(commits)
-                out.send.append((self.peer, Commits(self._sent_id, commits, replica.proof)))
+                self._send_commits(replica, commits, out)
                 commits, size = [], 0
             if self.has_more:
                 break
         assert not commits, "collected commits are sent when the log, the message or the turn ends"
 
+    def _send_commits(self, replica: "MultileaderReplica", commits: list[tuple[int, bytes]], out: Effects) -> None:
+        """Send commits, given as (actor, bytes). A message has one proof, so each proof begins a new one."""
+        proofs = {actor: former.proof for actor, former in replica.log.former_actors.items()}
+        self.sent_commits += len(commits)
+        for proof, run in groupby(commits, lambda commit: proofs.get(commit[0], replica.proof)):
+            self._sent_id += 1
+            out.send.append((self.peer, Commits(self._sent_id, [data for _, data in run], proof)))
+
     def _actors(self, replica: "MultileaderReplica") -> set[int]:
         """Return the actors whose writes are sent to it, if not all are."""
-        return {replica.actor, *self._forwarded_actors} if self.share else self._forwarded_actors
+        return replica.own_actors_for(self.vector) | self._forwarded_actors if self.share else self._forwarded_actors
 
     def _may_send_upto(self, replica: "MultileaderReplica") -> Index:
         """Return the last entry of the log that may be sent to it.

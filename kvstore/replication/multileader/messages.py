@@ -11,7 +11,7 @@ from kvstore.replication.multileader.change_sets import Record
 class Commits(msgspec.Struct, frozen=True, gc=False):
     """Commits to apply. All of them are on the sender's disk. `id` counts up during an incarnation of the sender.
 
-    `proof`: that of the sender's actor (`actors.py`); 0: it has none.
+    `proof`: that of the sender's present or former actor that wrote them (`actors.py`); 0: it has none.
     """
 
     id: int

@@ -28,7 +28,7 @@ from kvstore.replication.multileader.effects import (
     WritesRequested,
 )
 from kvstore.replication.multileader.local_reads import LocalReads
-from kvstore.replication.multileader.log import Log
+from kvstore.replication.multileader.log import FormerActor, Log
 from kvstore.replication.multileader.log_shipping import Link, LogShipper, OfflineRelation, notify_origins
 from kvstore.replication.multileader.membership import Membership
 from kvstore.replication.multileader.messages import (
@@ -88,8 +88,6 @@ class MultileaderReplica:
         self.down: set[NodeId] = set()
         self.set_offline_leaders(offline_relations or {})
         self.actor, self.proof = log.step.actor, log.step.proof
-        if is_new_actor or not self.actor:
-            self.actor, self.proof = draw_actor(rng, with_proof=self.is_partial)
         self.vector: Context = log.step.vector
         """What this leader has applied. Never changed in place."""
         self.merged_vector: Context = log.step.merged_vector if recovering else {}
@@ -110,8 +108,12 @@ class MultileaderReplica:
         self.applied_commits = self.repeated_commits = 0
         """Commits of other leaders that were applied, and those that arrived again."""
         self._rng = rng
-        self._number = rng.getrandbits(60)
         self.step_log = StepLog()
+        if self._is_offline_leader:
+            log.load_former_actors()
+        if is_new_actor or not self.actor:
+            self.write_as_another()
+        self._number = rng.getrandbits(60)
         self.tombstone_collector = TombstoneCollector(self)
         self.tree_build = HashTreeBuild()
         self._damage: list[bytes] = []
@@ -154,6 +156,19 @@ class MultileaderReplica:
         return any(
             link.offline_relation is not None and not link.offline_relation.can_forward for link in self.links.values()
         )
+
+    @property
+    def _is_offline_leader(self) -> bool:
+        return any(link.offline_relation is not None and link.is_source for link in self.links.values())
+
+    @property
+    def own_writes(self) -> Context:
+        """The writes that this leader must send: those of its actor and, for an offline leader, of its former ones."""
+        return {actor: former.last for actor, former in self.log.former_actors.items()} | {self.actor: self.counter}
+
+    def own_actors_for(self, has: Context) -> set[int]:
+        """Return the present actor, and the former ones with own writes that are not in the vector `has`."""
+        return {self.actor, *(actor for actor, (last, _) in self.log.former_actors.items() if has.get(actor, 0) < last)}
 
     def set_offline_leaders(self, offline_relations: Mapping[NodeId, OfflineRelation]) -> None:
         """Replace the set of offline leaders. A new one is down until it connects."""
@@ -326,13 +341,20 @@ class MultileaderReplica:
     def _replace_unproven_actor(self) -> None:
         """Switch to an actor with a proof if this leader has a prefix, and an older version drew the present one.
 
-        The cluster must have all its writes first: a leader with a prefix sends only those of its present actor.
+        The cluster must have all its writes first. From then on they are not sent, since a node may refuse them.
         """
-        if not self.proof and self.is_partial and self._count_replicated_writes() >= self.counter:
+        if not self.is_partial:
+            return
+        if not self.proof and self._count_replicated_writes(self.actor) >= self.counter:
             self.write_as_another()
+        for actor, former in list(self.log.former_actors.items()):
+            if not former.proof and self._count_replicated_writes(actor) >= former.last:
+                del self.log.former_actors[actor]
 
     def write_as_another(self) -> None:
         """From now on our writes have the numbers of a new actor."""
+        if self.counter and self._is_offline_leader:
+            self.log.former_actors[self.actor] = FormerActor(self.counter, self.proof)
         self.actor, self.proof = draw_actor(self._rng, with_proof=self.is_partial)
         self.counter = 0
         self.step_log.on_new_actor()
@@ -537,17 +559,15 @@ class MultileaderReplica:
         needed = min(link.needs_from(self, keep) for link in self.links.values())
         begins, log = self.log.start_index, self.log
         if log.step.position - log.at(needed).position > self.settings.log_bytes_max:
-            replicated = {self.actor: self._count_replicated_writes()}
-            unsent = log.find_position(replicated, {self.actor}, keep)
+            replicated = {actor: self._count_replicated_writes(actor) for actor in self.own_writes}
+            unsent = log.find_position(replicated, self.own_actors_for(replicated), keep)
             needed = min(begins if unsent is None else unsent, log.position_of_last(self.settings.log_bytes_max, keep))
             needed = min(needed, *(link.log_needed_after_fetch(keep) for link in self.links.values()))
         return max(begins, needed)
 
-    def _count_replicated_writes(self) -> int:
-        """Return how many of this leader's writes another replica has. For an offline leader, two replicas of the
+    def _count_replicated_writes(self, actor: int) -> int:
+        """Return how many writes of an own actor another replica has. For an offline leader, two replicas of the
         cluster must have them, because the cluster fetches nothing from it.
         """
-        counts = sorted(
-            (link.vector.get(self.actor, 0) for link in self.links.values() if link.is_source), reverse=True
-        )
-        return counts[0 if self.peers else min(1, len(counts) - 1)] if counts else self.counter
+        counts = sorted((link.vector.get(actor, 0) for link in self.links.values() if link.is_source), reverse=True)
+        return counts[0 if self.peers else min(1, len(counts) - 1)] if counts else self.own_writes[actor]

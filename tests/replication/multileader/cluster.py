@@ -105,7 +105,7 @@ class MultileaderCluster:
 
     # ── processes ──
 
-    def start(self, name: NodeId) -> None:
+    def start(self, name: NodeId, *, is_copy: bool = False) -> None:
         self.starts += 1
         disk, table = self.disks[name], DictTable()
         table.rows, table.operations = dict(disk.rows), dict(disk.operations)
@@ -122,7 +122,7 @@ class MultileaderCluster:
             me=name, membership=Membership((name,)) if name in self.offline_leaders else self.memberships[name],
             settings=self.settings, table=table,
             log=log, clock=clock, rng=Random(f"{name}{self.starts}"),
-            recovering=disk.is_recovering, offline_relations=self.offline_relations_of(name),
+            recovering=disk.is_recovering, offline_relations=self.offline_relations_of(name), is_new_actor=is_copy,
         )  # fmt: skip
         self.awaiting_fsync[name] = []
         for other in self.names:

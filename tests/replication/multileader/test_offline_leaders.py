@@ -9,6 +9,7 @@ from kvstore.core.causality import Sibling, decode
 from kvstore.core.errors import QuorumUnreachable
 from kvstore.core.ids import NodeId
 from kvstore.placement.keyspaces import RING, STAR
+from kvstore.replication.events import Received
 from kvstore.replication.multileader import log_shipping
 from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import Change, Commit, decode_commit, encode_commit
@@ -206,3 +207,18 @@ def test_an_actor_without_a_proof_is_replaced_once_two_nodes_have_its_writes(has
     cluster.write(SOME, b"a2", b"2")
     cluster.run(500)
     assert all_have(cluster, b"a2", b"2") and all_have(cluster, b"a1", b"1") is has_written
+
+
+@pytest.mark.parametrize("at_n2", [[(1, 1)], [(1, 1), (2, 3)]])
+def test_overlapping_commits_of_an_offline_leader_do_not_stop_replication(at_n2, monkeypatch) -> None:
+    cluster = MultileaderCluster(3, 1, {"some": b"a"})
+    monkeypatch.setattr(cluster, "check", lambda name: None)  # the model lacks these writes
+    cluster.run(200)
+    for node, ranges in ((N1, [(1, 2)]), (N2, at_n2)):
+        for first, last in ranges:
+            changes = [Change(b"a%d" % n, Sibling(8, n, 1, b"v")) for n in range(first, last + 1)]
+            cluster.handle_event(node, Received(SOME, Commits(1, [encode_commit(Commit(8, first, last, {}, changes))])))
+        cluster.write(node, node.encode(), b"after")
+    cluster.run(5_000)
+    assert all_have(cluster, b"n1", b"after") and all_have(cluster, b"n2", b"after")
+    assert all_have(cluster, b"a1", b"v") and all_have(cluster, b"a2", b"v")

@@ -1,5 +1,7 @@
 """An offline leader with a prefix writes only as an actor of its own."""
 
+import shutil
+
 import pytest
 import pytest_asyncio
 
@@ -96,3 +98,13 @@ async def test_unsent_writes_of_an_older_version_need_one_sync_with_rights_on_al
         await db.put("bob:2", b"new")
         await db.sync()
     assert [await notes.get("bob:1"), await notes.get("bob:2")] == [b"old", b"new"]
+
+
+async def test_sync_of_a_copy_sends_the_writes_that_were_unsent_when_it_was_made(cluster, tmp_path):
+    cy, notes = await add_user(cluster, *may("rw", KEYSPACE, b"cy:")), cluster.root.keyspace(KEYSPACE)
+    async with await open_as(cluster, cy.name, tmp_path / "laptop", "cy:") as db, db.offline():
+        await db.put("cy:1", b"unsent")
+    shutil.copytree(tmp_path / "laptop", tmp_path / "copy")
+    async with await open_as(cluster, cy.name, tmp_path / "copy", "cy:") as db:
+        await db.sync()
+        assert await notes.get("cy:1") == b"unsent"
