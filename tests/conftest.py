@@ -3,6 +3,7 @@
 import gc
 import logging
 import os
+import signal
 from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import cache
@@ -51,8 +52,9 @@ def pytest_collection_finish(session: pytest.Session) -> None:
 
 
 @pytest.fixture(autouse=True)
-def default_logging() -> Iterator[None]:
-    """Undo `set_up_logs`, which would hide the records of all later tests from `caplog`."""
+def process_defaults() -> Iterator[None]:
+    """Undo what the main function of a node leaves to all later tests: it takes over Ctrl-C and the log records."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     yield
     logger = logging.getLogger("kvstore")
     logger.handlers.clear()

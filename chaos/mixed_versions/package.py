@@ -70,6 +70,7 @@ class Package:
 
     def find(self, name: str) -> Any:
         """Return the class or function that has this dotted name today. Works only inside `active`. Raise Unknown."""
+        name = name.replace(".config_sections.", ".config.")  # every revision has the tables there
         module, _, kind = (former_name(name) if self._has_former_names else name).rpartition(".")
         try:
             return getattr(import_module(module), kind)
