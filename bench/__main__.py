@@ -1,5 +1,6 @@
 """Command line of the benchmarks: python -m bench. A subcommand's module is imported when it is called."""
 
+import asyncio
 import importlib
 import signal
 import sys
@@ -62,7 +63,12 @@ def main() -> None:
 
 def _end(_signal: int, _frame: FrameType | None) -> None:
     """Exit through every `with` block, so that a terminated benchmark stops the stores it started."""
-    sys.exit(128 + signal.SIGTERM)
+    try:
+        loop = asyncio.get_running_loop()
+    except RuntimeError:
+        sys.exit(128 + signal.SIGTERM)
+    # The signal may have interrupted a protocol's callback, where uvloop logs a SystemExit and continues.
+    loop.call_soon_threadsafe(sys.exit, 128 + signal.SIGTERM)
 
 
 if __name__ == "__main__":

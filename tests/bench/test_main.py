@@ -1,13 +1,17 @@
 """The command line: what it lists, and that it imports a subcommand only when that is called."""
 
+import asyncio
+import signal
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
+import uvloop
 from click.testing import CliRunner
 
-from bench.__main__ import COMMANDS, main
+from bench.__main__ import COMMANDS, _end, main
 
 ROOT = Path(__file__).parents[2]
 
@@ -36,3 +40,15 @@ def test_help_imports_no_subcommand() -> None:
     )
     done = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
+
+
+def test_sigterm_ends_the_benchmark_also_in_a_callback_that_drops_exceptions():
+    async def interrupted():
+        with suppress(SystemExit):
+            _end(signal.SIGTERM, None)
+        await asyncio.sleep(0)
+
+    with pytest.raises(SystemExit, match="143"):
+        uvloop.run(interrupted())
+    with pytest.raises(SystemExit, match="143"):
+        _end(signal.SIGTERM, None)
