@@ -62,7 +62,7 @@ rate_option = click.option(
     "--rate",
     type=click.IntRange(0, 1_000_000),
     default=0,
-    help="Calls per second in an open loop; default: a closed loop, as many as possible.",
+    help="Calls per second in an open loop, with at most --outstanding in progress; default: a closed loop.",
 )
 output_option = click.option("-o", "--output", type=click.Choice(OUTPUTS), default="table", show_default=True)
 
@@ -267,7 +267,7 @@ def _leaderless(
 
     wanted = Quorums(nodes=nodes, **quorums)
     rows = measure_with_leader_mode(wanted, measurement, rounds, folder, print_progress)
-    facts, lines = machine_facts(store_folder(folder)), ratio_lines(wanted, rows)
+    facts, lines = machine_facts(store_folder(folder)), ratio_lines(wanted, rows, measurement.rate)
     spreads: list[TopologyResult] = []
     if wanted.mode == "multileader" and measurement.op == "put" and nodes > 1:
         spreads = measure_topologies(wanted.settings, measurement, nodes, folder)

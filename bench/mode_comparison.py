@@ -70,12 +70,12 @@ def measure_with_leader_mode(
     return compare([starter(name) for name in (*names, LEADER)], [measurement], rounds, LEADER, report)
 
 
-def ratio_lines(quorums: Quorums, rows: Sequence[Row]) -> list[str]:
-    """Return a line for each ratio, with its target if there is one."""
+def ratio_lines(quorums: Quorums, rows: Sequence[Row], rate: float = 0.0) -> list[str]:
+    """Return a line for each ratio, with its target if there is one. At a given `rate` throughput is not compared."""
     by_name = {row.store: row for row in rows}
     leader, healthy, dead = by_name[LEADER], by_name[quorums.mode], by_name.get(quorums.when_dead)
     lines = []
-    if leader.ops_per_s:
+    if leader.ops_per_s and not rate:
         ratio = healthy.ops_per_s / leader.ops_per_s
         lines.append(f"{healthy.op} {quorums}: {ratio:.2f} of leader mode's ops/s{_wanted(quorums, healthy)}")
     if dead is not None and healthy.p99_ms:

@@ -2,7 +2,9 @@
 
 import os
 import tempfile
-from collections.abc import Iterator
+from codecs import BOM_UTF8
+from collections.abc import Callable, Iterator
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from statistics import median
@@ -29,6 +31,8 @@ if TYPE_CHECKING:
 HISTORY_SECONDS = 5
 """Old versions are collected from the first runs on, as in a cluster that has run for a while."""
 OVERLOADED_P99_MS = 1_000.0
+RATE_MAX = 1e6
+"""A simulation keeps all its puts in memory."""
 COSTS = {
     "client": "client, CPU",
     "leader": "leader's event loop, CPU",
@@ -123,10 +127,15 @@ def print_analysis(measurements: Measurements, analysis: "Analysis") -> None:
 
 
 def _read(_context: click.Context, _option: click.Parameter, file: Path | None) -> Measurements | None:
+    if file is None:
+        return None
     try:
-        return None if file is None else msgspec.json.decode(file.read_bytes(), type=Measurements)
+        saved = msgspec.json.decode(file.read_bytes().removeprefix(BOM_UTF8), type=Measurements)
     except msgspec.DecodeError as error:
         raise click.BadParameter(f"expected a file that --save has written: {error}") from error
+    if max(*rates_of(system_of(saved)), *(point.stage.offered_per_s for point in saved.curve)) > RATE_MAX:
+        raise click.BadParameter(f"the file leads to more than {RATE_MAX:,.0f} puts/s. Are its times in microseconds?")
+    return saved
 
 
 def _writable(_context: click.Context, option: click.Parameter, file: Path | None) -> Path | None:
@@ -136,6 +145,17 @@ def _writable(_context: click.Context, option: click.Parameter, file: Path | Non
     if file is not None and option.name == "picture" and file.suffix not in (".png", ".svg", ".pdf"):
         raise click.BadParameter("expected a name that ends in .png, .svg or .pdf")
     return file
+
+
+def _try_writing(file: Path, write: Callable[[Path], object]) -> bool:
+    """Return whether the file was written. A failure must not cost the other results of minutes of measuring."""
+    try:
+        write(file)
+    except OSError as error:
+        click.echo(f"bench plan: cannot write {file}: {error.strerror or error}", err=True)
+        return False
+    click.echo(f"wrote {file}", err=True)
+    return True
 
 
 FILE = click.Path(dir_okay=False, writable=True, path_type=Path)
@@ -171,21 +191,25 @@ def command(
     is_default = click.get_current_context().get_parameter_source("mode") is click.core.ParameterSource.DEFAULT
     if saved is not None and saved.mode != mode and not is_default:
         raise click.BadParameter(f"the file has measurements of mode {saved.mode}: leave out --mode")
+    if save is not None and save.resolve() == picture.resolve():
+        raise click.BadParameter("--save and --picture name the same file")
     with exit_on_failure("plan"):
         if missing := [name for name in ("ciw", "matplotlib") if find_spec(name) is None]:
             raise StoreAbsent(f"needs {' and '.join(missing)}: pip install -e '.[examples]'")
         measurements = saved or _measure_new_cluster(mode, seconds, folder)
-    if save is not None:
-        save.write_bytes(msgspec.json.format(msgspec.json.encode(measurements), indent=1) + b"\n")
+    text = msgspec.json.format(msgspec.json.encode(measurements), indent=1) + b"\n"
+    is_saved = save is None or _try_writing(save, lambda file: file.write_bytes(text))
+    click.echo("simulating the queueing network", err=True)
     from bench.plan_analysis import analyse, draw
 
     analysis = analyse(measurements)
-    draw(analysis, f"Mode {measurements.mode}: {analysis.system.nodes} nodes, {measurements.cores} cores", picture)
     if output == "json":
         click.echo(msgspec.json.encode({"analysis": analysis, "findings": list(findings(measurements, analysis))}))
     else:
         print_analysis(measurements, analysis)
-    click.echo(f"picture: {picture}", err=True)
+    title = f"Mode {measurements.mode}: {analysis.system.nodes} nodes, {measurements.cores} cores"
+    if not (_try_writing(picture, partial(draw, analysis, title)) and is_saved):
+        raise SystemExit(1)
 
 
 def _measure_new_cluster(mode: str, seconds: float, folder: Path | None) -> Measurements:

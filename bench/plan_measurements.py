@@ -12,6 +12,7 @@ from bench.arrivals import poisson_times
 from bench.histogram import Latencies
 from bench.kvstore_cluster import KvstoreCluster, read_metrics
 from bench.kvstore_load import Call, count_call, drive_open
+from bench.load import MODES
 from bench.processes import cpu_seconds
 from bench.stages import Stage, run_stages
 from bench.workload import CpuSample, FailureCounter, LoadFailed
@@ -64,7 +65,7 @@ class Point(Struct, frozen=True):
     other_cpu_share: NotNegative
 
 
-class Measurements(Struct, frozen=True):
+class Measurements(Struct, frozen=True, forbid_unknown_fields=True):
     mode: str
     cores: Count
     quorum: Count
@@ -78,6 +79,8 @@ class Measurements(Struct, frozen=True):
     machine: dict[str, str]
 
     def __post_init__(self) -> None:
+        if self.mode not in MODES:
+            raise ValueError(f"expected one of the modes {', '.join(MODES)}")
         sizes, nodes = {run.size for run in self.calibrations}, {len(run.nodes) for run in self.calibrations}
         if 1 not in sizes or len(sizes) < 2:
             raise ValueError("expected calibrations of size 1 and of another size")

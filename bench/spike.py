@@ -81,8 +81,10 @@ def command(
 ) -> None:
     """Offer few calls per second for 3 lines, too many for 3, and few again for 14.
 
-    Exit status 1 if a call fails, or if one of the last 3 lines misses the objective.
+    Exit status 1 if a call fails, a node ends, or one of the last 3 lines misses the objective.
     """
+    if peak is not None and peak <= rate:
+        raise click.BadParameter("--peak must be above --rate")
 
     async def run(cluster: KvstoreCluster) -> list[Stage]:
         async with open_calls(cluster, op) as calls:

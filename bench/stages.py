@@ -76,7 +76,10 @@ class StageTally(FailureCounter):
 
 @asynccontextmanager
 async def open_calls(cluster: KvstoreCluster, op: str) -> AsyncIterator[Iterator[Call]]:
-    """Create and load the keyspace, and provide calls to it without end. Raises LoadFailed or KvError."""
+    """Create and load the keyspace, and provide calls to it without end.
+
+    Raises LoadFailed or KvError, and StoreFailed if a node has ended meanwhile.
+    """
     workload = OperationSource(op, KEY_COUNT, seed=1)
     settings: dict[str, Any] = cluster.settings
     async with AsyncClient("kv://" + ",".join(cluster.endpoints)) as client:
@@ -85,6 +88,7 @@ async def open_calls(cluster: KvstoreCluster, op: str) -> AsyncIterator[Iterator
         await preload(db, workload)
         await check_read_after_write(db, workload)
         yield (put_or_get(db, key, value) for key, value in workload.operations())
+    _ = cluster.pids  # raises; the other nodes serve all calls, so no error of a call shows a crash
 
 
 async def run_stages(calls: Iterator[Call], rates: Sequence[float], seconds: float) -> list[Stage]:

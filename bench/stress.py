@@ -60,7 +60,7 @@ def command(
 ) -> None:
     """Raise the calls per second by half, again and again, until one fails or latency misses the objective.
 
-    Exit status 1 unless the first rate meets the objective both before and afterwards.
+    Exit status 1 if a node ends, or if the first rate misses the objective before or afterwards.
     """
 
     async def run(cluster: KvstoreCluster) -> list[Stage]:

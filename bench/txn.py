@@ -15,7 +15,7 @@ import click
 
 from bench.compare import print_progress
 from bench.kvstore_cluster import KvstoreCluster
-from bench.load import NODES_DEFAULT, Measurement, run_generator, store_folder
+from bench.load import NODES_DEFAULT, Measurement, exit_on_failure, run_generator, store_folder
 from bench.report import OUTPUTS, Row, facts_line, machine_facts, median_round, print_table, remarks, row_of
 from bench.store import BenchError
 from bench.workload import KEY_COUNT_DEFAULT, LoadPlan
@@ -166,11 +166,8 @@ def command(rounds: int, folder: Path | None, output: str, **parameters: Any) ->
     stated otherwise, and repeated after a conflict until they are committed.
     """
     measurement = Measurement(op=PUT.op, partitions=PARTITIONS_DEFAULT, **parameters)
-    try:
+    with exit_on_failure("txn"):
         rows = measure_scenarios((*COSTS, *CONTENTION), measurement, rounds, folder, print_progress)
-    except BenchError as error:
-        click.echo(f"bench txn: {error}", err=True)
-        raise SystemExit(error.exit_code) from error
     facts = {**machine_facts(store_folder(folder)), "partitions": str(measurement.partitions)}
     if output == "json":
         measured = [{**asdict(scenario), **asdict(rows[scenario.name])} for scenario in (*COSTS, *CONTENTION)]

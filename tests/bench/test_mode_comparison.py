@@ -79,6 +79,7 @@ def test_a_ratio_without_a_target_has_none_shown() -> None:
     assert ratio_lines(W2, rows) == ["get R=1 W=2: 3.00 of leader mode's ops/s, wanted 1.5"]
     assert ratio_lines(replace(W2, read=3), rows) == ["get R=3 W=2: 3.00 of leader mode's ops/s"]
     assert ratio_lines(W2, [row(HEALTHY), row(LEADER, ops_per_s=0.0)]) == []
+    assert ratio_lines(W2, rows, rate=200) == []
 
 
 def test_the_command_in_json(measured: list[KvstoreCluster]) -> None:

@@ -6,6 +6,7 @@ import time
 from dataclasses import replace
 from itertools import islice, pairwise, repeat
 from statistics import fmean, stdev
+from unittest.mock import AsyncMock, MagicMock, PropertyMock
 
 import pytest
 from click.testing import CliRunner
@@ -13,7 +14,8 @@ from click.testing import CliRunner
 from bench import soak, spike, stress
 from bench.__main__ import main
 from bench.arrivals import Timer, poisson_times
-from bench.stages import Stage, run_stages
+from bench.stages import Stage, open_calls, run_stages
+from bench.store import StoreFailed
 from kvstore.core.errors import Overloaded
 
 GOOD = Stage(offered_per_s=100, served_per_s=100, p50_ms=1, p99_ms=10, errors=0)
@@ -64,6 +66,19 @@ async def test_failed_calls_are_not_served(clock):
     assert stage.errors > 70 and stage.served_per_s == 0 and not stage.meets(250)
 
 
+async def test_a_node_that_has_ended_fails_a_load_without_errors(monkeypatch):
+    monkeypatch.setattr("bench.stages.KEY_COUNT", 100)
+    client = MagicMock(create_keyspace=AsyncMock(), __aexit__=AsyncMock(return_value=False))
+    client.__aenter__.return_value = client
+    monkeypatch.setattr("bench.stages.AsyncClient", lambda _: client)
+    for name in ("preload", "check_read_after_write"):
+        monkeypatch.setattr(f"bench.stages.{name}", AsyncMock())
+    cluster = MagicMock(settings={}, endpoints=())
+    with pytest.raises(StoreFailed):
+        async with open_calls(cluster, "put"):
+            type(cluster).pids = PropertyMock(side_effect=StoreFailed("1 of 3 kvstore nodes have ended"))
+
+
 async def test_stress_ends_at_the_first_miss_and_returns_to_the_first_rate(monkeypatch):
     async def up_to_300(_calls, rates, _seconds):
         return [replace(GOOD if rate < 300 else SLOW, offered_per_s=rate) for rate in rates]
@@ -86,6 +101,11 @@ def test_spike():
     assert has_passed and "from 6 s after" in line
     assert not spike.verdict_of([*during, GOOD, SLOW, GOOD, GOOD], 2.0, 250)[0]
     assert not spike.verdict_of([*during, FAILING, GOOD, GOOD, GOOD], 2.0, 250)[0]
+
+
+def test_a_spike_needs_a_peak_above_the_quiet_rate():
+    done = CliRunner().invoke(main, ["spike", "--peak", "500"])
+    assert done.exit_code == 2 and "above --rate" in done.output
 
 
 def intervals(heaps, errors=0):

@@ -10,6 +10,8 @@ from bench.__main__ import main
 from bench.plan_costs import Cost, bottleneck_of, changes_of, fit, fit_errors, knee_of, system_of
 from tests.bench.synthetic_plan import SYSTEM, measurements
 
+HUGE_STAGE = {"offered_per_s": 1e10, "served_per_s": 1, "p50_ms": 1, "p99_ms": 1, "errors": 0}
+
 
 def test_the_costs_are_found_again_whichever_node_leads():
     system = system_of(measurements())
@@ -59,6 +61,10 @@ def test_the_knee_of_mm1_is_at_half_its_capacity():
         ({"cores": 0}, [], "$.cores"),
         ({"quorum": 4}, [], "no larger quorum"),
         ({"calibrations": []}, [], "of size 1"),
+        ({"nodes": 5}, [], "unknown field `nodes`"),
+        ({"mode": "raft"}, [], "one of the modes"),
+        ({"curve": [{"stage": HUGE_STAGE, "busy_cores": 1, "other_cpu_share": 0}]}, [], "more than 1,000,000"),
+        ({}, ["--save", "plan.png"], "the same file"),
         ({}, ["--mode", "leaderless"], "measurements of mode leader"),
         ({}, ["--picture", "plan.txt"], ".png"),
         ({}, ["--save", "no/such/folder.json"], "not a writable folder"),

@@ -1,6 +1,7 @@
 """The queueing network of `bench plan` agrees with known results, and the command runs."""
 
 import json
+from codecs import BOM_UTF8
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -110,12 +111,23 @@ def test_the_curve_does_not_change_the_predictions():
 @pytest.mark.usefixtures("short_simulations")
 def test_from_a_file(tmp_path):
     file, picture = tmp_path / "saved.json", tmp_path / "plan.png"
-    file.write_bytes(msgspec.json.encode(measurements([point(100, 3), point(2_000, 6), point(4_000, 40)])))
+    file.write_bytes(BOM_UTF8 + msgspec.json.encode(measurements([point(100, 3), point(2_000, 6), point(4_000, 40)])))
     done = CliRunner().invoke(main, ["plan", "--from", str(file), "--picture", str(picture)])
     assert done.exit_code == 0, done.output
     for text in ("bottleneck: the cores, at 5,523 puts/s", "2,000 measured", "error of p99", "not reliable"):
         assert text in done.stdout
     assert picture.read_bytes().startswith(b"\x89PNG")
+
+
+@pytest.mark.usefixtures("short_simulations")
+@pytest.mark.parametrize(("unwritable", "other"), [("--picture", "--save"), ("--save", "--picture")])
+def test_a_file_that_cannot_be_written_leaves_the_other_results(tmp_path, unwritable, other):
+    file, broken, written = tmp_path / "saved.json", tmp_path / "broken.png", tmp_path / "written.png"
+    file.write_bytes(msgspec.json.encode(measurements()))
+    broken.symlink_to(tmp_path / "gone" / "file.png")
+    done = CliRunner().invoke(main, ["plan", "--from", str(file), unwritable, str(broken), other, str(written)])
+    assert done.exit_code == 1 and f"cannot write {broken}" in done.stderr
+    assert "bottleneck: " in done.stdout and written.exists()
 
 
 @pytest.mark.heavy
