@@ -10,7 +10,10 @@ set -uo pipefail
 
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 versions=(3.11 3.12 3.13 3.14)
-unit_tests=(tests/client/test_url.py tests/client/test_options.py tests/core/test_versions.py tests/local/test_process.py)
+unit_tests=(
+    tests/client/test_url.py tests/client/test_options.py tests/core/test_versions.py tests/local/test_process.py
+    tests/cli/verbs/test_cert.py
+)
 
 work="$(mktemp -d)"
 trap 'rm -rf "$work"' EXIT

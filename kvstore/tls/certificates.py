@@ -87,8 +87,11 @@ class Certificates:
         return self._context(ssl.PROTOCOL_TLS_SERVER, mode, protocol)
 
     def _context(self, side: int, mode: ssl.VerifyMode, protocol: str) -> ssl.SSLContext:
-        if (known := self._contexts.get((side, mode, protocol))) is not None:
-            return known
+        if (side, mode, protocol) not in self._contexts:
+            self._contexts[side, mode, protocol] = self._new_context(side, mode, protocol)
+        return self._contexts[side, mode, protocol]
+
+    def _new_context(self, side: int, mode: ssl.VerifyMode, protocol: str) -> ssl.SSLContext:
         context = ssl.SSLContext(side)
         context.minimum_version, context.verify_mode = ssl.TLSVersion.TLSv1_2, mode
         context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_TICKET
@@ -102,7 +105,6 @@ class Certificates:
             context.load_default_certs()
         if self.chain:
             _load_chain(context, self.chain, self.key)
-        self._contexts[side, mode, protocol] = context
         return context
 
     def verify_own(self, host: str | None = None) -> Description:
@@ -111,7 +113,9 @@ class Certificates:
         Raises ssl.SSLError, also if the certificate is not valid for `host`.
         """
         to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
-        client = self.client_context().wrap_bio(to_client, to_server, server_hostname=host)
+        context = self._new_context(ssl.PROTOCOL_TLS_CLIENT, ssl.CERT_REQUIRED, "")
+        context.check_hostname = host is not None
+        client = context.wrap_bio(to_client, to_server, server_hostname=host)
         server = self.server_context(needs_certificate=True).wrap_bio(to_server, to_client, server_side=True)
         for side in (client, server) * 4:
             with suppress(ssl.SSLWantReadError):
