@@ -232,4 +232,4 @@ def test_a_node_loads_no_io_modules() -> None:
 
 
 def test_loaded_modules_are_detected() -> None:
-    assert loaded_by("socket", frozenset({"socket", "selectors"})) == {"socket", "selectors"}
+    assert loaded_by("asyncio", frozenset({"socket", "selectors"})) == {"socket", "selectors"}

@@ -80,7 +80,7 @@ def test_replicas_keep_siblings_whatever_the_function_does() -> None:
     assert len({carts.records(name) for name in carts.names}) == 1
     assert sorted(carts.read(N2, b"k").values) == [b"milk", b"raise", b"tea"]
     reported = node_status(carts.nodes[N2], carts.instant()).merge_functions["picky@1"]
-    assert (reported.failures, reported.last_failure[:31]) == (1, "it raises ZeroDivisionError: in")
+    assert (reported.failures, reported.last_failure[:28]) == (1, "it raises ZeroDivisionError:")
 
 
 def test_a_function_that_hangs_leaves_siblings_and_the_node_keeps_running() -> None:

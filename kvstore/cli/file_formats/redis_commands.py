@@ -16,6 +16,7 @@ from copy import copy
 from datetime import UTC, datetime
 from functools import cached_property
 from typing import Any, BinaryIO, TypeVar
+from weakref import finalize
 
 import msgspec
 
@@ -125,7 +126,8 @@ class Replay:
 
     @cached_property
     def _file(self) -> sqlite3.Connection:
-        file = sqlite3.connect("")
+        file = sqlite3.connect("", check_same_thread=False)  # the garbage collector may close it on any thread
+        finalize(self, file.close)
         file.execute("CREATE TABLE keys (database INTEGER, key BLOB, state BLOB, PRIMARY KEY (database, key))")
         return file
 

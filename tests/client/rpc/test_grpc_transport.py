@@ -80,8 +80,11 @@ async def swallowing(address: str) -> AsyncIterator[tuple[str, asyncio.Event]]:
         their_reader, their_writer = await asyncio.open_connection(*address.split(":"))
         await asyncio.gather(pass_on(reader, their_writer), pass_on(their_reader, writer))
 
-    async with await asyncio.start_server(accept, "127.0.0.1", 0) as server:
+    server = await asyncio.start_server(accept, "127.0.0.1", 0)
+    try:
         yield "{}:{}".format(*server.sockets[0].getsockname()), vanished
+    finally:
+        server.close()  # from Python 3.12 on, `wait_closed` would wait for connections that gRPC may keep open
 
 
 async def test_a_whole_client_over_grpc() -> None:
