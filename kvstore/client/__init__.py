@@ -53,6 +53,9 @@ partitions return the same snapshot. The history of a key is read in pages, like
 *Transactions* (`transactions/`) keep their writes in the client until the commit. *Locks* (`aio/lock.py`) are keys that
 expire.
 
+*Documents* (`aio/documents.py`) keep their indexes in transactions, and *parameters* (`aio/parameters.py`) are added by
+edits. `arrow/` reads and writes spaces as tables, for the synchronous client only.
+
 *Both clients share* `config.py` and `discovery.py` (finding a cluster); `options.py`, `keys.py`, `codecs.py`
 and `deadlines.py` (arguments); `records.py` and `results.py` (results); and `method_hints.py`. `cluster_view.py`
 combines the status reports of all nodes, and `request_rates.py` their counters, for the command line and the page.
