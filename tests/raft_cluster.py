@@ -228,10 +228,10 @@ class RaftCluster:
 
     def wake_time(self, node: RaftNode) -> int | None:
         """Return the time of the cluster at which the timer of this replica fires."""
-        if node.replica is None or node.replica.wake_at is None:
+        if node.replica is None or (wake_at := node.replica.next_wake_at) is None:
             return None
-        when = int((node.replica.wake_at - node.clock_offset) / node.clock_rate)
-        return when if int(when * node.clock_rate) + node.clock_offset >= node.replica.wake_at else when + 1
+        when = int((wake_at - node.clock_offset) / node.clock_rate)
+        return when if int(when * node.clock_rate) + node.clock_offset >= wake_at else when + 1
 
     # --- events ---
 
@@ -376,8 +376,8 @@ class RaftCluster:
                 return replica
         raise AssertionError(f"{name} was not elected: {self.describe()}")
 
-    def propose(self, name: str, *payloads: str) -> Effects:
-        return self.step(name, ProposalRequested(tuple(payload.encode() for payload in payloads)))
+    def propose(self, name: str, *payloads: str, may_defer: bool = True) -> Effects:
+        return self.step(name, ProposalRequested(tuple(payload.encode() for payload in payloads), may_defer))
 
     def change(self, name: str, changes: str, *, joint: bool = False, version: int = 0) -> Effects:
         """Request changes of members, such as "n4:learner n5:voter n1:removed"."""

@@ -26,6 +26,7 @@ from chaos.simulation.oracle import Violation
 from chaos.simulation.run_config import (
     RunConfig,
     draw_config,
+    with_deferred_appends,
     with_device_faults,
     with_level,
     with_rollbacks,
@@ -189,7 +190,7 @@ def config_of(seed: int, mode: str) -> RunConfig:
     if not tolerates_repeats(config):
         behavior = replace(config.load.behavior, repeat_per_mille=0)
         config = replace(config, load=replace(config.load, behavior=behavior))
-    return with_moves(with_level(with_rollbacks(with_suspensions(config))))
+    return with_moves(with_level(with_rollbacks(with_suspensions(with_deferred_appends(config)))))
 
 
 def run_seed(

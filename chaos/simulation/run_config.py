@@ -438,6 +438,15 @@ def with_suspensions(config: "RunConfig") -> "RunConfig":
     return replace(config, suspends=Random(f"{config.seed}/{SUSPENSIONS_STREAM}").random() < 0.25)
 
 
+def with_deferred_appends(config: "RunConfig") -> "RunConfig":
+    """Draw how long leaders defer appends, from a separate random stream. Simulated clients write seldom, so most
+    delays are far above the default.
+    """
+    delay_ms = Random(f"{config.seed}/deferred appends").choice((0, 10, 50, 200))
+    raft = replace(config.cluster.raft, defer_appends_ms=delay_ms)
+    return replace(config, cluster=replace(config.cluster, raft=raft))
+
+
 def with_rollbacks(config: "RunConfig") -> "RunConfig":
     """Roll disks back, between short other faults, in one run of eight, from a separate random stream."""
     rng = Random(f"{config.seed}/{ROLLBACKS_STREAM}")

@@ -183,6 +183,8 @@ class RaftConfig(Section):
     """Size of one append to one follower."""
     inflight_appends_max: Annotated[int, Meta(ge=1, le=4096)] = 64
     """Appends to one follower that are in flight."""
+    defer_appends_ms: Annotated[int, Meta(ge=0, le=1_000)] = 10
+    """A busy leader collects entries for this time for the followers that its quorum does not need; 0: never."""
     snapshot_chunk_bytes: Annotated[int, Meta(ge=KIB, le=16 * MIB)] = MIB
     move_bytes_per_s: Annotated[int, Meta(ge=0, le=TIB)] = 16 * MIB
     """Limit for all snapshots that this node sends to new replicas, and for all that its new multileader replicas

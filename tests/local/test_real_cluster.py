@@ -154,3 +154,18 @@ def test_a_running_cluster_is_found_by_clients_without_an_address(tmp_path: Path
     finally:
         kvstore("local", "down")
     assert os.listdir(run / "kvstore") == []
+
+
+def test_a_busy_leader_commits_while_either_follower_is_paused(cluster: ProcessCluster, store: Client) -> None:
+    leader = store.write("first", b"").receipt.node
+    for follower in sorted(set(cluster.nodes) - {leader}):
+        before, during = rows(f"before {follower}", 30), rows(f"without {follower}", 30)
+        for key, value in before.items():
+            store.put(key, value)
+        cluster.pause(follower)
+        for key, value in during.items():
+            store.put(key, value)
+        cluster.resume(follower)
+        store.put("last", b"", acks="all")
+    cluster.kill(leader)
+    assert store.get_many([*before, *during]) == before | during

@@ -144,7 +144,8 @@ class Proposals:
             group.closed_timestamps.begin_term(self._raft.term, state.closed_timestamp)
         first = self._clock.reserve(out.now.wall, max(1, count))
         payload = self._encode(first, writes, group.closed_timestamps.next_to_close(out.now.wall), changes)
-        effects = group.step_replica(out, ProposalRequested((payload,)))
+        may_defer = not changes and _ALL not in [write.acks for write in writes]
+        effects = group.step_replica(out, ProposalRequested((payload,), may_defer))
         if effects.accepted is not None:
             term, index = effects.accepted
             self.entries[index] = ProposedEntry(term, writes, first)

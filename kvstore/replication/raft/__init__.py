@@ -10,6 +10,7 @@ numbers in comments refer to it.
                   ├── election.py         pre-vote, votes, candidates
                   ├── append.py           proposals, entries, log matching, heartbeats
                   ├── commitment.py       the commit index
+                  ├── deferral.py         followers outside the quorum get entries later
                   ├── lease.py            lease, check-quorum
                   ├── read_index.py       linearizable reads
                   ├── snapshot.py         state for followers far behind
@@ -46,6 +47,7 @@ Deviations from the thesis:
 - *Followers know how fresh they are* without synchronised clocks: the leader echoes their own clock (follower.py).
 - *A lost disk* needs no membership change: the replica comes back as RECOVERING and becomes a voter again (recovery.py,
   with the safety argument).
+- *A busy leader sends at once only to a quorum*; the other followers get several entries together (deferral.py).
 - *Idle groups send nothing* and rely on the liveness of nodes (quiesce.py).
 - *Leaders are spread*: a group may have a preferred leader, which gets the leadership once it keeps up; and a leader
   with a slow disk transfers to a follower that is ahead of it (leader_transfer.py).

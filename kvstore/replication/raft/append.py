@@ -9,6 +9,7 @@ from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.replication.raft import (
     commitment,
+    deferral,
     follower,
     leader_transfer,
     lease,
@@ -45,15 +46,32 @@ def on_propose(replica: "RaftReplica", now: Millis, proposal: ProposalRequested,
     entries = [Entry(term, Index(i), payload) for i, payload in enumerate(payloads, index)]
     leadership.uncommitted_bytes += sum(map(len, payloads))
     out.accepted = (term, index)
-    append_and_send(replica, now, leadership, entries, out)
+    append_and_send(replica, now, leadership, entries, out, may_defer=proposal.may_defer)
 
 
 def append_and_send(
-    replica: "RaftReplica", now: Millis, leadership: LeaderState, entries: list[Entry], out: Effects
+    replica: "RaftReplica",
+    now: Millis,
+    leadership: LeaderState,
+    entries: list[Entry],
+    out: Effects,
+    *,
+    may_defer: bool = False,
 ) -> None:
     """Append the leader's entries and send them to every follower whose window is open."""
+    if may_defer and deferral.may_defer(replica, now, leadership):
+        deferral.defer_after(replica, now, leadership, replica.log.last.index)
+    else:
+        leadership.deferred, leadership.sent_to_all_at = None, now
     replica.log.extend(entries)
     out.append = entries
+    for progress in leadership.followers:
+        send_more(replica, now, leadership, progress, out)
+
+
+def send_deferred(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
+    """Send the spare followers their entries, since no new one has taken them along."""
+    leadership.deferred = None
     for progress in leadership.followers:
         send_more(replica, now, leadership, progress, out)
 
@@ -61,8 +79,8 @@ def append_and_send(
 def send_more(replica: "RaftReplica", now: Millis, leadership: LeaderState, progress: Progress, out: Effects) -> None:
     """Send a follower the entries that it lacks, as far as its state and window allow."""
     log, settings = replica.log, replica.settings
-    last = log.last.index
     if progress.state is ProgressState.STREAM:
+        last = deferral.last_to_send(replica, leadership, progress)
         while (
             progress.next <= last
             and len(progress.window) < settings.inflight_appends_max
@@ -242,8 +260,7 @@ def _rejection(replica: "RaftReplica", now: Millis, request: AppendRequest) -> A
     )
 
 
-if TYPE_CHECKING:
-    from kvstore.replication.raft.replica import RaftReplica
+# --- heartbeats -------------------------------------------------------------------------------------------------------
 
 
 def tick(replica: "RaftReplica", now: Millis, out: Effects) -> None:
@@ -254,6 +271,8 @@ def tick(replica: "RaftReplica", now: Millis, out: Effects) -> None:
         replica.become_follower(now, out, replica.hard_state.term, None)
         return
     replica.wake_at = replica.next_tick(now)
+    if leadership.deferred is not None:
+        send_deferred(replica, now, leadership, out)  # they share the frame of the heartbeat
     leader_transfer.tick(replica, now, leadership, out)
     if replica.leader_state is not None:
         membership.tick(replica, now, leadership, out)

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Index, Millis
-from kvstore.replication.raft import append, membership, read_index
+from kvstore.replication.raft import append, deferral, membership, read_index
 from kvstore.replication.raft.effects import Effects
 
 if TYPE_CHECKING:
@@ -27,6 +27,7 @@ def advance(replica: "RaftReplica", now: Millis, out: Effects) -> None:
     first = replica.commit < leadership.first_index
     committed = replica.log.between(replica.commit, index)
     replica.commit = index
+    deferral.on_commit(leadership, index)
     leadership.uncommitted_bytes -= sum([len(entry.payload) for entry in committed])
     out.committed += committed
     if first and len(leadership.followers) < len(replica.peers):  # see `RaftReplica.become_leader`

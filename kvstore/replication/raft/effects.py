@@ -48,6 +48,8 @@ class ProposalRequested(msgspec.Struct, frozen=True, gc=False):
     """
 
     payloads: tuple[bytes, ...]
+    may_defer: bool = False
+    """Whether only the commit is awaited, so that the followers outside the quorum may get the entries later."""
 
 
 class ChangeRequested(msgspec.Struct, frozen=True, gc=False):

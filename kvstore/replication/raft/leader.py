@@ -38,6 +38,7 @@ class LeaderState:
         "caught_up_index",
         "commit_sample",
         "commit_sampled_at",
+        "deferred",
         "disk_mark",
         "disk_mark_at",
         "drain_at",
@@ -55,6 +56,7 @@ class LeaderState:
         "round",
         "round_index",
         "round_requesters",
+        "sent_to_all_at",
         "transfer",
         "uncommitted_bytes",
         "voters",
@@ -67,6 +69,8 @@ class LeaderState:
         self.progress = {peer: Progress(peer, first_index, now) for peer in peers}
         self.set_members(me, configuration, peers, first_index, now)
         self.uncommitted_bytes = 0
+        self.sent_to_all_at = now  # when a new entry was last sent to the spare followers, too
+        self.deferred: Deferred | None = None
 
         # in a group of one no other replica can be elected
         self.lease_until: Millis = FOREVER if not self.voters else Millis(0)
@@ -112,6 +116,13 @@ class LeaderState:
         if self._is_simple:
             return reached_by_majority(values)
         return self._configuration.reached_by_quorum(dict(zip(self._counted, values, strict=True)))
+
+
+class Deferred(NamedTuple):
+    """The entries that the spare followers are not sent yet (`deferral.py`)."""
+
+    after: Index
+    until: Millis
 
 
 class PendingTransfer:
@@ -190,6 +201,7 @@ class Progress:
         "follower_clock",
         "follower_clock_sent_at",
         "heartbeat_sent_at",
+        "is_spare",
         "lost_at",
         "match",
         "moved_at",
@@ -214,6 +226,7 @@ class Progress:
         self.commit = Index(0)  # the follower's commit index
         self.window: deque[tuple[Index, int]] = deque()  # per message in flight: its last index, its bytes
         self.window_bytes = 0
+        self.is_spare = False  # it was not in the quorum of the last commit
         self.moved_at = now  # when its match last grew, or the first message was sent since
         self.lost_at = Millis(0)  # when a loss was last detected
         self.probed_at: Millis | None = None  # a probe is in flight since

@@ -96,6 +96,8 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Limits of unacknowledged appends to one follower."""
     announce_bytes_min: int = 4 << 10
     """A commit of this many payload bytes is sent to the followers at once: applying them costs more than a message."""
+    defer_ms: Millis = Millis(0)
+    """How long the followers outside the quorum may wait for an entry (`deferral.py`)."""
     uncommitted_bytes_max: int = 32 << 20
     """Above this the leader refuses proposals as overloaded."""
 
@@ -118,7 +120,7 @@ class RaftSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     def __post_init__(self) -> None:
         for name in self.__struct_fields__:
-            if getattr(self, name) <= 0 and name not in ("clock_drift_percent", "lease_reads"):
+            if getattr(self, name) <= 0 and name not in ("clock_drift_percent", "lease_reads", "defer_ms"):
                 raise ConfigError(f"{name} is {getattr(self, name)}: it must be positive")
         if not self.election_timeout_ms_min < self.election_timeout_ms_max:
             raise ConfigError("election_timeout_ms_min must be below election_timeout_ms_max, or votes split for ever")
@@ -327,6 +329,13 @@ class RaftReplica:
         states = (self.recovery is not None, "recovering"), (self.damaged, "damaged"), (self.quiesced, "quiet")
         return " ".join(words + [word for holds, word in states if holds])
 
+    @property
+    def next_wake_at(self) -> Millis | None:
+        """The next tick or timeout (`wake_at`), or when deferred entries are due if that is earlier."""
+        if self.leader_state is None or self.leader_state.deferred is None or self.wake_at is None:
+            return self.wake_at
+        return min(self.wake_at, self.leader_state.deferred.until)
+
     def next_tick(self, now: Millis) -> Millis:
         """Return when a leader sends its next heartbeat."""
         return next_tick(now, self.settings.heartbeat_ms)
@@ -370,7 +379,7 @@ class RaftReplica:
                 self._on_damaged(now, event, out)
             case _:
                 assert_never(event)
-        out.wake_at = self.wake_at
+        out.wake_at = self.next_wake_at
         return out
 
     def _on_message(self, now: Millis, sender: NodeId, message: Message, out: Effects) -> None:
@@ -434,9 +443,12 @@ class RaftReplica:
         return AppendReply(self.hard_state.term, Index(0), Millis(0), Millis(0), rejected=Index(1), recovering=lost)
 
     def _on_time_passed(self, now: Millis, out: Effects) -> None:
+        leadership = self.leader_state
+        if leadership is not None and leadership.deferred is not None and now >= leadership.deferred.until:
+            append.send_deferred(self, now, leadership, out)
         if self.wake_at is None or now < self.wake_at:
             return
-        if self.leader_state is not None:
+        if leadership is not None:
             append.tick(self, now, out)
         elif self.recovery is not None:
             recovery.tick(self, now, out)
