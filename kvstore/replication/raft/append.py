@@ -70,7 +70,7 @@ def append_and_send(
 
 
 def send_deferred(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
-    """Send the spare followers their entries, since no new one has taken them along."""
+    """Send the spare followers their entries now."""
     leadership.deferred = None
     for progress in leadership.followers:
         send_more(replica, now, leadership, progress, out)

@@ -360,7 +360,7 @@ class RaftReplica:
             case ReadRequested():
                 read_index.on_read_requested(self, now, event, out)
             case Compact(upto=upto):
-                self._on_compact(upto)
+                self._on_compact(now, upto, out)
             case ChunkRead():
                 snapshot.on_chunk_read(self, now, event, out)
             case TransferLeadership():
@@ -466,8 +466,11 @@ class RaftReplica:
         elif self.recovery is not None:
             recovery.finish_if_caught_up(self, now, out)
 
-    def _on_compact(self, upto: Index) -> None:
+    def _on_compact(self, now: Millis, upto: Index, out: Effects) -> None:
         """Compact the log, but never beyond what is committed and on disk."""
+        leadership = self.leader_state
+        if leadership is not None and leadership.deferred is not None and upto > leadership.deferred.after:
+            append.send_deferred(self, now, leadership, out)  # or the spare followers would need a snapshot
         self.log.compact(min(upto, self.commit, self.log.persisted))
         start = self.log.start.index
         self.configurations.start_at(start, self.configurations.at(start).payload)

@@ -114,6 +114,15 @@ def test_a_change_of_members_is_not_deferred():
     assert is_committed(cluster)
 
 
+def test_deferred_entries_are_sent_before_they_are_compacted():
+    cluster = busy_leader()
+    cluster.propose("n1", "a")
+    cluster.settle()
+    cluster.compact("n1")
+    assert cluster["n1"].log_start == cluster["n1"].last
+    assert [entry.payload for request in appends(cluster, "n3") for entry in request.entries] == [b"a"]
+
+
 def test_rare_entries_are_not_deferred():
     cluster = busy_leader()
     for payload in "abc":
