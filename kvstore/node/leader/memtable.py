@@ -26,7 +26,7 @@ from kvstore.core.commands import PutBatch
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import Run
 from kvstore.node.leader.row_format import Version
-from kvstore.node.storage.amortized import DeferredFree
+from kvstore.node.storage.amortized import DeferredFree, SortedRuns
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import EXPIRY, expiry_key, table_range
 
@@ -49,7 +49,8 @@ class MemoryTable:
     """
 
     __slots__ = (
-        "committed", "deletes", "expiries", "keys", "newest", "numbers", "older", "size_bytes", "stamps", "values"
+        "committed", "deletes", "expiries", "keys", "newest", "numbers", "older", "runs", "size_bytes", "stamps",
+        "values",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -69,6 +70,8 @@ class MemoryTable:
         """Number of writes to the key in this table, up to this one."""
         self.newest: dict[bytes, int] = {}
         """Place of each key's last write."""
+        self.runs = SortedRuns()
+        """The keys of the first `runs.count` writes."""
         self.size_bytes = 0
         """Approximate size of everything."""
 
@@ -104,6 +107,11 @@ class MemoryTable:
         self.values += values
         self.stamps.extend(stamps)
         self.size_bytes += size_of(keys, values)
+
+    def sort_keys(self) -> SortedRuns:
+        """Add the keys of the latest writes to the runs, and return these."""
+        self.runs.add(self.keys[self.runs.count :])
+        return self.runs
 
     def get(self, key: bytes) -> Version | None:
         """Return the newest write to a key; None if there is none in this table."""

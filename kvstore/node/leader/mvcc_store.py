@@ -204,23 +204,26 @@ class PartitionRows:
 
     def _newest(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, Version]]:
         """Yield the newest version of each key, even if it is a deletion or expired."""
-        fresh: dict[bytes, Version] = {}
-        for table in (self._flushing, self._dirty):
-            for key, place in table.newest.items():
-                if key >= start and (not end or key < end):
-                    fresh[key] = (table.stamps[place], table.values[place], table.expiries.get(place, 0))
-        waiting = sorted(fresh, reverse=True)
+        in_memory = self._newest_in_memory(start, end)
+        waiting, prefix_bytes = next(in_memory, None), len(self._prefix)
         last = self._prefix + end if end else table_range(VALUE, self.data)[1]
         for row, record in self._engine.scan(self._prefix + start, last):
-            key = row[len(self._prefix) :]
-            while waiting and waiting[-1] < key:
-                yield waiting[-1], fresh[waiting.pop()]
-            if waiting and waiting[-1] == key:
-                yield key, fresh[waiting.pop()]
-            else:
+            key = row[prefix_bytes:]
+            while waiting is not None and waiting[0] < key:
+                yield waiting
+                waiting = next(in_memory, None)
+            if waiting is None or waiting[0] != key:
                 yield key, read_current(record)
-        while waiting:
-            yield waiting[-1], fresh[waiting.pop()]
+        if waiting is not None:
+            yield waiting
+            yield from in_memory
+
+    def _newest_in_memory(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, Version]]:
+        """Yield the same of the memory tables. The time depends on the keys that are read, not on all in the tables."""
+        dirty, flushing = self._dirty, self._flushing
+        for key, _ in groupby(merge(*flushing.runs.between(start, end), *dirty.sort_keys().between(start, end))):
+            table = dirty if key in dirty.newest else flushing
+            yield key, table.version_at(table.newest[key])
 
     # ── the past ─────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -26,6 +26,7 @@ from kvstore.core.errors import Corruption
 
 _CHECKSUM = Struct(">I")
 _CURRENT = Struct(">QBH")
+_HEAD = Struct(">IQB")
 _SUPERSEDED = Struct(">BH")
 _BEHIND_AT = CHECKSUM_BYTES + 9
 _U64 = Struct(">Q")
@@ -90,10 +91,12 @@ def pack_currents(
 
 def read_current(record: bytes) -> Version:
     """Return the version in a row. Raises Corruption."""
+    if len(record) >= _EXTRAS_AT:
+        checksum, stamp, flags = _HEAD.unpack_from(record)
+        if not flags and checksum == crc32(record[CHECKSUM_BYTES:]):  # the usual case, in half the time
+            return stamp, record[_EXTRAS_AT:], 0
     body = unseal(record, "value")
     stamp, flags, _ = _CURRENT.unpack_from(body)
-    if not flags:
-        return stamp, body[_CURRENT.size :], 0
     if flags & _TOMBSTONE:
         return stamp, None, 0
     expires = _U64.unpack_from(body, _CURRENT.size)[0] if flags & _EXPIRING else 0

@@ -67,12 +67,12 @@ from kvstore.node.leader.transactions import (
     redo_prepare,
 )
 from kvstore.node.leader.write_batches import apply_batch, redo_batch, value_after
-from kvstore.node.storage.amortized import DEFERRED_ENTRIES_MIN, DeferredFree, SortedRuns
+from kvstore.node.storage.amortized import DEFERRED_ENTRIES_MIN, DeferredFree
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.group_metadata import load_seal, put_seal
 
 RUN_WRITES = 2_048
-"""Keys are sorted for the flush in runs of this length, as they come."""
+"""Keys are sorted for scans and for the flush in runs of this length, as they come."""
 
 
 class PartitionState(PartitionRows):
@@ -110,7 +110,6 @@ class PartitionState(PartitionRows):
         """Whether the rows may already have what is being applied."""
         self.last_change = self.applied.index
         """The last entry with batches of this partition, or a later one."""
-        self._sorted_keys = SortedRuns()
         self._flush: Flush | None = None
         self._replay_stamp = 0
         """The stamp of the last complete flush. Until the present one is complete, a crash leaves the entries after it
@@ -197,8 +196,8 @@ class PartitionState(PartitionRows):
             table.put_all(batch.keys[start:end], batch.values[start:end], range(stamp, stamp + end - start))
         window.written(first, end - start, stamp)
         self.last_change = position  # type: ignore[assignment]  # a call of Index would cost a tenth of this method
-        if len(table.keys) - self._sorted_keys.count >= RUN_WRITES:
-            self.end_entry()
+        if len(table.keys) - table.runs.count >= RUN_WRITES:
+            table.sort_keys()
         return table.size_bytes - size_bytes
 
     def puts_are_new_after(self, index: int, client: int) -> int | None:
@@ -223,8 +222,8 @@ class PartitionState(PartitionRows):
 
     def end_entry(self) -> None:
         """Handle that this was applied: sort the new keys of the memory table for its flush, if there are enough."""
-        if len(self._dirty.keys) - self._sorted_keys.count >= RUN_WRITES:
-            self._sorted_keys.add(self._dirty.keys[self._sorted_keys.count :])
+        if len(self._dirty.keys) - self._dirty.runs.count >= RUN_WRITES:
+            self._dirty.sort_keys()
 
     def advance(self, applied: LogPosition, stamp: int, closed_timestamp: int) -> None:
         """Advance to a later position of the log, without entries for this partition in between."""
@@ -371,12 +370,11 @@ class PartitionState(PartitionRows):
         after = PartitionMeta(
             self.applied, self.stamp, Index(0), self.closed_timestamp, self._meta.past_from, self.altered
         )
-        self._sorted_keys.add(self._dirty.keys[self._sorted_keys.count :])
         self._flush = Flush(
             self._engine,
             self.data,
             self._dirty,
-            self._sorted_keys.merged(),
+            self._dirty.sort_keys().merged(),
             self._meta,
             after,
             self._history.versions if self._history.is_kept else 1,
@@ -386,7 +384,7 @@ class PartitionState(PartitionRows):
         self._expiries.freeze()
         self._flushing_seal = self.seal
         self._flushing = self._dirty
-        self._dirty, self._sorted_keys = MemoryTable(), SortedRuns()
+        self._dirty = MemoryTable()
         self.client_table.freeze()
         self.replies.freeze()
         self.open.freeze()

@@ -10,6 +10,7 @@ times, by a sort that finds two runs and merges them (Timsort does so at 40 ns a
 
 from bisect import bisect_left
 from collections import deque
+from collections.abc import Iterator
 from typing import Any
 
 DEFERRED_ENTRIES_MIN = 200
@@ -78,11 +79,20 @@ class SortedRuns:
         found.sort()
         return found[:count]
 
+    def between(self, start: bytes, end: bytes) -> list[Iterator[bytes]]:
+        """Return the keys of each run from `start` to before `end` (b"": no end). They are valid until `add`."""
+        found: list[Iterator[bytes]] = []
+        for run in self._runs:
+            if places := range(bisect_left(run, start), bisect_left(run, end) if end else len(run)):
+                found.append(map(run.__getitem__, places))
+        return found
+
     def merged(self) -> list[bytes]:
-        """Return all keys. The object is empty afterwards."""
+        """Merge the runs into one, and return it."""
         keys: list[bytes] = []
         while self._runs:
             keys = _merged(self._runs.pop(), keys)
+        self._runs.append(keys)
         return keys
 
 

@@ -396,3 +396,25 @@ TABLES = (VALUE, HISTORY, EXPIRY)
 
 TestPartition = PartitionMachine.TestCase
 TestPartition.settings = settings(max_examples=60, stateful_step_count=40)
+
+
+def test_a_short_page_does_not_examine_every_write_in_memory() -> None:
+    class Bound(bytes):
+        comparisons = 0
+
+        def __gt__(self, other):
+            Bound.comparisons += 1
+            return bytes(self) > other
+
+        def __le__(self, other):
+            return not self > other
+
+    state, keys = Replica((1, 0)).state, [b"%04d" % (i * 7 % 5_000) for i in range(5_000)]
+    for index in (1, 2):
+        if index == 2:
+            state.begin_flush()
+        batch = PutBatch(1, 0, index * len(keys), keys, [b"%d" % index] * len(keys))
+        state.apply(Entry(Term(1), Index(index), encode(EntryPayload(index << 40, [encode(batch)]))))
+    rows, more = state.page(Bound(b"2500"), b"", 2, 1 << 20, keys_only=False)
+    assert ([(key, value) for key, _, value in rows], more) == ([(b"2500", b"2"), (b"2501", b"2")], True)
+    assert 0 < Bound.comparisons < 100

@@ -1,5 +1,7 @@
 """Incremental sorting: no key is lost, and the first keys from any start are found without consuming them."""
 
+from heapq import merge
+
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -17,4 +19,8 @@ def test_whatever_is_added_is_found_in_order(added: list[list[bytes]], start: by
     assert runs.count == len(everything)
     assert runs.first(start, count) == [key for key in everything if key >= start][:count]
     assert runs.first(b"", len(everything)) == everything
-    assert runs.merged() == everything
+    for end in (b"", b"\x80"):
+        assert list(merge(*runs.between(start, end))) == [
+            key for key in everything if start <= key < (end or b"\xff" * 3)
+        ]
+    assert runs.merged() == runs.first(b"", len(everything)) == everything
