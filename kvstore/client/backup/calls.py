@@ -1,6 +1,7 @@
 """The calls of a backup or restore to the replicas of a partition: retries, concurrency, and the throttle."""
 
 from asyncio import FIRST_EXCEPTION, Task, create_task, gather, sleep, wait
+from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from typing import Any, Final, TypeVar
 
@@ -94,11 +95,16 @@ class Calls:
         self._failing_since: dict[str, float] = {}
 
     def replicas_of(self, group: int) -> list[str]:
-        """Return the replicas of a partition: those that fail last, and before them the leader, which has most work."""
+        """Return the replicas of a partition: those that fail last, and before them the leader, which has most work.
+
+        The others take turns by partition, so that all their cores read.
+        """
         cluster_map, now = self.runtime.cluster_map, self.runtime.clock()
         self._failing_since = {node: since for node, since in self._failing_since.items() if now - since < AVOID_S}
-        leader = cluster_map.leader_of(group)
-        return sorted(cluster_map.replicas_of(group), key=lambda node: (node in self._failing_since, node == leader))
+        leader, replicas = cluster_map.leader_of(group), cluster_map.replicas_of(group)
+        others = deque(node for node in replicas if node != leader)
+        others.rotate(group)
+        return sorted([*others, leader] if leader in replicas else others, key=self._failing_since.__contains__)
 
     async def cluster_time(self) -> int:
         """Return a stamp of the present, by the clock of any node. Raises NotYetAvailable below format level 2."""
