@@ -105,7 +105,8 @@ class Node:
         self.groups = Replicas(
             config, self.me, engine, self.clock, rng, self.forwards.forward, self.liveness, self.functions
         )
-        self.lifecycle = ReplicaLifecycle(config, self.me, engine, self.groups)
+        self.usage = UsageCounter()
+        self.lifecycle = ReplicaLifecycle(config, self.me, engine, self.groups, self.usage)
         self.transaction_coordinators = TransactionCoordinators(self._start_internal_request)
         self._is_coordinating = False
         """Whether they had work in the latest step."""
@@ -127,7 +128,6 @@ class Node:
         """Operations that this node served itself, by kind."""
         self.call_durations: dict[str, list[int]] = {}
         """Calls in each bucket of the server's histogram, by kind. The server counts; only reports read them."""
-        self.usage = UsageCounter()
         self.feeds = Feeds(self.me, self.liveness)
         self.epoch_waiters = EpochWaiters(self.open_requests)
         self.stored_epoch_waiters = EpochWaiters(self.open_requests)

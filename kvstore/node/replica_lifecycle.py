@@ -32,6 +32,7 @@ from kvstore.placement.keyspaces import Keyspace, Partition
 from kvstore.placement.replica_change import ReplicaSet
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import single_partitions
+from kvstore.placement.spreading import UsageCounter
 from kvstore.replication.raft.effects import VoterStatus
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
@@ -56,8 +57,8 @@ REMOVED = "the replica has moved to another node"
 class ReplicaLifecycle:
     """Adds to `replicas` what the metadata assigns to this node, and removes the rest."""
 
-    def __init__(self, config: NodeConfig, me: NodeId, engine: Engine, replicas: Replicas) -> None:
-        self._config, self._me, self._engine, self._replicas = config, me, engine, replicas
+    def __init__(self, config: NodeConfig, me: NodeId, engine: Engine, replicas: Replicas, usage: UsageCounter) -> None:
+        self._config, self._me, self._engine, self._replicas, self._usage = config, me, engine, replicas, usage
         self._snapshots, self._factory = replicas.snapshots, replicas.factory
         self._dropped: deque[tuple[Index, GroupId, GroupMetadata]] = deque()
         """Dropped groups, with the index in group 0's log that dropped them. Their rows are deleted when that is
@@ -269,6 +270,8 @@ class ReplicaLifecycle:
         for before, after in changes:
             if before is not None and after is not None and before.settings != after.settings:
                 self._replicas.follow_settings(after)
+            elif before is not None and after is None:
+                self._usage.discard(before.id)
             for number, partition in enumerate(before.partitions if before else ()):
                 if after is None or after.partitions[number].carrier != partition.carrier:
                     self._remove_partition(out, partition, NoLeader(MOVED) if after else UnknownKeyspace(DROPPED))

@@ -14,7 +14,7 @@ The metadata has the trial, so a new leader of group 0 continues it. Reports and
 """
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple, TypeVar
 
 import msgspec
@@ -217,9 +217,10 @@ class UsageCounter:
         self.operations.clear()
         return NodeUsage(duration_ms, used_cores, idle_cores, busiest)
 
-    def totals(self, exists: Callable[[KeyspaceId], bool]) -> Counter[KeyspaceId]:
-        """Return the operations since the node has started. The counts of dropped keyspaces are discarded."""
-        totals = self._earlier + self.operations
-        for dropped in [number for number in totals if not exists(number)]:
-            del totals[dropped], self._earlier[dropped]
-        return totals
+    def totals(self) -> Counter[KeyspaceId]:
+        """Return the operations since the node has started."""
+        return self._earlier + self.operations
+
+    def discard(self, keyspace: KeyspaceId) -> None:
+        """Remove the counts of a dropped keyspace."""
+        del self._earlier[keyspace], self.operations[keyspace]

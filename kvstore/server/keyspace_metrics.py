@@ -21,8 +21,7 @@ def keyspace_metrics(node: "Node") -> Iterator[Metric]:
     operations = CounterMetricFamily(
         "kvstore_keyspace_operations", "Reads and writes of keys that this node has served.", labels=["keyspace"]
     )
-    totals = node.usage.totals(exists=lambda number: keyspaces.by_id(number) is not None)
-    for number, count in totals.most_common(KEYSPACES_MAX):
+    for number, count in node.usage.totals().most_common(KEYSPACES_MAX):
         if (keyspace := keyspaces.by_id(number)) is not None:
             operations.add_metric([keyspace.name], count)
     yield operations

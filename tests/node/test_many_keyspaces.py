@@ -12,6 +12,7 @@ from kvstore.node.requests import (
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
     HandOverRequest,
+    ReadRequest,
     ScrubRequest,
     TransferRequest,
 )
@@ -143,3 +144,14 @@ def test_a_scrub_passes_many_empty_partitions_in_a_step():
     stepped = cluster(40)
     scrubbed = msgspec.json.decode(stepped.answer("n1", ScrubRequest(""), ms=400).json)
     assert not scrubbed["damaged"] and not list(stepped.nodes["n1"].groups.leader_partitions(only_used=True))
+
+
+def test_a_node_keeps_no_counts_of_a_dropped_keyspace():
+    stepped = cluster(1)
+    leader = stepped.leader_of(b"key", "k0")
+    usage = stepped.nodes[leader].usage
+    stepped.answer(leader, ReadRequest(stepped.group_of(b"key", "k0"), [b"key"]))
+    assert usage.totals().total() == 1
+    assert stepped.answer("n1", DropKeyspaceRequest("k0")) == AdminResult()
+    stepped.run(500)
+    assert not usage.totals()

@@ -153,5 +153,6 @@ def test_dropped_keyspaces_leave_the_totals():
     counter.operations.update({1: 900, 2: 5})
     counter.take(1_000, 0.5, 1.0)
     counter.operations[2] += 1
-    assert counter.totals(exists=lambda number: number == 2) == {2: 6}
-    assert counter.totals(exists=lambda number: True) == {2: 6}
+    counter.operations[1] += 1
+    counter.discard(1)
+    assert counter.totals() == {2: 6}
