@@ -12,11 +12,11 @@ import sqlite3
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from copy import copy
 from datetime import UTC, datetime
 from functools import cached_property
 from typing import Any, BinaryIO, TypeVar
-from weakref import finalize
 
 import msgspec
 
@@ -126,10 +126,13 @@ class Replay:
 
     @cached_property
     def _file(self) -> sqlite3.Connection:
-        file = sqlite3.connect("", check_same_thread=False)  # the garbage collector may close it on any thread
-        finalize(self, file.close)
+        file = sqlite3.connect("", check_same_thread=False)  # an abandoned reader may be closed on any thread
         file.execute("CREATE TABLE keys (database INTEGER, key BLOB, state BLOB, PRIMARY KEY (database, key))")
         return file
+
+    def close(self) -> None:
+        if "_file" in vars(self):
+            self._file.close()
 
     def keys(self) -> Iterator[RedisKey]:
         """Yield the keys that exist after all commands."""
@@ -315,24 +318,26 @@ _PLURALS = {
 
 def read_dump(stream: BinaryIO) -> Entries:
     """Yield the keys of a dump, after the commands that may follow it. Instead of lines, the keys are counted."""
-    reader, replay, converter = DumpReader(stream), Replay(), _Converter()
-    try:
-        for key in reader:
-            if reader.has_commands:
-                replay.add(key)
-            else:
-                yield converter.pair(key)
-    except DamagedDump as error:
-        yield BadLine(converter.count + 1, "the rest of the dump of Redis cannot be read", str(error))
-    if reader.has_commands:
-        yield from _executed(stream, replay, converter)
+    reader, converter = DumpReader(stream), _Converter()
+    with closing(Replay()) as replay:
+        try:
+            for key in reader:
+                if reader.has_commands:
+                    replay.add(key)
+                else:
+                    yield converter.pair(key)
+        except DamagedDump as error:
+            yield BadLine(converter.count + 1, "the rest of the dump of Redis cannot be read", str(error))
+        if reader.has_commands:
+            yield from _executed(stream, replay, converter)
     yield from map(Note, converter.notes(reader.skipped + replay.skipped))
 
 
 def read_commands(stream: BinaryIO) -> Entries:
     """Yield the keys that commands leave."""
-    replay, converter = Replay(), _Converter()
-    yield from _executed(stream, replay, converter)
+    converter = _Converter()
+    with closing(Replay()) as replay:
+        yield from _executed(stream, replay, converter)
     yield from map(Note, converter.notes(replay.skipped))
 
 
