@@ -325,6 +325,14 @@ def records_from(changes: Iterable[Change], policy: Policy) -> dict[bytes, bytes
     }
 
 
+def _union(parts: list[Fields]) -> Fields:
+    """Merge by halves: one part after the other would take quadratic time."""
+    if len(parts) < 2:
+        return parts[0] if parts else {}
+    middle = len(parts) // 2
+    return merged_fields(_union(parts[:middle]), EMPTY_CONTEXT, _union(parts[middle:]), EMPTY_CONTEXT)
+
+
 def merge_changes(changes: list[Change], policy: Policy) -> Versions:
     """Return the result of all these writes of a key. This is a second, slower implementation, which needs no order."""
     siblings = [each.sibling for each in changes]
@@ -332,9 +340,7 @@ def merge_changes(changes: list[Change], policy: Policy) -> Versions:
         return build_versions([max(siblings, key=write_order)])
     if policy is CRDT:
         deltas = [decode_delta(each.value) for each in siblings if each.value is not None]
-        there: Fields = {}
-        for delta in deltas:
-            there = merged_fields(there, EMPTY_CONTEXT, delta.added, EMPTY_CONTEXT)
+        there = _union([delta.added for delta in deltas])
         for delta in deltas:
             there = without(there, delta.removed)
         return build_crdt_versions(there)
