@@ -55,7 +55,7 @@ from contextlib import suppress
 from typing import Generic
 from kvstore.client.sync.loop_thread import Handle, acquire_lock
 from kvstore.client.sync.loop_thread import LoopThread
-from kvstore.client.sync.mapping import SpaceHandle
+from kvstore.client.sync.space_handle import SpaceHandle
 from kvstore.core.errors import ClientClosed, KvError
 """
 """What generated code may need besides the imports of its source; ruff removes the rest."""

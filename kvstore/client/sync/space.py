@@ -36,7 +36,7 @@ from kvstore.client.sync.crdt_values import Counter, Flag, Map, Maximum, Minimum
 from kvstore.client.sync.edits import EditableSpace
 from kvstore.client.sync.lock import Lock
 from kvstore.client.sync.loop_thread import LoopThread
-from kvstore.client.sync.mapping import SpaceHandle
+from kvstore.client.sync.space_handle import SpaceHandle
 from kvstore.client.sync.transaction import Transaction
 from kvstore.client.sync.watch import Watch
 from kvstore.core.errors import (

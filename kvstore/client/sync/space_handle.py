@@ -1,0 +1,83 @@
+"""SpaceHandle: the methods that only a synchronous space has. The others are generated into `space.py`."""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+
+from kvstore.client.arrow import require
+from kvstore.client.keys import Key
+from kvstore.client.options import AsOf, Ttl
+from kvstore.client.sync.loop_thread import Handle
+from kvstore.client.sync.mapping import SpaceMapping
+
+if TYPE_CHECKING:
+    from kvstore.client.arrow.source import ArrowSource
+    from kvstore.client.sync.space import Space
+
+V = TypeVar("V")
+
+
+class SpaceHandle(Handle, Generic[V]):
+    """The operators of a dict, and the whole space as a mapping or a table.
+
+    A space itself is no mapping: `update` has another meaning there, and `bool(db)` or `len(db)` would scan all keys.
+    """
+
+    __iter__ = None
+    """Without this, `for key in db` would try `db[0]`, `db[1]` …"""
+
+    def __getitem__(self, key: Key) -> V:
+        """`db["a"]` is like `get`, but raises NotFound, which is a KeyError, if the key does not exist."""
+        return self.mapping()[key]
+
+    def __setitem__(self, key: Key, value: V) -> None:
+        """`db["a"] = b"1"` is like `put`. In a leaderless keyspace it replaces what it finds."""
+        self.mapping()[key] = value
+
+    def __delitem__(self, key: Key) -> None:
+        """`del db["a"]` is like `delete`, but raises NotFound if the key does not exist."""
+        del self.mapping()[key]
+
+    def __contains__(self, key: object) -> bool:
+        """`"a" in db` is like `exists`."""
+        return key in self.mapping()
+
+    def mapping(self) -> SpaceMapping[V]:
+        """The same keys as a dict-like object, for code that takes a mapping: `for key in m`, `m.pop("a")`.
+
+        Missing keys raise NotFound, which is a KeyError. `len(m)` counts by scanning. Keys come back as bytes.
+        """
+        return SpaceMapping(cast("Space[V]", self))
+
+    def to_arrow(
+        self,
+        prefix: str | bytes = "",
+        *,
+        columns: Sequence[str] | None = None,
+        key_column: str = "key",
+        as_of: AsOf | None = None,
+        snapshot: bool | None = None,
+    ) -> "ArrowSource":
+        """Return the keys with a prefix as a table that pyarrow, DuckDB, Polars and Dask read in batches.
+
+            users = db.space("user:", codec=codecs.typed_json(User)).to_arrow(columns=["name", "age"])
+            duckdb.sql("SELECT avg(age) FROM users")
+
+        The columns are `key_column`, and the fields of the values or else `value`. A codec without a type reads all
+        values once to find them. In leader mode the table is a snapshot, of the present or `as_of`. In the other modes,
+        and with `snapshot=False`, it is read like `scan`. `snapshot=True` raises WrongMode in the other modes.
+        """
+        require("pyarrow", "arrow")
+        from kvstore.client.arrow.source import open_source
+
+        return open_source(cast("Space[V]", self).with_options(as_of=as_of), prefix, columns, key_column, snapshot)
+
+    def write_arrow(self, table: Any, *, key_column: str = "key", ttl: Ttl | None = None) -> int:
+        """Write each row of a table of pyarrow, DuckDB, Polars, pandas or Dask as one key. Returns the number of rows.
+
+        The columns are those that `to_arrow` returns. Rows replace existing values, also siblings, so after an error,
+        which may leave a part written, the call can be repeated. Dask writes each of its partitions in one task.
+        """
+        require("pyarrow", "arrow")
+        from kvstore.client.arrow.writing import write_table
+
+        return write_table(cast("Space[V]", self), table, key_column, ttl)
