@@ -274,6 +274,8 @@ class Node:
         wake_at = min(
             self._timers_at, self.flush_scheduler.wake_at, self.groups.gathering.wake_at, self.scrubber.wake_at
         )
+        if self.groups.hand_over is not None:
+            wake_at = min(wake_at, self._hand_over_member.wake_at)
         if self._is_coordinating and (retry_at := self.transaction_coordinators.wake_at(now)) is not None:
             wake_at = min(wake_at, retry_at)
         effects.wake_at = wake_at if wake_at > now else now

@@ -1,5 +1,7 @@
 """Hand-overs of partitions between groups, and the migration of single groups, in whole nodes."""
 
+from itertools import pairwise
+
 import msgspec
 import pytest
 
@@ -370,11 +372,53 @@ def test_prepared_replicas_keep_flushing_while_they_wait_for_a_slow_one():
     cluster.run(500)
     for number in range(100):
         write(cluster, cluster.put(b"key:%d" % number, b"v"))
-    cluster.run(200)
+    cluster.run(10_000)
     assert metadata(cluster).hand_over.stage == Stage.PREPARING
     for node in fast:
         state = node.groups.raft_group(cluster.group_of(KEY)).state
-        assert state.dirty_rows <= node.flush_scheduler.hurried_rows and not state.is_flushing
+        assert state.dirty_rows <= node.flush_scheduler.piece_rows and not state.is_flushing
     del slow._hand_over_member.step
     cluster.run(2_000)
     assert metadata(cluster).hand_over is None and carriers(cluster) != before
+
+
+@pytest.mark.parametrize("has_writers", [True, False])
+def test_the_archive_pauses_for_writers(monkeypatch, has_writers):
+    cluster = SteppedCluster(storage=StorageConfig(flush_interval_ms=1_000))
+    cluster.run(3_000)
+    for number in range(20):
+        write(cluster, cluster.put(KEY, b"%d" % number))
+    cluster.run(0 if has_writers else 2_000)
+    leader, archive, times = cluster.nodes[cluster.leader_of(KEY)], log_retention.archive_next_piece, []
+
+    def timed(batch, group, partition, upto):
+        if group.raft.me == leader.me and not group.seals():
+            times.append(cluster.now)
+        return archive(batch, group, partition, upto)
+
+    monkeypatch.setattr(log_retention, "ENTRIES_AT_ONCE", 1)
+    monkeypatch.setattr("kvstore.node.leader.hand_over.archive_next_piece", timed)
+    before = carriers(cluster)
+    begin(cluster)
+    for _ in steps(cluster):
+        cluster.now += 1  # so a piece takes a few milliseconds
+        if carriers(cluster).isdisjoint(before):
+            break
+    gaps = sorted(later - earlier for earlier, later in pairwise(times))
+    assert len(gaps) >= 20 and (gaps[len(gaps) // 2] >= 4) == has_writers, gaps
+
+
+def test_the_archive_has_one_piece_at_a_time_on_its_way_to_the_disk(monkeypatch):
+    """A leader proposes the writes of clients only while its disk is idle."""
+    cluster = SteppedCluster()
+    cluster.run(3_000)
+    for number in range(20):
+        write(cluster, cluster.put(KEY, b"%d" % number))
+    monkeypatch.setattr(log_retention, "ENTRIES_AT_ONCE", 1)
+    begin(cluster)
+    leader = cluster.nodes[cluster.leader_of(KEY)]
+    next(_ for _ in steps(cluster) if leader.groups.hand_over is not None)
+    for _ in range(10):
+        cluster.now += 10
+        leader.step(cluster.instant(), [])  # its effects do not reach the disk
+    assert leader.groups.raft_group(cluster.group_of(KEY)).archive.upto(cluster.group_of(KEY)) <= 2

@@ -233,7 +233,7 @@ def spread(context: Context, parsed: Parsed) -> CliResult:
     for done, (number, node) in enumerate(moving, 1):
         if context.terminal.stderr_is_terminal:
             context.terminal.print_note(f"{done}/{len(moving)}: p{number:02d} to {node}")
-        context.client.hand_over(partitions[number].group, node)
+        context.client.hand_over(partitions[number].group, node, timeout=context.settings.timeout)
     message = (
         f"OK  keyspace {name} is led by {' '.join(sorted(leaders))}; {format_count(len(moving), 'partition')} moved"
     )

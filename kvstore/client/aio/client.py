@@ -494,11 +494,12 @@ class AsyncClient(AsyncSpace[bytes]):
     async def hand_over(self, group: int, to: str, *, timeout: float | str | None = None) -> None:
         """Move one partition to the Raft group on the same nodes that `to` leads. No data is copied.
 
-        `group` is that of `partitions()` or `where()`. Requests for the partition pause for a moment. Raises
-        Unavailable if a replica is down, InvalidRequest if `to` leads no such group.
+        `group` is that of `partitions()` or `where()`. Requests for the partition pause for a moment. Under load the
+        call takes seconds; the default `timeout` is 60 s. Raises Unavailable if a replica is down, InvalidRequest if
+        `to` leads no such group.
         """
         request = admin_pb2.TransferLeaderRequest(group=group, to=to, hand_over=True)
-        await self._request(request, timeout, repeatable=True)
+        await self._request(request, MAINTENANCE_TIMEOUT_S if timeout is None else timeout, repeatable=True)
 
     async def forget_leader(self, name: str, *, timeout: float | str | None = None) -> None:
         """Remove an offline leader that will not return. The cluster then keeps no more changes for it.

@@ -340,8 +340,9 @@ class BaseClient(Space[bytes]):
     def hand_over(self, group: int, to: str, *, timeout: float | str | None = None) -> None:
         """Move one partition to the Raft group on the same nodes that `to` leads. No data is copied.
 
-        `group` is that of `partitions()` or `where()`. Requests for the partition pause for a moment. Raises
-        Unavailable if a replica is down, InvalidRequest if `to` leads no such group.
+        `group` is that of `partitions()` or `where()`. Requests for the partition pause for a moment. Under load the
+        call takes seconds; the default `timeout` is 60 s. Raises Unavailable if a replica is down, InvalidRequest if
+        `to` leads no such group.
         """
         self._thread.run(self._inner.hand_over(group, to, timeout=timeout))
 

@@ -10,7 +10,7 @@ node whose ring on disk is older opens the replica again.
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import NEVER, GroupId, Index
 from kvstore.core.log_entries import AdoptPartition, Seal
 from kvstore.node.leader.carried_partitions import rows_missing
 from kvstore.node.leader.log_retention import archive_next_piece
@@ -19,6 +19,7 @@ from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.requests import HandOverReport
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.pacer import SlicePacer
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import HandOver, Stage
 from kvstore.storage import entry_log
@@ -37,8 +38,14 @@ from kvstore.storage.keys import hard_state_key
 if TYPE_CHECKING:
     from kvstore.node.node import Node
 
-ROUNDS_MAX: Final = 4
+CALM_ROUNDS: Final = 3
+"""Flushes that keep their pauses. If the writers outrun these, the later ones slow them down."""
+ROUNDS_MAX: Final = 6
 """A replica is prepared after this many flushes, even if many writes are left for the one that closes the partition."""
+PACED_MS_MAX: Final = 40_000
+"""The partitions of a keyspace share this time. After its share, an archive is written without pauses: each one reads
+the whole log, and spreading a keyspace has a time limit.
+"""
 
 
 class HandOverMember:
@@ -51,13 +58,17 @@ class HandOverMember:
         self._flush_until: Index | None = None
         """PREPARING: what the source had applied when the present round began."""
         self._rounds = 0
+        self._pacer = SlicePacer(PACED_MS_MAX)
+        self.wake_at = NEVER
+        """When the pause before the next piece of the archive ends."""
 
     def step(self, out: StepOutput, hand_over: HandOver, *, repeat: bool) -> None:
         """`repeat`: report again, because a report may be lost, or the leader of group 0 may have changed."""
         if self._stage != (hand_over.number, hand_over.stage):
             self._stage, self._is_reported, self._flush_until = (hand_over.number, hand_over.stage), False, None
-            self._rounds = 0
-        node = self._node
+            place = self._node.groups.metadata.keyspaces.place_of(hand_over.partition)
+            self._rounds, self._pacer = 0, SlicePacer(PACED_MS_MAX // (len(place.keyspace.partitions) if place else 1))
+        node, self.wake_at = self._node, NEVER
         source, target = node.groups.host(hand_over.source), node.groups.host(hand_over.target)
         may_report = repeat or not self._is_reported
         if not isinstance(target, SharedGroup) or not (may_report or hand_over.stage == Stage.PREPARING):
@@ -89,15 +100,31 @@ class HandOverMember:
             return False  # it carried the partition before, and has not removed it yet
         if self._flush_until is None:
             self._flush_until = state.applied.index
-        is_archived = archive_next_piece(out.batch, source, partition, self._flush_until + source.offset_of(partition))
-        is_busy = state.dirty_rows > self._node.flush_scheduler.hurried_rows
-        if state.flushed.index < self._flush_until:
-            self._node.flush_scheduler.flush_now(source, is_urgent=is_busy or self._rounds > 0)
-        elif is_archived and is_busy:
-            self._flush_until, self._rounds = None, self._rounds + 1
-        elif is_archived:
-            return True
+        if self._archive(out, source, partition, self._flush_until + source.offset_of(partition)):
+            if state.flushed.index < self._flush_until:
+                self._node.flush_scheduler.flush_now(source, is_urgent=self._rounds >= CALM_ROUNDS)
+            elif state.dirty_rows > self._node.flush_scheduler.piece_rows:
+                self._flush_until, self._rounds = None, self._rounds + 1
+            else:
+                return True
         return self._rounds >= ROUNDS_MAX
+
+    def _archive(self, out: StepOutput, source: PartitionGroup, partition: GroupId, upto: int) -> bool:
+        """Continue the archive of the partition. Return whether it has the writes up to this position.
+
+        The log entries of clients wait for the disk behind each piece, so a pause follows it while there are any.
+        """
+        now = out.now.monotonic
+        if source.archive.upto(partition) >= upto:
+            return True
+        if not source.archive.is_stored(partition):
+            return False
+        self._pacer.end_slice(now)
+        if now < self._pacer.pause_until and source.dirty_since is not None:
+            self.wake_at = self._pacer.pause_until
+            return False
+        self._pacer.begin_slice(now)
+        return archive_next_piece(out.batch, source, partition, upto)
 
     def _flushed_seal(self, out: StepOutput, hand_over: HandOver, source: PartitionGroup) -> Seal | None:
         seal = source.seals().get(hand_over.partition)

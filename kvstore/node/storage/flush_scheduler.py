@@ -8,6 +8,7 @@ from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.replica_factory import DataHost, Host
 from kvstore.node.replicas import Replicas
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.pacer import SlicePacer
 from kvstore.storage.engine import DiskBatch
 
 FREED_PER_STEP = 500
@@ -33,42 +34,6 @@ SLICE_BYTES_MAX: Final = 2 << 20
 """A slice of this size gets no more pieces: a commit needs space for all of it before it frees any."""
 SPARSE_INTERVALS_MAX: Final = 4
 """A flush that would be mostly overhead waits for up to this many times `flush_interval_ms`."""
-PAUSE_FACTOR: Final = 3
-"""The pause after a slice, as a multiple of the time that the slice took."""
-PAUSE_MS_MAX: Final = 100
-"""The longest pause, because slow disks need the time."""
-
-
-class SlicePacer:
-    """Pauses between slices. Without them, requests wait for the disk and the cores, all at the same time.
-
-    At 5,000 writes a second, the slowest percent takes twice as long without pauses (`bench watch`).
-    """
-
-    def __init__(self, interval_ms: int) -> None:
-        self._delay_ms_max = interval_ms
-        self._busy_since = self._slice_since = Millis(0)
-        self.is_busy = self._has_slice = False
-        self.pause_until = Millis(0)
-
-    def begin_slice(self, now: Millis) -> None:
-        """Begin a slice, or continue it."""
-        if not self.is_busy:
-            self._busy_since, self.is_busy = now, True
-        if not self._has_slice:
-            self._slice_since, self._has_slice = now, True
-
-    def end_slice(self, now: Millis) -> None:
-        """Begin the pause after a slice that is on disk. There is none if flushes are later than values may wait."""
-        if self._has_slice:
-            self._has_slice = False
-            is_late = now - self._busy_since >= self._delay_ms_max
-            pause = min(PAUSE_MS_MAX, PAUSE_FACTOR * (now - self._slice_since))
-            self.pause_until = now if is_late else Millis(now + pause)
-
-    def on_idle(self) -> None:
-        """Handle that no flush is due."""
-        self.is_busy = False
 
 
 class FlushScheduler:
@@ -90,7 +55,7 @@ class FlushScheduler:
         """Groups whose flush is due or in progress, in the order of their turns."""
         self._unflushed: set[GroupId] = set()
         """Groups that may have values in memory. Idle ones are not among them."""
-        self._piece_rows = max(1, min(PIECE_ROWS_MAX, config.flush_slice_rows // PIECES_PER_SLICE))
+        self.piece_rows = max(1, min(PIECE_ROWS_MAX, config.flush_slice_rows // PIECES_PER_SLICE))
         self._slice = DiskBatch(urgent=True)  # accepted by a full disk, because the log can be cut afterwards
         self._slice_groups: dict[GroupId, None] = {}
         self._rows_left = config.flush_slice_rows
@@ -102,7 +67,7 @@ class FlushScheduler:
         self._pauses = SlicePacer(config.flush_interval_ms)
         self._is_hurried = False
         """Whether this step must not pause."""
-        self.hurried_rows = min(EXTRA_ROWS_MAX, HURRIED_SLICES * config.flush_slice_rows)
+        self._hurried_rows = min(EXTRA_ROWS_MAX, HURRIED_SLICES * config.flush_slice_rows)
         """Rows that such a step adds to its piece."""
         self._is_short_of_space = False
         """Whether groups are flushed before they are due, because their rows are large for the disk or the memory."""
@@ -220,8 +185,8 @@ class FlushScheduler:
 
     def _build_piece(self, out: StepOutput, groups: Replicas, is_hurried: bool) -> bool:
         """Build the next piece. Return whether the slice is complete: it has enough rows, or all that are due."""
-        extra_rows = self._backlog(groups) // BACKLOG_PER_ROW + (self.hurried_rows if is_hurried else 0)
-        rows_left = min(self._piece_rows, self._rows_left) + min(EXTRA_ROWS_MAX, extra_rows)
+        extra_rows = self._backlog(groups) // BACKLOG_PER_ROW + (self._hurried_rows if is_hurried else 0)
+        rows_left = min(self.piece_rows, self._rows_left) + min(EXTRA_ROWS_MAX, extra_rows)
         for group in list(self._due):
             host = groups.host(group)
             if host is None or host.state is None or not (host.state.has_slices or host.state.needs_flush):

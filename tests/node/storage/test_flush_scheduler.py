@@ -10,7 +10,7 @@ from kvstore.node.config import StorageConfig
 from kvstore.node.effects import ClientRequest, Effects, Event, Persisted, RowsWritten
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Failure, Written
-from kvstore.node.storage.flush_scheduler import PAUSE_FACTOR, SlicePacer
+from kvstore.node.storage.pacer import PAUSE_FACTOR, SlicePacer
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import STATE_TABLES, VALUE, table_range
@@ -297,7 +297,7 @@ def test_nothing_is_left_of_a_state_that_was_dropped_during_a_slice() -> None:
 
 
 def test_the_disk_is_free_between_two_slices_unless_the_flush_lasts_too_long() -> None:
-    pacer = SlicePacer(interval_ms=100)
+    pacer = SlicePacer(delay_ms_max=100)
     pacer.begin_slice(Millis(1_000))
     pacer.begin_slice(Millis(1_004))  # the next piece of it
     pacer.end_slice(Millis(1_010))
