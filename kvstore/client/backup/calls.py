@@ -66,6 +66,10 @@ class Throttle:
         """The size of pages that spreads a low rate evenly; 0: the largest."""
         return min(1 << 30, -(-self._bytes_per_s // 10))
 
+    @property
+    def is_busy(self) -> bool:
+        return self._clock() < self._busy_until
+
     def on_reply(self, node: str, served: int, writes: int) -> None:
         """Count the operations of clients: those that a node has served so far, and the writes in a part of a log."""
         now = self._clock()
@@ -80,7 +84,7 @@ class Throttle:
         """Wait after a page that took this long."""
         now = self._clock()
         takes_s = size_bytes / self._bytes_per_s if self._bytes_per_s else 0
-        if now < self._busy_until and self._share < 1:
+        if self.is_busy and self._share < 1:
             takes_s = max(takes_s, min(spent_s, 0.2) / self._share)  # a longer time was spent on retries
         self._free_at = max(self._free_at, now - spent_s) + takes_s
         if self._free_at > now:
@@ -97,13 +101,15 @@ class Calls:
     def replicas_of(self, group: int) -> list[str]:
         """Return the replicas of a partition: those that fail last, and before them the leader, which has most work.
 
-        The others take turns by partition, so that all their cores read.
+        The others take turns by partition, so that all their cores read. While clients are busy only one reads, and the
+        leader commits with the rest.
         """
         cluster_map, now = self.runtime.cluster_map, self.runtime.clock()
         self._failing_since = {node: since for node, since in self._failing_since.items() if now - since < AVOID_S}
         leader, replicas = cluster_map.leader_of(group), cluster_map.replicas_of(group)
         others = deque(node for node in replicas if node != leader)
-        others.rotate(group)
+        if self._throttle is None or not self._throttle.is_busy:
+            others.rotate(group)
         return sorted([*others, leader] if leader in replicas else others, key=self._failing_since.__contains__)
 
     async def cluster_time(self) -> int:
