@@ -1,6 +1,7 @@
 """Incremental sorting: no key is lost, and the first keys from any start are found without consuming them."""
 
 from heapq import merge
+from itertools import groupby
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -20,7 +21,14 @@ def test_whatever_is_added_is_found_in_order(added: list[list[bytes]], start: by
     assert runs.first(start, count) == [key for key in everything if key >= start][:count]
     assert runs.first(b"", len(everything)) == everything
     for end in (b"", b"\x80"):
-        assert list(merge(*runs.between(start, end))) == [
-            key for key in everything if start <= key < (end or b"\xff" * 3)
+        assert [key for key, _ in groupby(merge(*runs.between(start, end)))] == [
+            key for key in sorted(set(everything)) if start <= key < (end or b"\xff" * 3)
         ]
     assert runs.merged() == runs.first(b"", len(everything)) == everything
+
+
+def test_a_key_with_many_writes_is_found_once_in_its_run() -> None:
+    """Otherwise a scan of a few counters takes time for each of their writes."""
+    runs = SortedRuns()
+    runs.add([b"a", b"b", b"c"] * 1_000 + [b"bb"])
+    assert list(merge(*runs.between(b"", b"c"))) == [b"a", b"b", b"bb"]
