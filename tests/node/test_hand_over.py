@@ -30,8 +30,9 @@ from kvstore.node.requests import (
 )
 from kvstore.placement.hand_over import Stage
 from kvstore.placement.keyspaces import Settings
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import load_all_metadata, load_partitions
-from kvstore.storage.keys import ARCHIVE, STATE_TABLES
+from kvstore.storage.keys import ARCHIVE, STATE_TABLES, archive_key
 from kvstore.storage.keys import LOG as LOG_TABLE
 from tests.node.three_nodes import SteppedCluster
 
@@ -422,3 +423,15 @@ def test_the_archive_has_one_piece_at_a_time_on_its_way_to_the_disk(monkeypatch)
         cluster.now += 10
         leader.step(cluster.instant(), [])  # its effects do not reach the disk
     assert leader.groups.raft_group(cluster.group_of(KEY)).archive.upto(cluster.group_of(KEY)) <= 2
+
+
+def test_a_damaged_header_of_the_archive_does_not_hold_a_hand_over_up():
+    cluster = founded()
+    write(cluster, cluster.put(KEY, b"v"))
+    damage = DiskBatch()
+    damage.put(archive_key(cluster.group_of(KEY)), b"damaged")
+    cluster.engines["n2"].commit(damage)
+    before = carriers(cluster)
+    begin(cluster)
+    cluster.run(2_000)
+    assert metadata(cluster).hand_over is None and carriers(cluster) != before

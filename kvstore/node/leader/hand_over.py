@@ -117,8 +117,8 @@ class HandOverMember:
         now = out.now.monotonic
         if source.archive.upto(partition) >= upto:
             return True
-        if not source.archive.is_stored(partition):
-            return False
+        if self._pacer.is_busy and not source.archive.is_stored(partition):
+            return False  # the first piece does not wait: it replaces a header that is damaged on disk
         self._pacer.end_slice(now)
         if now < self._pacer.pause_until and source.dirty_since is not None:
             self.wake_at = self._pacer.pause_until
