@@ -8,7 +8,7 @@ in this term once TimeoutNow was sent, since that message and the vote requests 
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId
-from kvstore.replication.raft import quiesce
+from kvstore.replication.raft import append, quiesce
 from kvstore.replication.raft.effects import Effects, PreferenceChanged, TransferLeadership
 from kvstore.replication.raft.leader import LeaderState, PendingTransfer, Progress, ProgressState
 from kvstore.replication.raft.messages import TimeoutNow
@@ -59,6 +59,8 @@ def best_follower(replica: "RaftReplica", leadership: LeaderState) -> NodeId | N
 def begin(replica: "RaftReplica", now: Millis, leadership: LeaderState, target: NodeId, out: Effects) -> None:
     """Start a transfer: from now on proposals are refused and the lease is not used."""
     leadership.transfer = PendingTransfer(target, Millis(now + replica.settings.election_timeout_ms_max))
+    if leadership.deferred is not None:
+        append.send_deferred(replica, now, leadership, out)
     send_timeout_now(replica, leadership.progress[target], out)
 
 

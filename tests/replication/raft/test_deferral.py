@@ -2,6 +2,7 @@
 
 import pytest
 
+from kvstore.replication.raft.effects import TransferLeadership
 from tests.replication.raft.test_append import appends, led_by_n1
 
 DEFER_MS = 10
@@ -121,6 +122,14 @@ def test_deferred_entries_are_sent_before_they_are_compacted():
     cluster.compact("n1")
     assert cluster["n1"].log_start == cluster["n1"].last
     assert [entry.payload for request in appends(cluster, "n3") for entry in request.entries] == [b"a"]
+
+
+def test_a_transfer_to_a_spare_follower_does_not_wait():
+    cluster = busy_leader()
+    cluster.propose("n1", "a")
+    cluster.step("n1", TransferLeadership("n3"))
+    cluster.settle()
+    assert cluster["n3"].is_leader
 
 
 def test_rare_entries_are_not_deferred():
