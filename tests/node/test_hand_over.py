@@ -383,8 +383,11 @@ def test_prepared_replicas_keep_flushing_while_they_wait_for_a_slow_one():
     assert metadata(cluster).hand_over is None and carriers(cluster) != before
 
 
-@pytest.mark.parametrize("has_writers", [True, False])
-def test_the_archive_pauses_for_writers(monkeypatch, has_writers):
+@pytest.mark.parametrize(
+    ("has_writers", "calm_ms", "pauses"), [(True, 120_000, True), (False, 120_000, False), (True, 8, False)]
+)
+def test_the_archive_pauses_for_writers_for_some_time(monkeypatch, has_writers, calm_ms, pauses):
+    monkeypatch.setattr("kvstore.node.leader.hand_over.GROUP_CALM_MS_MAX", calm_ms)
     cluster = SteppedCluster(storage=StorageConfig(flush_interval_ms=1_000))
     cluster.run(3_000)
     for number in range(20):
@@ -406,7 +409,7 @@ def test_the_archive_pauses_for_writers(monkeypatch, has_writers):
         if carriers(cluster).isdisjoint(before):
             break
     gaps = sorted(later - earlier for earlier, later in pairwise(times))
-    assert len(gaps) >= 20 and (gaps[len(gaps) // 2] >= 4) == has_writers, gaps
+    assert len(gaps) >= 20 and (gaps[len(gaps) // 2] >= 4) == pauses, gaps
 
 
 def test_the_archive_has_one_piece_at_a_time_on_its_way_to_the_disk(monkeypatch):

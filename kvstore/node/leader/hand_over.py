@@ -10,7 +10,7 @@ node whose ring on disk is older opens the replica again.
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from kvstore.core.ids import NEVER, GroupId, Index
+from kvstore.core.ids import NEVER, GroupId, Index, Millis
 from kvstore.core.log_entries import AdoptPartition, Seal
 from kvstore.node.leader.carried_partitions import rows_missing
 from kvstore.node.leader.log_retention import archive_next_piece
@@ -42,10 +42,10 @@ CALM_ROUNDS: Final = 3
 """Flushes that keep their pauses. If the writers outrun these, the later ones slow them down."""
 ROUNDS_MAX: Final = 6
 """A replica is prepared after this many flushes, even if many writes are left for the one that closes the partition."""
-PACED_MS_MAX: Final = 40_000
-"""The partitions of a keyspace share this time. After its share, an archive is written without pauses: each one reads
-the whole log, and spreading a keyspace has a time limit.
-"""
+CALM_MS_MAX: Final = 15_000
+"""After this time a replica prepares without pauses, so that the stage ends before it is cancelled."""
+GROUP_CALM_MS_MAX: Final = 120_000
+"""The partitions of the source also share this time. Each one reads the whole log, and thousands may have to move."""
 
 
 class HandOverMember:
@@ -58,7 +58,7 @@ class HandOverMember:
         self._flush_until: Index | None = None
         """PREPARING: what the source had applied when the present round began."""
         self._rounds = 0
-        self._pacer = SlicePacer(PACED_MS_MAX)
+        self._pacer, self._calm_until = SlicePacer(0), Millis(0)
         self.wake_at = NEVER
         """When the pause before the next piece of the archive ends."""
 
@@ -66,8 +66,7 @@ class HandOverMember:
         """`repeat`: report again, because a report may be lost, or the leader of group 0 may have changed."""
         if self._stage != (hand_over.number, hand_over.stage):
             self._stage, self._is_reported, self._flush_until = (hand_over.number, hand_over.stage), False, None
-            place = self._node.groups.metadata.keyspaces.place_of(hand_over.partition)
-            self._rounds, self._pacer = 0, SlicePacer(PACED_MS_MAX // (len(place.keyspace.partitions) if place else 1))
+            self._rounds = 0
         node, self.wake_at = self._node, NEVER
         source, target = node.groups.host(hand_over.source), node.groups.host(hand_over.target)
         may_report = repeat or not self._is_reported
@@ -98,11 +97,17 @@ class HandOverMember:
             return False
         if target.has_row(partition):
             return False  # it carried the partition before, and has not removed it yet
+        now = out.now.monotonic
         if self._flush_until is None:
             self._flush_until = state.applied.index
+            if not self._rounds:
+                partitions = len(source.rows) if isinstance(source, SharedGroup) else 1
+                calm_ms = min(CALM_MS_MAX, GROUP_CALM_MS_MAX // partitions)
+                self._pacer, self._calm_until = SlicePacer(calm_ms), Millis(now + calm_ms)
         if self._archive(out, source, partition, self._flush_until + source.offset_of(partition)):
             if state.flushed.index < self._flush_until:
-                self._node.flush_scheduler.flush_now(source, is_urgent=self._rounds >= CALM_ROUNDS)
+                is_urgent = self._rounds >= CALM_ROUNDS or now >= self._calm_until
+                self._node.flush_scheduler.flush_now(source, is_urgent=is_urgent)
             elif state.dirty_rows > self._node.flush_scheduler.piece_rows:
                 self._flush_until, self._rounds = None, self._rounds + 1
             else:
