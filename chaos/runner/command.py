@@ -5,6 +5,8 @@ line begins with the verdict.
 """
 
 import sys
+import traceback
+from pathlib import Path
 from random import Random
 from typing import Final
 
@@ -99,8 +101,15 @@ def live(
     try:
         recording, result = run_live(plan, files.history, console, cluster or "")
     except KvError as error:
-        click.echo(f"{error}\nunknown: the run failed: {type(error).__name__}")
+        click.echo(f"{error}\nunknown: the run failed: {type(error).__name__} in {_place_of(error)}")
         sys.exit(EXIT[Answer.UNKNOWN])
     files.save(recording, result)
     print_report(recording, console)
     sys.exit(EXIT[recording.answer])
+
+
+def _place_of(error: BaseException) -> str:
+    """Return the innermost line of the harness that an error has passed."""
+    harness = Path(__file__).parents[1]
+    frame = [each for each in traceback.extract_tb(error.__traceback__) if harness in Path(each.filename).parents][-1]
+    return f"{Path(frame.filename).relative_to(harness.parent)}:{frame.lineno}"

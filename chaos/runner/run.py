@@ -26,6 +26,9 @@ from kvstore.sim.faults import Heal
 QUIET_PHASE_S: Final = 3.0
 """Seconds for which clients continue after the healing, so that no earlier request is still under way."""
 
+SETUP_TIMEOUT_S: Final = 30.0
+"""Seconds for a call before the faults: nodes that have just started on a busy machine are slow."""
+
 PAUSE_TIMEOUT_S: Final = 2.0
 """Seconds to wait for equal replicas before a disk is wiped."""
 
@@ -92,9 +95,11 @@ class Run:
             self.observer = testbed.client()
             clients.push_async_callback(self.observer.close)
             reader, *others = [await caller(READER, number) for number in range(workload.config.readers)]
-            await self.observer.create_keyspace(keyspace, mode=mode, if_absent=True, **workload.settings)
-            for idle in (reader, *others):
-                await idle.db.info()  # connects: the nodes of its URL may all have left at the end
+            await self.observer.create_keyspace(
+                keyspace, mode=mode, if_absent=True, timeout=SETUP_TIMEOUT_S, **workload.settings
+            )
+            for idle in (reader, *others):  # connect now: the nodes of their URL may all have left at the end
+                await idle.db.info(timeout=SETUP_TIMEOUT_S)
             await workload.begin(reader)
             background_clients = [
                 await caller(f"w{number}", number) for number in range(1, workload.background_clients + 1)

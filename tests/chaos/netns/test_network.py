@@ -87,7 +87,7 @@ def test_the_error_explains_why_namespaces_are_unavailable(
     result = CliRunner().invoke(live, ["--below-tcp", "--nodes", "1"])
     assert result.exit_code == 3
     assert why in result.output and "Without --below-tcp the run works" in result.output
-    assert result.output.splitlines()[-1] == "unknown: the run failed: ConfigError"
+    assert result.output.splitlines()[-1].startswith("unknown: the run failed: ConfigError in chaos/netns/network.py:")
 
 
 def test_a_cluster_that_is_up_has_its_network() -> None:
