@@ -130,7 +130,8 @@ async def test_a_large_keyspace_is_estimated(api, monkeypatch):
 
     assert (await polled(api, "/page/keyspaces/users", is_estimated))["count"]["keys"] < 250
     await api.db.keyspace("users").delete_range(start="user:015", end="v")  # their rows remain as tombstones
-    assert (await polled(api, "/page/keyspaces/users", lambda row: not is_estimated(row)))["count"]["keys"] == 15
+    left = await polled(api, "/page/keyspaces/users", lambda row: row["count"]["keys"] == 15)  # a count may overlap it
+    assert left["count"]["precision"] == "exact"
 
 
 async def test_the_overview_explains_a_lost_node_and_a_lost_majority(api, monkeypatch):
