@@ -418,3 +418,20 @@ def test_a_short_page_does_not_examine_every_write_in_memory() -> None:
     rows, more = state.page(Bound(b"2500"), b"", 2, 1 << 20, keys_only=False)
     assert ([(key, value) for key, _, value in rows], more) == ([(b"2500", b"2"), (b"2501", b"2")], True)
     assert 0 < Bound.comparisons < 100
+
+
+def test_an_expired_row_stays_for_entries_that_a_restart_applies_again() -> None:
+    def entry(index, seconds, *commands):
+        batches = [encode(batch_of(1, 0, list(commands)))] if commands else []
+        return Entry(Term(1), Index(index), encode(EntryPayload((1 << 40) + seconds * SECOND, batches)))
+
+    replica = Replica((1, 0))
+    replica.state.apply(entry(1, 0, Command(1, Kind.PUT, b"k", b"first", ttl_ms=2_000)))
+    replica.flush()
+    later = [entry(2, 1, Command(2, Kind.PUT, b"k", b"second", Condition.ABSENT)), entry(3, 10)]
+    answers = [replica.state.apply(each) for each in later]
+    replica.state.reclaim(rows := DiskBatch(), everything=False)
+    replica.engine.commit(rows)
+    replica.crash(survives=True)
+    assert [replica.state.apply(each) for each in later] == answers
+    assert replica.state.read(b"k") is None
