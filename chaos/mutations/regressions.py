@@ -70,7 +70,7 @@ def _confirm_without_age(serve: Function) -> Function:
 
 
 def _open_with_old_rows(open_store: Function) -> Function:
-    return lambda self, group, stored, where, *, is_new=False: open_store(self, group, stored, where)
+    return lambda *arguments, is_new=False: open_store(*arguments)
 
 
 def _read_damaged_places(have_all: Function) -> Function:
