@@ -167,7 +167,7 @@ class LogFeed:
         match batch:
             case PrepareRequest() if not batch.anchor and self._was_committed(batch, stamp):
                 numbered = list(enumerate(batch.commands, stamp))
-            case Decision() if batch.committed:  # it may be logged twice; the second one has no effect
+            case Decision() if batch.committed:  # older leaders may log it twice; the second has no effect
                 numbered = [(stamp + command.sequence, command) for command in batch.commands]
             case _:
                 return

@@ -4,7 +4,7 @@ The partition's Raft group (`partition_group.py`) collects the writes of all its
 returns their results.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.msgpack import encode
@@ -158,7 +158,7 @@ class LeaderPartition(LeaderPartitionReads):
             self.fail(out, [write.handle for write in writes], self.not_leader())
             return []
         taken = []
-        for write in writes:
+        for write in self._without_repeated_decisions(writes) if state is not None and state.open.locks else writes:
             batch = write.batch
             try:
                 if not isinstance(batch, PLAIN_BATCHES):
@@ -174,6 +174,25 @@ class LeaderPartition(LeaderPartitionReads):
             else:
                 taken.append(write)
         return taken
+
+    def _without_repeated_decisions(self, writes: list[QueuedWrite]) -> Iterator[QueuedWrite]:
+        """Let a decision wait while another one for its transaction is not applied yet.
+
+        Both would get the writes, and a change feed cannot always tell that the second one had no effect.
+        """
+        proposed = (each for entry in self.carrier.proposals.entries.values() for each in entry.writes)
+        decided = {
+            (each.batch.client, each.batch.sequence)
+            for each in proposed
+            if each.partition is self and isinstance(each.batch, Decision)
+        }
+        for write in writes:
+            if isinstance(batch := write.batch, Decision):
+                if (batch.client, batch.sequence) in decided:
+                    self.block(write)
+                    continue
+                decided.add((batch.client, batch.sequence))
+            yield write
 
     def block(self, write: QueuedWrite) -> None:
         """Let a write wait until a transaction releases its keys."""

@@ -7,7 +7,15 @@ from kvstore.core.change_feed import decode_changes
 from kvstore.core.commands import Command, Condition, Kind, Status, batch_of, decode_results, encode
 from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.limits import OUTCOME_WINDOW_MS
-from kvstore.core.transaction_messages import CommitBatch, Decision, LockRequest, PrepareRequest, decode_commit_results
+from kvstore.core.log_entries import decode_entry
+from kvstore.core.transaction_messages import (
+    CommitBatch,
+    Decision,
+    LockRequest,
+    PrepareRequest,
+    decode_commit_results,
+    decode_logged,
+)
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import ClientRequest
 from kvstore.node.leader.memtable import ROW_OVERHEAD_BYTES
@@ -360,3 +368,24 @@ def test_an_invalid_batch_of_commits_is_refused_whole(cluster):
     assert commit_batch(cluster).code == "InvalidRequest"
     assert_refused(commit_batch(cluster, good, acks=Acks.ALL))
     assert not any(values(read_all(cluster)))
+
+
+@pytest.mark.parametrize("in_one_step", [True, False])
+def test_the_log_has_the_writes_of_a_repeated_decision_once(cluster, in_one_step):
+    key = cluster.other_key
+    prepare(cluster, key)
+    cluster.run(20)
+    node = cluster.nodes[cluster.leader]
+    raft, decision = node.groups.raft_group(cluster.group_of(key)).raft, Decision(9, 1, node.clock.latest)
+    before = raft.last.index
+    from_node(cluster, decision, key)
+    if not in_one_step:
+        cluster.cut = {cluster.leader}
+        cluster.run(20)
+    from_node(cluster, decision, key)
+    cluster.run(20)
+    cluster.cut = set()
+    cluster.run(250)
+    shares = [share for entry in raft.log.between(before, raft.commit) for share in decode_entry(entry.payload).shares]
+    assert [len(decode_logged(data).commands) for share in shares for data in share.batches] == [1, 0]
+    assert {cluster.handles - 1, cluster.handles} <= cluster.answers.keys()
