@@ -43,7 +43,7 @@ def size_of(keys: Sequence[bytes], values: Sequence[bytes]) -> int:
 
 
 class MemoryTable:
-    """The writes of one partition, and the newest one of each key. Other modules only read the columns.
+    """The writes of one partition, and the newest one of each key. Other modules only read the columns and runs.
 
     `put` and `put_all` require increasing stamps.
     """

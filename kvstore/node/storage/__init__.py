@@ -3,6 +3,7 @@
     flush_scheduler.py    when applied values are written        scrubber.py   search for damaged rows
     snapshot_transfer.py  states sent to and from other nodes    amortized.py  sorts and frees in small steps
     rolling_snapshot.py   the state for a new replica            move_snapshots.py  its parts, throttle and history
+    pacer.py              pauses between the slices of a flush or of an archive
     rollback.py           detects a disk that is an older copy, and lets its replicas recover
 
 Start with `flush_scheduler.py`; the others are independent of each other.
