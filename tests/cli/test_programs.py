@@ -3,6 +3,7 @@
 import os
 import pty
 import select
+import shlex
 import signal
 import subprocess
 import sys
@@ -30,6 +31,15 @@ with Program(["bash", "-c", sys.argv[1]]) as running:
     print("begun", flush=True)
     sys.exit(running.wait())
 """
+INTERACTIVE = """\
+import signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+print("got", input())
+signal.sigwait([signal.SIGINT])
+print("caught")
+print("got", input())
+"""
+"""Waits for Ctrl-C with `sigwait`: bash delays a trap until the next input if the signal arrives just before `read`."""
 
 
 def until(holds: Callable[[], object]) -> None:
@@ -99,7 +109,7 @@ def test_a_line_has_its_input_and_output() -> None:
 
 def test_a_program_can_read_the_terminal_and_receives_ctrl_c() -> None:
     """As in `kvstore lock x -- bash`: kvstore is between a terminal and an interactive program."""
-    script = "trap 'echo caught' INT; read a; echo got $a; until read b; do :; done; echo got $b"
+    script = shlex.join(["exec", sys.executable, "-c", INTERACTIVE])
     pid, terminal = pty.fork()
     if pid == 0:
         os.execv(sys.executable, [sys.executable, "-c", RUN, script])
