@@ -70,10 +70,11 @@ def append_and_send(
 
 
 def send_deferred(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
-    """Send the spare followers their entries now."""
-    leadership.deferred = None
-    for progress in leadership.followers:
-        send_more(replica, now, leadership, progress, out)
+    """Send the spare followers their deferred entries now, if there are any."""
+    if leadership.deferred is not None:
+        leadership.deferred = None
+        for progress in leadership.followers:
+            send_more(replica, now, leadership, progress, out)
 
 
 def send_more(replica: "RaftReplica", now: Millis, leadership: LeaderState, progress: Progress, out: Effects) -> None:
@@ -271,8 +272,7 @@ def tick(replica: "RaftReplica", now: Millis, out: Effects) -> None:
         replica.become_follower(now, out, replica.hard_state.term, None)
         return
     replica.wake_at = replica.next_tick(now)
-    if leadership.deferred is not None:
-        send_deferred(replica, now, leadership, out)  # they share the frame of the heartbeat
+    send_deferred(replica, now, leadership, out)  # they share the frame of the heartbeat
     leader_transfer.tick(replica, now, leadership, out)
     if replica.leader_state is not None:
         membership.tick(replica, now, leadership, out)

@@ -59,8 +59,7 @@ def best_follower(replica: "RaftReplica", leadership: LeaderState) -> NodeId | N
 def begin(replica: "RaftReplica", now: Millis, leadership: LeaderState, target: NodeId, out: Effects) -> None:
     """Start a transfer: from now on proposals are refused and the lease is not used."""
     leadership.transfer = PendingTransfer(target, Millis(now + replica.settings.election_timeout_ms_max))
-    if leadership.deferred is not None:
-        append.send_deferred(replica, now, leadership, out)
+    append.send_deferred(replica, now, leadership, out)
     send_timeout_now(replica, leadership.progress[target], out)
 
 
