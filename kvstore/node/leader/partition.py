@@ -157,8 +157,10 @@ class LeaderPartition(LeaderPartitionReads):
         if not self.carrier.changes.accepts_writes(self.group, state):
             self.fail(out, [write.handle for write in writes], self.not_leader())
             return []
+        if state is not None and state.open.locks and any(isinstance(write.batch, Decision) for write in writes):
+            writes = list(self._without_repeated_decisions(writes))
         taken = []
-        for write in self._without_repeated_decisions(writes) if state is not None and state.open.locks else writes:
+        for write in writes:
             batch = write.batch
             try:
                 if not isinstance(batch, PLAIN_BATCHES):
