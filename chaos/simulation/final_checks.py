@@ -5,7 +5,7 @@ replicas must end.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 
 from msgspec import json
@@ -19,9 +19,10 @@ from chaos.simulation.run_config import KEYSPACE, RunConfig
 from chaos.simulation.traffic import Traffic
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.errors import KvError
-from kvstore.core.ids import METADATA_GROUP, GroupId
+from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.cluster_requests import PlanRequest
 from kvstore.node.leader.partition import LeaderPartition
+from kvstore.node.node import Node
 from kvstore.node.requests import AdminResult, Answer
 from kvstore.placement.cluster_plan import ClearPlan, ClusterPlan, ShowPlan
 from kvstore.placement.nodes import MembershipState
@@ -138,7 +139,8 @@ class FinalChecks:
         for name, machine in self._cluster.machines.items():
             state = members.states.get(name, MembershipState.JOINING)
             if state is MembershipState.GONE:
-                found += [f"{name} was removed, but still runs"] * machine.is_up
+                if machine.node is not None and not _knows_only_removed(machine.node, members.states):
+                    found.append(f"{name} was removed, but still runs")
             elif state is not MembershipState.UP or machine.node is None:
                 found.append(f"{name} is {state} {machine.refusal}")
             elif machine.node.groups.metadata.changes:
@@ -415,3 +417,9 @@ def _open_transactions(machine: Machine) -> list[str]:
     partitions = machine.node.groups.leader_partitions() if machine.node is not None else ()
     states = [partition.state for partition in partitions]
     return [str(state.open) for state in states if state is not None and state.open]
+
+
+def _knows_only_removed(node: Node, states: Mapping[NodeId, MembershipState]) -> bool:
+    """Return whether all peers of a node are removed, so that none can send it the member list."""
+    peers = node.liveness.peers
+    return bool(peers) and all(states.get(peer) is MembershipState.GONE for peer in peers)
