@@ -6,6 +6,7 @@ run of a seed       run_config.py               what a seed draws: cluster, limi
                     leaderless_config.py, multileader_config.py, merge_function_config.py, transaction_config.py
                                                 the same for other kinds of keyspaces and clients
                     membership_config.py        changes of replicas and members beside the other faults
+                    alterations.py              changes of the keyspace's settings, likewise
                     run.py                      runs one seed from the first event to the verdict
                     traffic.py                  the clients, and the checks of what they saw
                     offline_leader.py           an offline leader of the keyspace

@@ -326,7 +326,15 @@ class LeaderFinalChecks(FinalChecks):
         """
 
     def _is_up_to_date(self, machine: Machine) -> bool:
-        return self._is_raft_up_to_date(machine)
+        return self._is_raft_up_to_date(machine) and self._has_newest_settings(machine)
+
+    def _has_newest_settings(self, machine: Machine) -> bool:
+        """Return whether the machine's partitions of the keyspace have applied the last change of its settings."""
+        assert machine.node is not None and self._invariants.placement.ring is not None, "the keyspace exists"
+        revision = self._invariants.placement.ring.keyspace(KEYSPACE).revision
+        hosts = map(machine.node.groups.partition, self._traffic.groups) if revision else ()
+        states = [host.state for host in hosts if isinstance(host, LeaderPartition)]
+        return all(state is not None and state.revision == revision for state in states)
 
     def _check_replicas(self, when: str) -> None:
         for machine in self._cluster.up():

@@ -250,7 +250,7 @@ class Invariants:
             )
         known, prepared = oracle.length, oracle.prepared
         partition = machine.node.groups.partition(host.group) if machine.node is not None else None
-        if isinstance(partition, LeaderPartition):
+        if isinstance(partition, LeaderPartition) and not oracle.revision:
             oracle.history = partition.history
         for entry in entries:
             oracle.add_entry(machine.name, entry, host.raft.term)

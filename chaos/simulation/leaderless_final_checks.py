@@ -37,6 +37,8 @@ class LeaderlessConvergence(FinalChecks):
     """Waits until anti-entropy has made all replicas of each partition equal."""
 
     def _max_nodes_down(self) -> int:
+        if self._config.alters_quorums:
+            return 0
         keyspace = self._config.keyspace
         fewest = min(len(replicas_of(self._cluster, group)) or keyspace.replicas for group in self._traffic.groups)
         keyspace = replace(keyspace, replicas=fewest)

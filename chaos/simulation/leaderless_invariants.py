@@ -81,9 +81,11 @@ class LeaderlessInvariants(Invariants):
                 raise Violation("no early expiry", f"{machine.name} hides {key!r} at {wall}: {really}")
 
     def _quorums_of(self, group: GroupId) -> tuple[int, int]:
-        """Return (R, W) of the group's keyspace; 0: a majority."""
+        """Return the smallest (R, W) that the group's keyspace may have had; 0: a majority."""
         place = self.cluster.ring.place_of(group) if self.cluster.ring is not None else None
         assert place is not None, "the group is in the ring"
+        if (created := place.keyspace.created) is not None:
+            return 1, created.write_quorum  # see `alterations.py`
         return place.keyspace.settings.read_quorum, place.keyspace.settings.write_quorum
 
     def _is_sloppy(self, group: GroupId) -> bool:

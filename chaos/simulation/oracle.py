@@ -35,6 +35,7 @@ from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import (
     GROUPS_LEVEL,
     AdoptPartition,
+    AlterPartition,
     DropPartitions,
     Entry,
     OpenPartitions,
@@ -105,6 +106,8 @@ class GroupOracle:
         self.stamp = 0
         self.history = History(16, 60)
         """How much history the keyspace keeps."""
+        self.revision = 0
+        """The revision of the keyspace that the log has set last."""
         self.next_stamp = 0
         """The stamp after those of the last entry."""
         self.time = 0
@@ -266,6 +269,15 @@ class GroupOracle:
                 self._apply_seal(index, stamp, change)
             case AdoptPartition() if change.seal.hand_over > self.adopted:
                 self._adopt(index, stamp, change)
+            case AlterPartition():
+                self._alter(stamp, change)
+
+    def _alter(self, stamp: int, change: AlterPartition) -> None:
+        partition = self._partitions[change.partition]
+        if partition._is_open_in(self) and change.revision > partition.revision:
+            start = partition.history.complete_from(stamp, change.history_versions)
+            partition.history = History(change.history_versions, change.history_seconds, start)
+            partition.revision = change.revision
 
     def _apply_seal(self, index: int, stamp: int, change: SealPartition | UnsealPartition) -> None:
         partition = self._partitions[change.partition]

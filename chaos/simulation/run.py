@@ -9,6 +9,7 @@ from chaos.mutations.patching import replaced
 from chaos.nemesis.recorder import FaultReplayer, FaultSource, RecordedFault
 from chaos.nemesis.simulated import SimNemesis
 from chaos.runner.sim_cluster import SimTestbed
+from chaos.simulation.alterations import with_alterations
 from chaos.simulation.final_checks import FinalChecks, LeaderFinalChecks, TransactionFinalChecks
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.leaderless_config import draw_crdt_config, draw_leaderless_config
@@ -185,12 +186,13 @@ merged values, by type or by a function; `transactions` is mode leader with tran
 
 
 def config_of(seed: int, mode: str) -> RunConfig:
-    """Return the complete configuration of a seed: sessions, watchers, device faults, suspensions, rollbacks, moves."""
+    """Return the complete configuration of a seed: that of its mode, and what all modes add to it."""
     config = with_device_faults(with_watchers(with_sessions(DRAW_FUNCTIONS[mode](seed))))
     if not tolerates_repeats(config):
         behavior = replace(config.load.behavior, repeat_per_mille=0)
         config = replace(config, load=replace(config.load, behavior=behavior))
-    return with_moves(with_level(with_rollbacks(with_suspensions(with_deferred_appends(config)))))
+    config = with_level(with_rollbacks(with_suspensions(with_deferred_appends(config))))
+    return with_alterations(with_moves(config))
 
 
 def run_seed(

@@ -177,6 +177,10 @@ class RunConfig:
     """Mean time between two requests to change the replicas of a group; 0: none."""
     member_pause_ms: int = 0
     """Mean time between two requests that a node join, leave, be replaced or drained; 0: none."""
+    alter_pause_ms: int = 0
+    """Mean time between two changes of the keyspace's settings; 0: none."""
+    alters_quorums: bool = False
+    """Leaderless: whether these changes include R and W."""
     replicas_min: int = 0
     """The fewest replicas that these changes leave to a group."""
     extra_leaders: int = 0
@@ -220,6 +224,7 @@ class RunConfig:
             f"{self.concurrent_faults} at once; "
             f"{f'moves every {self.move_pause_ms} ms, to {self.replicas_min} or more; ' * bool(self.move_pause_ms)}"
             f"{f'members change every {self.member_pause_ms} ms; ' * bool(self.member_pause_ms)}"
+            f"{f'settings change every {self.alter_pause_ms} ms; ' * bool(self.alter_pause_ms)}"
             f"{cluster.network}"
         )
 

@@ -14,6 +14,7 @@ from chaos.recording import CheckResult
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve
 from chaos.runner.sim_cluster import PinnedTransport, SimTestbed
+from chaos.simulation.alterations import keep_altering
 from chaos.simulation.offline_leader import OfflineLeaderDriver
 from chaos.simulation.oracle import Violation
 from chaos.simulation.run_config import KEYSPACE, RunConfig
@@ -87,6 +88,7 @@ class Traffic:
             config.keyspace,
             config.transactions or "serializable",
             config.extra_leaders,
+            alters_quorums=config.alters_quorums,
         )
         repeats_requests = config.load.behavior.repeat_per_mille > 0 or "client-storm" in config.fault_kinds
         self.workloads = [kind(workload_config) for kind in workloads_of(config)]
@@ -181,6 +183,8 @@ class Traffic:
             self.start(OfflineLeaderDriver(self).run())
         if self.config.hand_over_pause_ms:
             self.start(self._hand_over())
+        if self.config.alter_pause_ms:
+            self.start(keep_altering(self))
         for number in range(load.watchers):
             client = self._client(f"w{number}", nodes[number % len(nodes)])
             self.start(self._watch(client, self._rng.choice(("", "", "k", "r1"))))

@@ -257,8 +257,9 @@ class CausalRegisters(Workload):
         yield CheckResult(check="scans are in order", verdict=verdict_of(tuple(self._wrong_scans)))
         yield CheckResult(check="siblings are concurrent", verdict=siblings.check(histories, lww=self.is_lww))
         yield CheckResult(check="quorum reads are fresh", verdict=regular.check(histories, copies, lww=self.is_lww))
-        monotonic = regular.check_monotonic(histories, copies, MONOTONIC_QUORUM_MIN, lww=self.is_lww)
-        yield CheckResult(check="monotonic reads", verdict=monotonic)
+        if not self.config.alters_quorums:
+            monotonic = regular.check_monotonic(histories, copies, MONOTONIC_QUORUM_MIN, lww=self.is_lww)
+            yield CheckResult(check="monotonic reads", verdict=monotonic)
         final: dict[Hashable, Any] = {key: read.output for key, read in final_reads(history).items()}
         read = [each for each in histories if each.key in final]
         yield self.check_final(read, final)

@@ -69,6 +69,8 @@ class WorkloadConfig:
     """How many more replicas a partition may have at times."""
     restarts_nodes: bool = True
     """Whether faults may end a node, which loses what it has only in memory."""
+    alters_quorums: bool = False
+    """Whether R and W of the keyspace change. They continue to overlap, but two read quorums may not."""
 
     @property
     def read_quorum(self) -> int:
