@@ -380,4 +380,5 @@ class NodeRuntime:
         self.event_log.log_metadata(self.node)
         self._update_warnings()
         self.engine.close_old_snapshots()
+        self.engine.update_readahead()
         self._periodic_timer = self.loop.call_later(PERIODIC_WORK_S, self._run_periodic_work)

@@ -13,6 +13,7 @@ import lmdb
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown, StorageFull, Unavailable
 from kvstore.core.ids import Millis
 from kvstore.storage.engine import DiskBatch, Row, check_row_key
+from kvstore.storage.lmdb_engine.readahead import Readahead
 from kvstore.storage.lmdb_engine.transactions import (
     DATA_FILE,
     DiskSpace,
@@ -72,6 +73,8 @@ class LmdbEngine:
         """Whether the write transaction has changed anything."""
         self._outdated_views: WeakSet[View] = WeakSet()
         self._stale = False
+        self._readahead = Readahead(path / DATA_FILE)
+        self._readahead.update()
         self._view = View(environment)
         self._get = self._view.get
 
@@ -191,6 +194,11 @@ class LmdbEngine:
             view.close(f"it is older than {self._snapshot_ms_max} ms")
             self._outdated_views.discard(view)
         return len(old)
+
+    def update_readahead(self) -> None:
+        """Switch the kernel's readahead on or off, as the unused memory allows. Call this every second."""
+        with self._map_lock:
+            self._readahead.update()
 
     def _shared_view(self) -> View:
         if self._view.is_damaged:
@@ -329,6 +337,7 @@ class LmdbEngine:
                 return False
             self._environment.set_mapsize(goal)  # ends every open read transaction
             self._stale = True
+            self._readahead.on_remapped()
             return True
 
     # ── size and state of the file ──

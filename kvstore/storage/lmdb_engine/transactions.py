@@ -77,7 +77,7 @@ def _open(path: Path, map_bytes: int, readonly: bool) -> lmdb.Environment:
         writemap=False,  # changed pages are written, not mapped: a stray pointer cannot reach the data
         map_async=False,  # only used with writemap
         meminit=False,  # unused parts of pages may contain old memory of this process; saves clearing every new page
-        readahead=False,  # copy-on-write scatters pages: the kernel would read 32 to use one
+        readahead=False,  # `readahead.py` switches it on while there is memory for it
         max_readers=_READERS_MAX,
         max_dbs=0,
         max_spare_txns=1,  # the read transaction is renewed instead of created again
