@@ -128,9 +128,10 @@ class FinalChecks:
             if placement.ring is not None and (fault := pending_replacement(members_of(cluster, placement.ring))):
                 cluster.inject(fault)
             self._run_for(200 * MILLI)
-        for machine in cluster.machines.values():
-            if machine.is_removed:
-                cluster.retire(machine.name)
+        states = members_of(cluster, placement.ring).states if placement.ring is not None else {}
+        for name, machine in cluster.machines.items():
+            if machine.is_removed or states.get(name) is MembershipState.GONE:
+                cluster.retire(name)
 
     def _open_changes(self) -> list[str]:
         ring = self._invariants.placement.ring

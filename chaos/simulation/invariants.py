@@ -486,7 +486,7 @@ class Invariants:
             raise Violation("staleness bound", f"{machine.name} answers at {receipt.staleness_ms} ms, above the limit")
         if receipt.staleness_ms >= 0xFFFF_FFFF:
             return
-        age = (receipt.staleness_ms + 1) * MILLI * TRUE_RATE // machine.clock.rate
+        age = (receipt.staleness_ms + 1) * MILLI * TRUE_RATE // self.machines[NodeId(receipt.node)].clock.rate
         required = self._acknowledged_by(request.group, served_at - age)
         if receipt.index < required:
             raise Violation(

@@ -40,7 +40,8 @@ class LeaderlessConvergence(FinalChecks):
         if self._config.alters_quorums:
             return 0
         keyspace = self._config.keyspace
-        fewest = min(len(replicas_of(self._cluster, group)) or keyspace.replicas for group in self._traffic.groups)
+        counts = [len(replicas_of(self._cluster, group)) or keyspace.replicas for group in self._traffic.groups]
+        fewest = min(counts, default=keyspace.replicas)  # the keyspace may not exist yet
         keyspace = replace(keyspace, replicas=fewest)
         return min((len(self._cluster.names) - 1) // 2, max(0, fewest - max(keyspace.r, keyspace.w)))
 
