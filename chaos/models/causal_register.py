@@ -20,7 +20,7 @@ shows that, so a read whose quorum need not overlap with the predecessor's may m
 
 A write that was tried again, at another coordinator, may exist twice. A write that replaced one of the two need not
 know of the other, which then reappears. So the model does not require that such a write stays replaced, nor one that
-was never answered.
+was never answered. The same holds if the network repeats a request, and a node forwards only one of the copies.
 
 A tombstone may be collected some time after the delete (`forgets_after`): reads no longer return it, and what it
 replaced must stay away all the same. An expired value is returned as a tombstone, and is replaced by the next write,
@@ -28,8 +28,8 @@ whatever that write's context; it is collected like a tombstone.
 """
 
 from bisect import bisect_right
-from collections.abc import Collection, Hashable, Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Container, Hashable, Iterable, Sequence
+from dataclasses import dataclass, replace
 
 from chaos.history import Instant, Operation, Outcome
 from kvstore.core.hybrid_clock import Stamp, wall_of
@@ -306,6 +306,14 @@ def key_histories(operations: Sequence[Operation], forgets_after: Instant | None
     for operation in operations:
         by_key.setdefault(operation.key, []).append(operation)
     return [KeyHistory(key, each, forgets_after) for key, each in by_key.items()]
+
+
+def as_repeated(operation: Operation, names: Container[object]) -> Operation:
+    """Return the operation, marked as tried twice if it is an acknowledged write with one of these names."""
+    match operation.input, operation.output:
+        case (str(name), *_), (int(stamp), False) if name in names:
+            return replace(operation, output=(stamp, True))
+    return operation
 
 
 def _write(operation: Operation) -> RecordedWrite:

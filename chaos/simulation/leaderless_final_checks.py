@@ -10,6 +10,7 @@ from chaos.models.crdt import Value, key_histories
 from chaos.recording import CheckResult
 from chaos.simulation.final_checks import FinalChecks
 from chaos.simulation.leaderless_disk_state import replicas_of
+from chaos.simulation.leaderless_invariants import LeaderlessInvariants
 from chaos.simulation.multileader_invariants import MultileaderInvariants
 from chaos.simulation.oracle import Violation
 from chaos.simulation.traffic import require_valid
@@ -186,6 +187,8 @@ class LeaderlessFinalChecks(LeaderlessConvergence):
     def _check_values(self) -> None:
         (workload,) = self._traffic.workloads
         assert isinstance(workload, CausalRegisters), "the keyspace has plain values"
+        if self._traffic.repeats_requests and isinstance(self._invariants, LeaderlessInvariants):
+            workload.executed_twice = self._invariants.executed_twice
         histories = workload.key_histories(self._traffic.history(workload))
         known = self._known(str(history.key) for history in histories)
         require_valid(workload.check_final(histories, {key: workload.versions_in(each) for key, each in known.items()}))

@@ -16,7 +16,7 @@ from kvstore.core.commands import Status, decode_batch, decode_results
 from kvstore.core.crdt.state import EMPTY_EXPIRES
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.ids import ClientId, GroupId, NodeId, OperationId
 from kvstore.node.requests import Acks, Answer, Found, ReadRequest, Receipt, Request, Sloppy, WriteRequest, Written
 from kvstore.placement.keyspaces import REPLICAS_MAX
 from kvstore.placement.replica_change import ReplicaSet
@@ -35,6 +35,10 @@ class LeaderlessInvariants(Invariants):
         super().__init__()
         self.cluster: Simulator
         self._views: dict[tuple[NodeId, GroupId], DiskView] = {}
+        self.alters_quorums = False
+        self._first_answers: dict[bytes, Written] = {}
+        self.executed_twice: set[OperationId] = set()
+        """Operations that two coordinators have acknowledged, each with a stamp of its own."""
 
     def set_cluster(self, cluster: Simulator) -> None:
         super().set_cluster(cluster)
@@ -47,6 +51,7 @@ class LeaderlessInvariants(Invariants):
         self.replies += 1
         if isinstance(answer, Written) and isinstance(request, WriteRequest):
             self._check_stored(machine, request, answer, asked_at)
+            self._record_executions(request, answer)
         elif isinstance(answer, Found) and isinstance(request, ReadRequest):
             history = self.placement.sets_since(request.group, asked_at)
             self._check_quorum(request.read_quorum or self._quorums_of(request.group)[0], answer.receipt, history)
@@ -58,6 +63,17 @@ class LeaderlessInvariants(Invariants):
                     self._check_expiry(
                         machine, request.group, key, decode(record) if record else EMPTY_VERSIONS, answer.receipt
                     )
+
+    def _record_executions(self, request: WriteRequest, answer: Written) -> None:
+        first = self._first_answers.setdefault(request.commands, answer)
+        if first.receipt.node != answer.receipt.node:
+            batch = decode_batch(request.commands)
+            results = zip(batch.commands, decode_results(first.results), decode_results(answer.results), strict=True)
+            self.executed_twice.update(
+                OperationId(ClientId(batch.client), command.sequence)
+                for command, one, other in results
+                if one.stamp != other.stamp
+            )
 
     @staticmethod
     def _check_expiry(machine: Machine, group: GroupId, key: bytes, returned: Versions, receipt: Receipt) -> None:
@@ -84,7 +100,7 @@ class LeaderlessInvariants(Invariants):
         """Return the smallest (R, W) that the group's keyspace may have had; 0: a majority."""
         place = self.cluster.ring.place_of(group) if self.cluster.ring is not None else None
         assert place is not None, "the group is in the ring"
-        if (created := place.keyspace.created) is not None:
+        if self.alters_quorums and (created := place.keyspace.created) is not None:
             return 1, created.write_quorum  # see `alterations.py`
         return place.keyspace.settings.read_quorum, place.keyspace.settings.write_quorum
 

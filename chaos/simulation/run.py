@@ -91,6 +91,8 @@ class SimulationRun:
         elif config.transactions:
             make_final_checks = TransactionFinalChecks
         self.invariants: Invariants = make_invariants()
+        if isinstance(self.invariants, LeaderlessInvariants):
+            self.invariants.alters_quorums = config.alters_quorums
         self.cluster = Simulator(config.cluster, self.invariants, Trace(on_line))
         self.invariants.set_cluster(self.cluster)
         self.cluster.client_network.set_conditions(ClientWeather(config.load.behavior.network))

@@ -90,12 +90,12 @@ class Traffic:
             config.extra_leaders,
             alters_quorums=config.alters_quorums,
         )
-        repeats_requests = config.load.behavior.repeat_per_mille > 0 or "client-storm" in config.fault_kinds
+        self.repeats_requests = config.load.behavior.repeat_per_mille > 0 or "client-storm" in config.fault_kinds
         self.workloads = [kind(workload_config) for kind in workloads_of(config)]
         self._sessions, self._locks = Sessions(workload_config), Locks(workload_config)
         self._calls = {
             workload: Calls(
-                testbed.now, HistoryRecorder(), repeats_requests=repeats_requests, on_error=self._check_refusal
+                testbed.now, HistoryRecorder(), repeats_requests=self.repeats_requests, on_error=self._check_refusal
             )
             for workload in (*self.workloads, self._sessions, self._locks)
         }

@@ -7,13 +7,13 @@ assume that they may be collected at any time.
 Every value is the unique name of its write.
 """
 
-from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from chaos.checkers import leaderless_durability, regular, siblings
 from chaos.checkers.verdict import verdict_of
 from chaos.history import Operation
-from chaos.models.causal_register import KeyHistory, Version, key_histories
+from chaos.models.causal_register import KeyHistory, Version, as_repeated, key_histories
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient, Request
 from chaos.workloads.workload import (
@@ -70,6 +70,8 @@ class CausalRegisters(Workload):
         self._seen: dict[tuple[str, str], ObservedVersions] = {}
         self._names: dict[OperationId, str] = {}
         """Names of writes by operation, since a tombstone has no value that names it."""
+        self.executed_twice: Collection[OperationId] = ()
+        """Operations that two coordinators executed because the network repeated them. A receipt does not show that."""
         self._wrong_scans: list[str] = []
         self.is_lww = config.keyspace is not None and config.keyspace.conflicts == "lww"
 
@@ -265,7 +267,8 @@ class CausalRegisters(Workload):
         yield self.check_final(read, final)
 
     def key_histories(self, history: Sequence[Operation]) -> list[KeyHistory]:
-        return key_histories(history, forgets_after=0)
+        twice = {self._names.get(operation) for operation in self.executed_twice}
+        return key_histories([as_repeated(each, twice) for each in history] if twice else history, forgets_after=0)
 
     def check_final(
         self, histories: Iterable[KeyHistory], final: Mapping[Hashable, tuple[Version, ...]]

@@ -7,7 +7,7 @@ import pytest
 from chaos.checkers.regular import RequiredWrites, check, check_monotonic
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
-from chaos.models.causal_register import Version
+from chaos.models.causal_register import Version, as_repeated
 from tests.chaos.leaderless_histories import delete, histories_of, read, seen, unknown, write
 
 N = 3
@@ -125,3 +125,9 @@ def test_debts_add_up_and_are_owed_to_larger_quorums_only() -> None:
     debts = RequiredWrites([(5, 2, 0b10), (3, 1, 0b1)], 3)
     assert [debts.required(at, 2) for at in (3, 4, 5, 6)] == [0, 0b1, 0b1, 0b11]
     assert [debts.required(9, quorum) for quorum in (0, 1, 2, 3)] == [0, 0b1, 0b11, 0b11]
+
+
+@pytest.mark.parametrize(("executed_twice", "answer"), (({"a"}, Answer.VALID), ({"b"}, Answer.INVALID)))
+def test_only_a_write_that_was_executed_twice_may_come_back(executed_twice, answer):
+    operations = (as_repeated(each, executed_twice) for each in (A, B, read(5, seen("a", 4))))
+    assert check(histories_of(*operations), N, lww=True).answer is answer

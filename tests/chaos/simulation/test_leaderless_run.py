@@ -4,13 +4,18 @@ from dataclasses import replace
 
 import pytest
 from click.testing import CliRunner
+from msgspec.msgpack import encode
 
 from chaos.__main__ import main
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.leaderless_config import LEADERLESS_FAULT_KINDS, QUORUMS, draw_leaderless_config
+from chaos.simulation.leaderless_invariants import LeaderlessInvariants
 from chaos.simulation.run import Report, SimulationRun, run_seed
 from chaos.simulation.run_config import KEYSPACE, ClientBehavior
+from kvstore.core.commands import Command, CommandBatch, Kind, Status
+from kvstore.core.ids import OperationId
 from kvstore.node.config import LeaderlessConfig
+from kvstore.node.requests import Receipt, WriteRequest, Written
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
 
@@ -61,6 +66,16 @@ def test_flipped_bits_are_repaired_from_other_replicas() -> None:
     assert report.valid, report.message
     assert report.faults["BitRot"] > 20
     assert not any(machine.wipes or machine.has_bit_rot for machine in run.cluster.machines.values())
+
+
+@pytest.mark.parametrize(("node", "stamp", "is_twice"), (("n2", 8, True), ("n2", 7, False), ("n1", 8, False)))
+def test_only_another_coordinator_may_execute_a_repeated_request_again(node, stamp, is_twice):
+    request = WriteRequest(9, encode(CommandBatch(5, 1, False, [Command(1, Kind.PUT, b"k", b"v")])))
+    invariants = LeaderlessInvariants()
+    for coordinator, at in (("n1", 7), (node, stamp)):
+        results = encode([(Status.WRITTEN, at, at, b"")])
+        invariants._record_executions(request, Written(results, Receipt("leaderless", 9, 0, 0, coordinator)))
+    assert invariants.executed_twice == ({OperationId(5, 1)} if is_twice else set())
 
 
 def test_configurations_cover_all_settings() -> None:
