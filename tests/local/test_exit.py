@@ -36,6 +36,27 @@ def test_a_function_registered_with_atexit_still_has_its_database(tmp_path: Path
         assert dict(db.scan()) == {b"user:1": b"Ada", b"user:stopped": b"yes"}
 
 
+def test_no_event_loop_outlives_the_interpreter(tmp_path: Path) -> None:
+    """The first finalizer registers the atexit function of `weakref`, which therefore runs before that of kvstore."""
+    program = """
+        import atexit, sys, threading
+
+        @atexit.register
+        def show_threads():
+            watcher.join(30)
+            print([thread.name for thread in threading.enumerate()])
+
+        import kvstore
+
+        db = kvstore.open(sys.argv[1])
+        watcher = threading.Thread(target=list, args=[db.watch()], daemon=True)
+        watcher.start()
+        db.put("a", b"1")
+    """
+    ended = ending(program, tmp_path / "data")
+    assert (ended.returncode, ended.stdout, ended.stderr) == (0, "['MainThread']\n", "")
+
+
 def test_a_database_closed_inside_an_offline_block_may_leave_it(tmp_path: Path) -> None:
     with kvstore.open(tmp_path / "data") as db, db.offline():
         db.close()

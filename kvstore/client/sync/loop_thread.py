@@ -5,6 +5,7 @@
 
 import asyncio
 import sys
+import threading
 from collections.abc import Callable, Coroutine
 from threading import Lock, Thread, get_ident
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
@@ -180,8 +181,10 @@ class LoopThread:
         with self._lock:
             self._stopped = True
             end = self._end
-        if end is not None:
-            end()
+        # Calling `end` would do nothing once the atexit function of `weakref` has run, which may be before `stop_all`.
+        if end is not None and (detached := end.detach()) is not None:
+            _, _, arguments, _ = detached
+            _stop(*arguments)
 
     def on_fork(self) -> None:
         """The thread is gone, and the loop shares its sockets with the parent: begin with others."""
@@ -196,7 +199,13 @@ _threads: "WeakSet[LoopThread]" = WeakSet()
 
 
 def stop_all() -> None:
-    """Close all clients, because the interpreter ends. See `kvstore/__init__.py` for when."""
+    """Close all clients, because the interpreter ends. See `kvstore/__init__.py` for when.
+
+    No loop may outlive the interpreter: a timer of uvloop that fires afterwards crashes the process. Daemon threads
+    that are still using a client get an error, and end without a traceback.
+    """
+    report = threading.excepthook
+    threading.excepthook = lambda ended: None if isinstance(ended.exc_value, KvError) else report(ended)
     for thread in list(_threads):
         thread.stop()
 
