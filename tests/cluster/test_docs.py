@@ -20,13 +20,17 @@ ROOT = Path(__file__).parents[2]
 PAGES = {file.stem: list(examples_of(file.read_text(encoding="utf-8"))) for file in sorted(ROOT.glob("docs/*.md"))}
 SLOW_PAGES = {
     "backup",
+    "choosing-a-mode",
     "crdts-and-merge-functions",
     "from-etcd",
+    "history-and-snapshots",
+    "importing",
     "leaderless",
     "members",
     "multileader",
     "operations",
     "security",
+    "sessions-and-consistency",
 }
 OUR_PROGRAMS = {"chaos": chaos.__main__.main, "bench": bench.__main__.main}
 

@@ -47,6 +47,7 @@ def framed_sessions(cluster: ProcessCluster) -> int:
     return sum(b"\nkvstore_framed_sessions_total 0" not in page for page in pages)
 
 
+@pytest.mark.heavy
 def test_every_fault_in_turn(cluster: ProcessCluster, store: Client) -> None:
     """After each fault new writes succeed, and at the end every one of them is there."""
     written = rows("calm")

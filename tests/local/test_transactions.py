@@ -196,7 +196,11 @@ class Lists:
 
 @pytest.mark.cluster
 @pytest.mark.parametrize(
-    ("level", "promise"), [("serializable", "strict-serializable"), ("snapshot", "strong-snapshot-isolation")]
+    ("level", "promise"),
+    [
+        ("serializable", "strict-serializable"),
+        pytest.param("snapshot", "strong-snapshot-isolation", marks=pytest.mark.heavy),
+    ],
 )
 def test_histories_satisfy_the_isolation_level_also_when_a_node_dies(tmp_path: Path, level: str, promise: str) -> None:
     async def scenario(cluster: ProcessCluster) -> None:

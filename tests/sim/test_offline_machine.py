@@ -15,6 +15,7 @@ from kvstore.sim.faults import Crash, Heal, NetworkFaults, Restart
 from kvstore.sim.machine import Machine, NullObserver
 from kvstore.sim.offline_machine import OfflineMachine
 from kvstore.sim.scheduler import MILLI, SECOND
+from tests.seeds import heavy_after
 
 PARTITIONS = 2
 
@@ -81,7 +82,7 @@ class Bond:
 
 
 @pytest.mark.parametrize("prefix", [b"", b"a"])
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", heavy_after(2, range(6)))
 def test_cluster_and_offline_leader_converge(seed: int, prefix: bytes) -> None:
     bond = Bond(seed, prefix)
     cluster, away, rng = bond.cluster, bond.away, bond.rng

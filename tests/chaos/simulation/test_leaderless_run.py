@@ -18,6 +18,7 @@ from kvstore.node.config import LeaderlessConfig
 from kvstore.node.requests import Receipt, WriteRequest, Written
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
+from tests.seeds import heavy_after
 
 KINDS_OF_CALLS = ("read", "write", "update", "delete", "many", "many read", "blind write", "sweep", "scan")
 
@@ -27,7 +28,7 @@ def play(seed: int, seconds: int) -> Report:
         return run_seed(seed, seconds, mode="leaderless")
 
 
-@pytest.mark.parametrize("seed", range(1_000, 1_008))
+@pytest.mark.parametrize("seed", heavy_after(4, range(1_000, 1_008)))
 def test_a_run_with_faults_passes(seed: int) -> None:
     report = play(seed, 5)
     assert report.valid, report.message

@@ -10,9 +10,10 @@ from chaos.simulation.run import SimulationRun, run_seed
 from chaos.simulation.run_config import KEYSPACE, ClientBehavior
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
+from tests.seeds import heavy_after
 
 
-@pytest.mark.parametrize("seed", range(1_000, 1_006))
+@pytest.mark.parametrize("seed", heavy_after(3, range(1_000, 1_006)))
 def test_a_run_with_faults_passes(seed: int) -> None:
     with forbid_nondeterminism():
         report = run_seed(seed, 5, mode="crdt")

@@ -8,9 +8,10 @@ from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.multileader_config import draw_multileader_config
 from chaos.simulation.run import run_seed
 from kvstore.placement.keyspaces import TOPOLOGIES
+from tests.seeds import heavy_after
 
 
-@pytest.mark.parametrize("seed", range(1_000, 1_004))
+@pytest.mark.parametrize("seed", heavy_after(3, range(1_000, 1_004)))
 def test_a_run_with_faults_passes(seed: int) -> None:
     with forbid_nondeterminism():
         report = run_seed(seed, 5, mode="multileader")

@@ -13,6 +13,7 @@ from chaos.simulation.run import Report, SimulationRun, run_seed
 from chaos.simulation.run_config import KEYSPACE, ClientBehavior, draw_config
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
+from tests.seeds import heavy_after
 
 ROOT = Path(__file__).parents[3]
 QUICK_SECONDS = 6
@@ -35,7 +36,7 @@ def play(seed: int, seconds: int) -> Report:
         return run_seed(seed, seconds)
 
 
-@pytest.mark.parametrize("seed", range(1_000, 1_012))
+@pytest.mark.parametrize("seed", heavy_after(2, range(1_000, 1_012)))
 def test_a_run_with_faults_passes(seed: int) -> None:
     report = play(seed, QUICK_SECONDS)
     assert report.valid, report.message

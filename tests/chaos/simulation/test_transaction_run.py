@@ -10,9 +10,10 @@ from chaos.simulation.run import SimulationRun, run_seed
 from chaos.simulation.run_config import ClientBehavior
 from chaos.simulation.transaction_config import draw_transaction_config
 from kvstore.sim.cluster import SimSettings
+from tests.seeds import heavy_after
 
 
-@pytest.mark.parametrize("seed", range(1_000, 1_004))
+@pytest.mark.parametrize("seed", heavy_after(2, range(1_000, 1_004)))
 def test_a_run_with_faults_passes(seed: int) -> None:
     with forbid_nondeterminism():
         report = run_seed(seed, 3, mode="transactions")

@@ -12,6 +12,7 @@ from kvstore.client.aio import documents
 from kvstore.core import errors, format_levels
 from kvstore.testing import SimCluster
 from tests.client.documents.workload import OldUser, User
+from tests.seeds import heavy_after
 
 NUMBERS = count()
 
@@ -46,7 +47,7 @@ def matches(document, field, wanted):
     return any(each == wanted and isinstance(each, bool) == isinstance(wanted, bool) for each in values)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.heavy) for seed in range(1, 20))])
+@pytest.mark.parametrize("seed", heavy_after(1, range(20)))
 def test_like_a_dictionary(db, seed):
     random, things, model, indexed = Random(seed), db.documents("u/", dict), {}, set()
     values = [1, 1.0, True, "1", None, "", "a/b", "a", "\0", "x" * 2000]

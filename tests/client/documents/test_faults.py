@@ -9,6 +9,7 @@ import pytest
 from kvstore.core.errors import PermissionDenied
 from kvstore.testing import LocalCluster, SimCluster
 from tests.client.documents.workload import User, check_indexes, create_index_until_done, write_until
+from tests.seeds import heavy_after
 
 
 async def write_and_backfill(clients, seed, faults):
@@ -23,7 +24,7 @@ async def write_and_backfill(clients, seed, faults):
     assert outcomes["written"] > 10, outcomes
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.heavy) for seed in range(1, 20))])
+@pytest.mark.parametrize("seed", heavy_after(1, range(20)))
 def test_indexes_agree_with_documents_after_crashes_and_partitions(seed):
     with SimCluster(seed=seed, partitions=4) as cluster:
         random = Random(seed)

@@ -14,6 +14,7 @@ from kvstore.replication.events import TimePassed
 from kvstore.replication.leaderless.effects import ReadDone, WriteDone
 from kvstore.replication.leaderless.messages import Message
 from tests.replication.leaderless.cluster import LeaderlessCluster
+from tests.seeds import heavy_after
 
 KEY = b"k"
 N = 3
@@ -250,7 +251,7 @@ def test_siblings_are_the_concurrent_writes_and_nothing_is_lost(seed: int) -> No
     assert judge(run) == []
 
 
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", heavy_after(50, range(100)))
 def test_deleted_keys_are_collected_and_do_not_come_back(seed: int) -> None:
     run = CausalRun(seed, collects=True)
     run.go(300)

@@ -12,6 +12,7 @@ from kvstore.core.ids import NodeId
 from kvstore.replication.events import TimePassed
 from kvstore.replication.leaderless.effects import Answer, ReadDone, WriteDone
 from tests.replication.leaderless.cluster import LeaderlessCluster
+from tests.seeds import heavy_after
 
 KEY = b"k"
 
@@ -130,7 +131,7 @@ def test_what_was_acknowledged_stays_until_it_is_replaced(seed: int) -> None:
     assert not found & replaced, f"replaced and back: {found & replaced}"
 
 
-@pytest.mark.parametrize("seed", range(200))
+@pytest.mark.parametrize("seed", heavy_after(100, range(200)))
 def test_what_was_acknowledged_with_hints_stays_too(seed: int) -> None:
     """Only two of five nodes may have it, one of them a fallback node."""
     run = RandomRun(seed, fallback_nodes=2)

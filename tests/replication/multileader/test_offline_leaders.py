@@ -20,6 +20,7 @@ from kvstore.replication.multileader.messages import Commits
 from kvstore.replication.multileader.replica import MultileaderReplica
 from tests.replication.multileader.cluster import MultileaderCluster
 from tests.replication.multileader.test_random_runs import RandomRun, check_end, check_once
+from tests.seeds import heavy_after
 
 N1, N2, N3, SOME = map(NodeId, ("n1", "n2", "n3", "some"))
 
@@ -32,7 +33,7 @@ class OfflineLeaderRun(RandomRun):
         self.cluster = MultileaderCluster(3, seed, {"all": b"", "some": b"a"}, **settings)
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", heavy_after(20, range(40)))
 def test_offline_leaders_converge_with_the_replicas(seed: int) -> None:
     few = {"log_bytes_max": 500, "batch_bytes": 100, "page_records": 1, "kept_bytes_max": Random(seed).choice((0, 300))}
     run = OfflineLeaderRun(seed, **(few if seed % 2 else {}))

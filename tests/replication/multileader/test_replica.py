@@ -350,7 +350,7 @@ def test_commits_have_a_repr(cluster: MultileaderCluster) -> None:
 
 
 def test_commits_that_waited_for_one_write_are_applied_a_few_at_a_time(cluster: MultileaderCluster) -> None:
-    cluster.check = lambda name: None  # type: ignore[method-assign]  # which takes long
+    cluster.check = cluster._note_writes = lambda *_: None  # the model takes quadratic time
     for number in range(3_001):
         cluster.write(N1, b"%d" % number, b"v")
     cluster.sync(N1)
