@@ -81,7 +81,7 @@ _kvstore_python_works() {
     "$kvstore_bin/python" -c 'import sys, pip._internal.cli.main; sys.exit(sys.version_info < (3, 11))' 2>/dev/null
 }
 
-# The newest Python that the project is tested with, which is the fastest; else any other that can make environments.
+# The newest Python for which all dependencies have wheels; else any other that can make environments.
 _kvstore_find_python() {
     local name seen=""
     for name in python3.14 python3.13 python3.12 python3.11 python3 python3.15 python; do

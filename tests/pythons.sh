@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The main job on every supported Python: a local cluster, an embedded database, a few unit tests. A minute for each.
 #
-#     tests/pythons.sh                          # python3.11 … python3.14, as far as they are on PATH or uv has them
+#     tests/pythons.sh                          # python3.11 … python3.15, as far as they are on PATH or uv has them
 #     tests/pythons.sh ~/.conda/envs/new/bin/python /usr/bin/python3
 #
 # Each one gets a fresh environment in a temporary folder. Exit status 1 if one failed, 2 if there was none to try. `uv
@@ -9,7 +9,7 @@
 set -uo pipefail
 
 root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
-versions=(3.11 3.12 3.13 3.14)
+versions=(3.11 3.12 3.13 3.14 3.15)
 unit_tests=(
     tests/client/test_url.py tests/client/test_options.py tests/core/test_versions.py tests/local/test_process.py
     tests/cli/verbs/test_cert.py

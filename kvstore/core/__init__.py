@@ -8,6 +8,7 @@ causality.py              dots, contexts and siblings of a key
 dropped_values.py         values that lost against a concurrent write, or were refused
 versions.py               version tokens, for compare-and-set and as context
 session_token.py          the writes that a session has seen, as a token
+token_text.py             the text form of tokens and cursors
 commands.py               writes of clients to a partition, their results, and log entries
 transaction_messages.py   the same for transactions
 edits.py                  atomic changes of one key: increments, expiry, hashes and sets

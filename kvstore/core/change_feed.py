@@ -34,7 +34,6 @@ former replicas stay in the cursor.
 """
 
 import zlib
-from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Collection, Iterable, Mapping
 from math import inf
 from struct import Struct
@@ -47,6 +46,7 @@ from kvstore.core.causality import Context, decode_context, encode_context, incl
 from kvstore.core.errors import DeadlineExceeded, FeedCompacted, InvalidRequest, KvError, MalformedFrame, WrongTimeline
 from kvstore.core.ids import GroupId, TimelineId
 from kvstore.core.session_token import LOG
+from kvstore.core.token_text import token_bytes, token_text
 
 COMMANDS_OF_NEXT: Final = 1
 """Leader mode: the actor under which a position holds the number of delivered commands of the next entry."""
@@ -172,13 +172,13 @@ class Cursor(NamedTuple):
         positions = [(*source, position) for source, position in sorted(self.positions.items())]
         body = zlib.compress(msgspec.msgpack.encode((self.keyspace, positions, self.scanned)))
         packed = _HEAD.pack(_CURSOR, self.timeline) + body
-        return urlsafe_b64encode(packed + _CHECKSUM.pack(zlib.crc32(packed))).decode().rstrip("=")
+        return token_text(packed + _CHECKSUM.pack(zlib.crc32(packed)))
 
     @classmethod
     def parse(cls, token: str) -> "Cursor":
         """Decode a token. Raises InvalidRequest for anything else."""
         try:
-            packed = urlsafe_b64decode(token + "=" * (-len(token) % 4))
+            packed = token_bytes(token)
             body, checksum = packed[: -_CHECKSUM.size], packed[-_CHECKSUM.size :]
             kind, timeline = _HEAD.unpack_from(body)
             if kind != _CURSOR or _CHECKSUM.pack(zlib.crc32(body)) != checksum:

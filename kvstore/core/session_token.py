@@ -13,7 +13,6 @@ Replicated Data", PDIS 1994.) It stores two things:
 """
 
 import zlib
-from base64 import urlsafe_b64decode, urlsafe_b64encode
 from struct import Struct
 from struct import error as StructError
 from typing import Final, NamedTuple
@@ -23,6 +22,7 @@ import msgspec
 from kvstore.core.causality import Context, decode_context, includes
 from kvstore.core.errors import Corruption, InvalidRequest, WrongTimeline
 from kvstore.core.ids import TimelineId
+from kvstore.core.token_text import token_bytes, token_text
 
 KEYS_MAX: Final = 1_000
 """Largest number of stored keys, at about 20 bytes of token each; beyond it keys are evicted."""
@@ -124,13 +124,13 @@ class SessionState:
         keys = [(*key, seen.copies, sorted(seen.context.items())) for key, seen in self.keys.copy().items()]
         body = zlib.compress(msgspec.msgpack.encode((self.keys_evicted, positions, keys)), 9)
         packed = _HEAD.pack(_SESSION, self.timeline) + body
-        return urlsafe_b64encode(packed + _CHECKSUM.pack(zlib.crc32(packed))).decode().rstrip("=")
+        return token_text(packed + _CHECKSUM.pack(zlib.crc32(packed)))
 
     @classmethod
     def parse(cls, token: str) -> "SessionState":
         """Parse a token. Raises InvalidRequest for anything else."""
         try:
-            packed = urlsafe_b64decode(token + "=" * (-len(token) % 4))
+            packed = token_bytes(token)
             body, checksum = packed[: -_CHECKSUM.size], packed[-_CHECKSUM.size :]
             kind, timeline = _HEAD.unpack_from(body)
             if kind != _SESSION or _CHECKSUM.pack(zlib.crc32(body)) != checksum:

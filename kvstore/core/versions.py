@@ -9,7 +9,6 @@ leaderless mode contains the context of its owner: the writes of one key that it
 context would silently drop another client's value, so the token is bound to its key and has a checksum.
 """
 
-from base64 import urlsafe_b64decode, urlsafe_b64encode
 from binascii import Error as Base64Error
 from struct import Struct
 from struct import error as StructError
@@ -23,6 +22,7 @@ from kvstore.core.errors import Corruption, InvalidRequest, WrongTimeline
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, TimelineId
 from kvstore.core.text_format import quoted
+from kvstore.core.token_text import token_bytes, token_text
 
 _LEADER_MODE, _LEADERLESS = 1, 2
 _LAYOUT = Struct(">BIIQ")
@@ -56,13 +56,13 @@ class Version(msgspec.Struct, frozen=True, order=True, gc=False):
         True
         """
         try:
-            packed = urlsafe_b64decode(token + "=" * (-len(token) % 4))
+            packed = token_bytes(token)
             version = _unpack(packed)
         except (Base64Error, StructError, ValueError, TypeError, Corruption):
             raise InvalidRequest(f"this is not a version token: {token!r}") from None
         if version is None:
             raise InvalidRequest(f"{token!r} is a version token of a mode this version does not know")
-        if str(version) != token:  # b64decode ignores characters outside its alphabet
+        if str(version) != token:  # `token_bytes` ignores some characters
             raise InvalidRequest(f"{token!r} is not a version token")
         return version
 
@@ -133,7 +133,7 @@ class CausalVersion(Version, frozen=True, gc=False):
 
 
 def _encode_token(packed: bytes) -> str:
-    return urlsafe_b64encode(packed).decode().rstrip("=")
+    return token_text(packed)
 
 
 def _unpack(packed: bytes) -> Version | None:

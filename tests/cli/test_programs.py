@@ -107,6 +107,7 @@ def test_a_line_has_its_input_and_output() -> None:
         running.wait()
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_a_program_can_read_the_terminal_and_receives_ctrl_c() -> None:
     """As in `kvstore lock x -- bash`: kvstore is between a terminal and an interactive program."""
     script = shlex.join(["exec", sys.executable, "-c", INTERACTIVE])

@@ -86,6 +86,7 @@ def test_the_keyspace_may_be_dropped_and_the_database_closed(db: Database) -> No
         db.get("key")
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")
 def test_a_forked_child_cannot_read(db: Database) -> None:
     child = os.fork()
     if not child:

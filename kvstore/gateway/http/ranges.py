@@ -1,6 +1,5 @@
 """Pages of the keys in a range, and the history of a key."""
 
-from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Annotated, Final, cast
@@ -11,6 +10,7 @@ from kvstore.client import records
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ranges import range_after
+from kvstore.core.token_text import token_bytes, token_text
 from kvstore.gateway.http.routing import Call, Route
 from kvstore.gateway.http.schema import (
     KEYSPACE_PATH,
@@ -75,7 +75,7 @@ async def list_keys(call: Call, keyspace: KeyspaceName, query: RangeQuery) -> Pa
     async with aclosing(_scan(space_of(call, keyspace, query), query, limit + 1)) as scan:
         async for record in scan:
             if searched == limit or len(found) == query.limit or size >= PAGE_BYTES:
-                return Page(records=found, next=urlsafe_b64encode(record.key).decode().rstrip("="))
+                return Page(records=found, next=token_text(record.key))
             searched, size = searched + 1, size + size_of(record)
             if len(record.siblings) > 1 or not query.siblings_only:
                 found.append(Record(key=data_of(record.key), exists=True) if query.keys_only else Record.of(record))
@@ -102,7 +102,7 @@ def _range_of(query: RangeQuery) -> tuple[bytes, bytes]:
         raise InvalidRequest("a range takes either prefix, or start and end")
     page = query.page or ""
     try:
-        next_key = urlsafe_b64decode(page + "=" * (-len(page) % 4))
+        next_key = token_bytes(page)
     except ValueError:
         raise InvalidRequest("page must be the field `next` of an earlier response") from None
     start = bytes_of(query.prefix or query.start)
