@@ -132,6 +132,7 @@ def measure_kvstore(data: Data, nodes: int, mode: ReplicationMode, seconds: floa
         uvloop.run(_write(cluster, mode, data.batches(CHANGED_SHARE)))
         spent, size = _verb(cluster, "backup", home / "backups", "--incremental")
         yield Figure(f"incremental, 1 key in {CHANGED_SHARE}", spent, files_mb=round(size / 1e6, 1))
+        uvloop.run(_puts_during(cluster, data, seconds, None))  # faster than later ones, until flushes begin
         before = uvloop.run(_puts_during(cluster, data, seconds, None))
         during = uvloop.run(_puts_during(cluster, data, seconds, home / "under-load"))
         after = uvloop.run(_puts_during(cluster, data, seconds, None))
@@ -169,7 +170,7 @@ def cells_of(figure: Figure) -> list[str]:
 @click.option("--keys", "key_count", type=click.IntRange(1), default=1_000_000, show_default=True)
 @click.option("--value-bytes", type=click.IntRange(0, 10_000), default=VALUE_BYTES, show_default=True)
 @click.option("--mode", type=click.Choice(MODES), default=MODES[0], show_default=True, help="Mode of the keyspace.")
-@click.option("--seconds", type=click.FloatRange(0.1), default=10.0, show_default=True, help="For each load, at least.")
+@click.option("--seconds", type=click.FloatRange(0.1), default=30.0, show_default=True, help="For each load, at least.")
 @click.option("--etcd/--no-etcd", default=True, help="Measure etcd too, if it is installed.")
 @nodes_option
 @folder_option
