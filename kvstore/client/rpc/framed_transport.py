@@ -8,6 +8,8 @@ kv.proto has the protocol.
 import asyncio
 import logging
 import socket
+from functools import partial
+from ssl import SSLContext
 from typing import Final, cast
 
 from kvstore.client.rpc.grpc_transport import GrpcTransport
@@ -93,17 +95,17 @@ class FramedTransport(GrpcTransport):
         if offer.tls != (tls is not None):
             log.debug("only one of %s and this client uses TLS: the session stays with gRPC", self.address)
             return
-        loop, connection = asyncio.get_running_loop(), _FramedConnection(self)
+        connection = _FramedConnection(self)
         try:
             async with asyncio.timeout(CONNECT_S_MAX):
-                await loop.create_connection(lambda: connection, host.strip("[]"), offer.port, ssl=tls)
+                await _open(connection, host.strip("[]"), offer.port, tls)
                 try:
                     if await connection.greeting != offer.greeting:
                         raise ConnectionError("it belongs to another process")
                 except BaseException:
                     connection.transport.abort()
                     raise
-        except (OSError, OverflowError) as error:  # includes TimeoutError
+        except (OSError, OverflowError, RuntimeError) as error:  # RuntimeError: no new threads during the exit
             log.debug("port %d of %s: %r; the session stays with gRPC", offer.port, host, error)
             return
         self._connection, self._ticket = connection, offer.ticket
@@ -151,6 +153,28 @@ class FramedTransport(GrpcTransport):
     def __repr__(self) -> str:
         state = " (closed)" if self._client is None else "" if self.is_framed else " (gRPC)"
         return f"<FramedTransport {self.address}{state}>"
+
+
+async def _open(connection: asyncio.Protocol, host: str, port: int, tls: SSLContext | None) -> None:
+    """Connect to the first address of a host that accepts. Raises OSError.
+
+    uvloop must not resolve the name: libuv would start a pool of threads, and forked children would crash at their exit
+    when it joins these.
+    """
+    resolve = partial(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM)
+    try:
+        addresses = resolve(flags=socket.AI_NUMERICHOST)
+    except socket.gaierror:
+        addresses = await asyncio.to_thread(resolve)
+    for found in addresses:
+        try:
+            await asyncio.get_running_loop().create_connection(
+                lambda: connection, str(found[4][0]), port, ssl=tls, server_hostname=host if tls else None
+            )
+            return
+        except OSError:
+            if found is addresses[-1]:
+                raise
 
 
 class _FramedConnection(asyncio.Protocol):
