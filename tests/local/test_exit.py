@@ -36,24 +36,48 @@ def test_a_function_registered_with_atexit_still_has_its_database(tmp_path: Path
         assert dict(db.scan()) == {b"user:1": b"Ada", b"user:stopped": b"yes"}
 
 
-def test_no_event_loop_outlives_the_interpreter(tmp_path: Path) -> None:
+ENDINGS = {
+    "a daemon thread retries": """
+        def follow(events):
+            while True:
+                try:
+                    list(events)
+                    db.get("a")
+                except KvError as error:
+                    print(error, file=sys.stderr)
+
+        db = kvstore.open(sys.argv[1])
+        threading.Thread(target=follow, args=[db.watch()], name="daemon", daemon=True).start()
+        db.put("a", b"1")
+    """,
+    "a group watch is open": """
+        events = kvstore.open(sys.argv[1]).watch(group="mailer").__enter__()
+    """,
+    "an atexit function drops the client": """
+        clients = []
+        atexit.register(clients.clear)
+        clients.append(kvstore.open(sys.argv[1]))
+    """,
+}
+
+
+@pytest.mark.parametrize("name", ENDINGS)
+def test_no_event_loop_outlives_the_interpreter(tmp_path: Path, name: str) -> None:
     """The first finalizer registers the atexit function of `weakref`, which therefore runs before that of kvstore."""
-    program = """
+    beginning = """
         import atexit, sys, threading
 
         @atexit.register
         def show_threads():
-            watcher.join(30)
-            print([thread.name for thread in threading.enumerate()])
+            print([thread.name for thread in threading.enumerate() if thread.name != "daemon"])
+            for thread in threading.enumerate():
+                if thread.name == "daemon":
+                    thread.join(10)
 
         import kvstore
-
-        db = kvstore.open(sys.argv[1])
-        watcher = threading.Thread(target=list, args=[db.watch()], daemon=True)
-        watcher.start()
-        db.put("a", b"1")
+        from kvstore.core.errors import KvError
     """
-    ended = ending(program, tmp_path / "data")
+    ended = ending(beginning + ENDINGS[name], tmp_path / "data")
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "['MainThread']\n", "")
 
 
@@ -67,8 +91,8 @@ async def test_an_asynchronous_database_closed_inside_an_offline_block_may_leave
         await db.close()
 
 
-def test_a_lock_of_a_closed_client_does_not_hide_the_error_of_its_block(tmp_path: Path) -> None:
+def test_a_closed_client_does_not_hide_the_error_of_a_block(tmp_path: Path) -> None:
     db = kvstore.open(tmp_path / "data")
-    with pytest.raises(ZeroDivisionError), db.lock("report"):
+    with pytest.raises(ZeroDivisionError), db.lock("report"), db.transaction():
         db.close()
         raise ZeroDivisionError

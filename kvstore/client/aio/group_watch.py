@@ -228,6 +228,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             raise
         self._assignment = claims
         self._renewal_task = asyncio.get_running_loop().create_task(self._keep_renewing(claims))
+        self._runtime.before_close[self._stop_renewing] = None
 
     async def _open_group_state(self, prefix: str) -> Any:
         """Return the space of the group's state."""
@@ -258,6 +259,11 @@ class AsyncGroupWatch(AsyncWatch[V]):
             for group in claims.overdue():
                 del claims.owned[group]
                 self._remove_partition(group)
+
+    def _stop_renewing(self) -> None:
+        self._runtime.before_close.pop(self._stop_renewing, None)
+        if self._renewal_task is not None:
+            self._renewal_task.cancel()
 
     # --- assigned partitions ------------------------------------------------------------------------------------------
 
@@ -319,8 +325,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             self._last_handled, self._last_event = self._last_event or self._last_handled, None
         if self._client != self._runtime.operation_ids.client:
             return  # the parent of this process is still a member
-        if self._renewal_task is not None:
-            self._renewal_task.cancel()
+        self._stop_renewing()
         if self._assignment is not None:
             leaving = self._runtime.run_cleanup(self._release(self._assignment))
             await asyncio.shield(leaving)

@@ -1,6 +1,7 @@
 """AsyncTransaction: several reads and writes that succeed or fail together, for asyncio."""
 
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from dataclasses import replace
 from random import Random
 from types import TracebackType
@@ -25,7 +26,7 @@ from kvstore.core.commands import Command, Kind, StoredValue, command_for
 from kvstore.core.crdt.maps import value_at
 from kvstore.core.crdt.updates import Type
 from kvstore.core.edits import Edit, EditResult, apply_edit
-from kvstore.core.errors import InvalidRequest
+from kvstore.core.errors import ClientClosed, InvalidRequest
 from kvstore.core.ids import OperationId
 from kvstore.core.ranges import range_after
 
@@ -318,7 +319,8 @@ class AsyncTransaction(AsyncTransactionSpace[V]):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if kind is not None:
-            await self.rollback()
+            with suppress(ClientClosed):
+                await self.rollback()
         elif not self._attempt.end_state:
             await self.commit()
 

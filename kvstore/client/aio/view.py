@@ -126,7 +126,9 @@ class DirectPut:
         self._batch.add_done_callback(self._on_batch_done)
         runtime.dispatcher.resume(batch, error)
 
-    def _on_batch_done(self, _: "Future[Version | None]") -> None:
+    def _on_batch_done(self, batch: "Future[Version | None]") -> None:
+        if not batch.cancelled():
+            batch.exception()  # so that asyncio does not log it if the thread has stopped waiting
         self._finish()
 
     def _finish(self) -> None:

@@ -4,10 +4,11 @@
 """
 
 import asyncio
+import os
 import sys
-import threading
 from collections.abc import Callable, Coroutine
-from threading import Lock, Thread, get_ident
+from concurrent.futures import Future
+from threading import Lock, Thread, current_thread, get_ident
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 from weakref import WeakSet, finalize
 
@@ -41,7 +42,7 @@ def fast_loop() -> asyncio.AbstractEventLoop:
     """uvloop's event loop if that is installed, else asyncio's own."""
     try:
         import uvloop
-    except ImportError:
+    except (ImportError, RuntimeError):  # once the main thread has ended, its import cannot register for the exit
         return asyncio.new_event_loop()
     return uvloop.new_event_loop()
 
@@ -96,7 +97,9 @@ class _CoroutineCall(Generic[T]):
         self._task = asyncio.get_running_loop().create_task(self._work)
         self._task.add_done_callback(self._on_done)
 
-    def _on_done(self, _: "asyncio.Task[T]") -> None:
+    def _on_done(self, task: "asyncio.Task[T]") -> None:
+        if not task.cancelled():
+            task.exception()  # so that asyncio does not log it if the thread has stopped waiting
         self.done.release()
 
     def cancel(self) -> None:
@@ -111,6 +114,39 @@ class _CoroutineCall(Generic[T]):
         return self._task.result()
 
 
+class _RunningLoop:
+    """An event loop on a thread of its own. `last` runs on it at the end."""
+
+    def __init__(self, last: Last) -> None:
+        self.loop, self._last = fast_loop(), last
+        self._first_stop, self._ended = Lock(), Future[None]()
+        self.thread = Thread(target=self._run, name="kvstore-client", daemon=True)
+        self.thread.start()
+        self.thread_id = self.thread.ident
+        _running.add(self)
+
+    def _run(self) -> None:
+        asyncio.set_event_loop(self.loop)
+        try:
+            self.loop.run_forever()
+        finally:
+            self.loop.close()
+            _running.discard(self)
+
+    def begin_stop(self) -> None:
+        """Let the loop end, without waiting for it. Idempotent."""
+        if self._first_stop.acquire(blocking=False):
+            self._ended = asyncio.run_coroutine_threadsafe(_end(self._last), self.loop)
+
+    def stop(self) -> None:
+        """End the loop. A client may be collected on the loop's own thread; then that ends after this returns."""
+        self.begin_stop()
+        if get_ident() != self.thread_id:
+            self.thread.join()
+            if self._ended.done():
+                self._ended.result()
+
+
 class LoopThread:
     """Starts with the first piece of work, ends with `stop`, or when no view of the client is left that refers to it.
 
@@ -121,31 +157,21 @@ class LoopThread:
         """`last` is run at the end. It must not refer to this."""
         self._last = last
         self._lock = Lock()
-        self._loop: asyncio.AbstractEventLoop | None = None
-        self._thread: Thread | None = None
-        self._thread_id: int | None = None
-        self._end: finalize[..., LoopThread] | None = None
+        self._running: _RunningLoop | None = None
+        self._finalizer: finalize[..., LoopThread] | None = None
         self._stopped = False
         _threads.add(self)
         register_fork_aware(self)
 
-    @property
-    def running(self) -> bool:
-        return self._loop is not None and not self._stopped
-
-    def _started(self) -> asyncio.AbstractEventLoop:
+    def _started(self) -> _RunningLoop:
         with self._lock:
             if self._stopped:
-                raise ClientClosed()
-            if self._loop is None:
-                loop = fast_loop()
-                thread = Thread(target=_run, args=(loop,), name="kvstore-client", daemon=True)
-                thread.start()
-                self._thread, self._thread_id = thread, thread.ident
-                self._loop = loop  # last, because `run` reads it without the lock
-                self._end = finalize(self, _stop, loop, thread, self._last)
-                self._end.atexit = False  # `stop_all` does that, in an order that applications can know
-            return self._loop
+                raise _error_for_caller(ClientClosed())
+            if self._running is None:
+                self._running = _RunningLoop(self._last)
+                self._finalizer = finalize(self, self._running.stop)
+                self._finalizer.atexit = False  # `stop_all` does that, in an order that applications can know
+            return self._running
 
     def run(self, work: Coroutine[Any, Any, T] | LoopCall[T]) -> T:
         """Run a coroutine or a call on the loop and return its result; Ctrl-C cancels it. It gets the caller's context
@@ -153,78 +179,84 @@ class LoopThread:
         """
         call = _CoroutineCall(work) if isinstance(work, Coroutine) else work
         try:
-            loop = self._loop if self._loop is not None and not self._stopped else self._started()
-            if get_ident() == self._thread_id:
+            running = self._running if self._running is not None and not self._stopped else self._started()
+            if get_ident() == running.thread_id:
                 raise RuntimeError("a synchronous client cannot be used on its own event loop")
         except BaseException:
             call.discard()
             raise
-        loop.call_soon_threadsafe(call.start)
+        running.loop.call_soon_threadsafe(call.start)
         try:
             call.done.acquire()  # a signal handler may raise here
         except BaseException:
-            loop.call_soon_threadsafe(call.cancel)
+            self.post(call.cancel)
             raise
         try:
             return call.result()
         except KvError as error:
-            raise without_internals(error) from error.__cause__
+            raise _error_for_caller(error) from error.__cause__
 
     def post(self, work: Callable[[], None]) -> None:
         """Do something small over there, some time; nothing if it has ended."""
         with self._lock:
-            if self._loop is not None and not self._stopped:
-                self._loop.call_soon_threadsafe(work)
+            if self._running is not None and not self._stopped:
+                self._running.loop.call_soon_threadsafe(work)
+
+    def _refuse_calls(self) -> _RunningLoop | None:
+        with self._lock:
+            self._stopped = True
+            return self._running
 
     def stop(self) -> None:
         """Close the client, then end the thread. Idempotent; from any thread."""
-        with self._lock:
-            self._stopped = True
-            end = self._end
-        # Calling `end` would do nothing once the atexit function of `weakref` has run, which may be before `stop_all`.
-        if end is not None and (detached := end.detach()) is not None:
-            _, _, arguments, _ = detached
-            _stop(*arguments)
+        if (running := self._refuse_calls()) is not None:
+            running.stop()
 
     def on_fork(self) -> None:
         """The thread is gone, and the loop shares its sockets with the parent: begin with others."""
         self._lock = Lock()
-        if self._end is not None:
-            self._end.detach()
-            never_finalize((self._loop, self._thread))
-        self._loop = self._thread = self._thread_id = self._end = None
+        if self._finalizer is not None:
+            self._finalizer.detach()
+        self._running = self._finalizer = None
 
 
 _threads: "WeakSet[LoopThread]" = WeakSet()
+_running: set[_RunningLoop] = set()
+"""Includes the loops of clients that were collected during the exit, when finalizers no longer run."""
+_is_exiting = False
+
+
+def _abandon_loops() -> None:
+    never_finalize(list(_running))
+    _running.clear()
+
+
+os.register_at_fork(after_in_child=_abandon_loops)
 
 
 def stop_all() -> None:
     """Close all clients, because the interpreter ends. See `kvstore/__init__.py` for when.
 
-    No loop may outlive the interpreter: a timer of uvloop that fires afterwards crashes the process. Daemon threads
-    that are still using a client get an error, and end without a traceback.
+    No loop may outlive the interpreter: a timer of uvloop that fires afterwards crashes the process.
     """
-    report = threading.excepthook
-    threading.excepthook = lambda ended: None if isinstance(ended.exc_value, KvError) else report(ended)
+    global _is_exiting
+    _is_exiting = True
     for thread in list(_threads):
-        thread.stop()
+        thread._refuse_calls()
+    loops = list(_running)
+    for running in loops:
+        running.begin_stop()
+    for running in loops:
+        running.stop()
 
 
-def _run(loop: asyncio.AbstractEventLoop) -> None:
-    asyncio.set_event_loop(loop)
-    try:
-        loop.run_forever()
-    finally:
-        loop.close()
+def _error_for_caller(error: KvError) -> BaseException:
+    """Return what a failed call raises.
 
-
-def _stop(loop: asyncio.AbstractEventLoop, thread: Thread, last: Last) -> None:
-    ending = asyncio.run_coroutine_threadsafe(_end(last), loop)
-    if get_ident() != thread.ident:  # a client may be collected on its own thread; then it ends when this returns
-        try:
-            ending.result()
-        finally:
-            thread.join()
+    During the exit, a daemon thread gets SystemExit, which ends it silently. With the error it would print a traceback,
+    or retry in a loop. Python aborts if such a thread is writing to stderr at the end.
+    """
+    return SystemExit() if _is_exiting and current_thread().daemon else without_internals(error)
 
 
 async def _end(last: Last) -> None:

@@ -1,6 +1,7 @@
 """Generated from kvstore/client/aio/transaction.py by tests/conventions/regenerate.py: do not edit."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar, overload
 
@@ -17,6 +18,7 @@ from kvstore.client.records import Record
 from kvstore.client.sync.edits import EditableSpace
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.client.transactions.read_write_set import Remaining
+from kvstore.core.errors import ClientClosed
 from kvstore.core.ids import OperationId
 
 V = TypeVar("V")
@@ -224,6 +226,7 @@ class Transaction(TransactionSpace[V]):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         if kind is not None:
-            self.rollback()
+            with suppress(ClientClosed):
+                self.rollback()
         elif not self._inner._attempt.end_state:
             self.commit()

@@ -89,6 +89,35 @@ def test_work_begun_before_a_fork_belongs_to_the_parent() -> None:
     ]  # fmt: skip
 
 
+def test_a_child_ends_normally_after_the_parent_has_resolved_a_name() -> None:
+    program = """
+        import asyncio, socket, uvloop
+        from kvstore.client.rpc.framed_transport import _open
+
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            uvloop.run(_open(asyncio.Protocol(), "localhost", server.getsockname()[1], None))
+        if not os.fork():
+            sys.exit(0)
+        print(os.wait()[1])
+    """
+    assert output(program, "") == ["0"]
+
+
+def test_a_thread_may_make_the_first_call_after_the_main_thread_has_ended() -> None:
+    program = """
+        import threading
+
+        def work():
+            threading.main_thread().join()
+            print(db.get("a", "nothing"))
+
+        db = kvstore.Client(sys.argv[1], timeout=30)
+        threading.Thread(target=work).start()
+    """
+    with served(FakeCluster()) as cluster:
+        assert output(program, cluster.url) == ["nothing"]
+
+
 def test_a_watch_continues_in_both_processes() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         assert isinstance(cluster, FeedCluster)

@@ -154,9 +154,7 @@ def test_a_client_is_closed_when_neither_it_nor_a_view_of_it_is_left(cluster: Fa
     db = Client(cluster.url, timeout=60, link=cluster.link)
     db.put("a", b"1")
     view = VIEWS[name](db)
-    thread = db._thread
-    assert thread.running
-    del db, thread
+    del db
     gc.collect()
     assert len(client_threads()) == 1, f"a {name} is in use"
     if name == "space":
