@@ -10,9 +10,10 @@ several steps while the disk is busy. Thus many clients cost little more than on
 from typing import Any
 
 from kvstore.core.causality import most_siblings, visible_at
-from kvstore.core.errors import Corruption, KvError, OutcomeUnknown
+from kvstore.core.errors import Corruption, KvError, OutcomeUnknown, RequestTooLarge
 from kvstore.core.hybrid_clock import HybridClock, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry, Merger
 from kvstore.node.feeds.feed_history import FeedHistory
@@ -22,6 +23,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
+from kvstore.replication.leaderless.reads import TOO_LARGE
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.storage.engine import DiskBatch
@@ -187,3 +189,15 @@ class CausalPartition(EventDrivenReplica):
         unknown = OutcomeUnknown(str(error))
         for handle in self.replica.handles():
             out.reply(handle, Failure.of(unknown))
+
+
+def check_response_size(records: list[bytes]) -> None:
+    """Check that the records fit into a message. Raises RequestTooLarge."""
+    size = sum(map(len, records))
+    if len(records) > 1 and size > REQUEST_BYTES_MAX:
+        raise RequestTooLarge(TOO_LARGE)
+    if size > RECORD_BYTES_MAX:
+        raise RequestTooLarge(
+            f"the siblings of this key make {size >> 20} MiB, and at most {RECORD_BYTES_MAX >> 20} fit into a "
+            "message: they cannot be resolved any more, but delete removes them"
+        )

@@ -20,10 +20,9 @@ from kvstore.core.errors import (
 )
 from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
-from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.text_format import quoted
-from kvstore.node.causal_partition import PAGE_RECORDS_MAX, RECOVERED, RECOVERING, CausalPartition
+from kvstore.node.causal_partition import PAGE_RECORDS_MAX, RECOVERED, RECOVERING, CausalPartition, check_response_size
 from kvstore.node.leader.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.leaderless.log import LogTail
 from kvstore.node.leaderless.merkle_tree import StateTree
@@ -77,7 +76,6 @@ from kvstore.replication.leaderless.effects import (
     WritesRequested,
 )
 from kvstore.replication.leaderless.hedging import Hedging
-from kvstore.replication.leaderless.reads import TOO_LARGE
 from kvstore.replication.leaderless.reconfiguration import unfinished_work
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
@@ -330,7 +328,7 @@ class LeaderlessPartition(CausalPartition):
                 )
                 return Written(encode(results), receipt)
             case ReadDone(records=records, answered=answered, siblings=siblings, repaired=repaired):
-                _check_size(records)
+                check_response_size(records)
                 seen = [self._record_for_reader(record, now) if record else None for record in records]
                 siblings = self._siblings_in_receipt(siblings, seen)
                 return Found(encode(seen), self._receipt(answered, siblings=siblings, repaired=repaired))
@@ -389,18 +387,6 @@ def _comparison_result(outcome: ExchangeResult) -> ComparedPeer:
         outcome.bytes,
         outcome.ms,
     )
-
-
-def _check_size(records: list[bytes]) -> None:
-    """Check that the records fit into a message. Raises RequestTooLarge."""
-    size = sum(map(len, records))
-    if len(records) > 1 and size > REQUEST_BYTES_MAX:
-        raise RequestTooLarge(TOO_LARGE)
-    if size > RECORD_BYTES_MAX:
-        raise RequestTooLarge(
-            f"the siblings of this key make {size >> 20} MiB, and at most {RECORD_BYTES_MAX >> 20} fit into a "
-            "message: they cannot be resolved any more, but delete removes them"
-        )
 
 
 def _page_request(handle: int, request: PageRequest, needed: int, deadline: Millis) -> PageRequested:

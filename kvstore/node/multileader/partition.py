@@ -28,12 +28,12 @@ from kvstore.core.errors import (
 )
 from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
-from kvstore.core.limits import OUTCOME_WINDOW_MS, REQUEST_BYTES_MAX
+from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.session_token import decode_position
 from kvstore.core.text_format import quoted
-from kvstore.node.causal_partition import PAGE_RECORDS_MAX, RECOVERED, RECOVERING, CausalPartition
+from kvstore.node.causal_partition import PAGE_RECORDS_MAX, RECOVERED, RECOVERING, CausalPartition, check_response_size
 from kvstore.node.leader.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.multileader.replica_change import observe_clocks, progress_of
 from kvstore.node.multileader.session_waits import SessionWaits, decode_seen
@@ -407,8 +407,10 @@ class MultileaderPartition(CausalPartition):
             case WriteDone(results=results, on_disk=on_disk, siblings=siblings):
                 return Written(encode(results), self._receipt(on_disk, self._siblings_in_receipt(siblings)))
             case ReadDone(records=records, siblings=siblings):
-                if sum(map(len, records)) > REQUEST_BYTES_MAX:
-                    return Failure.of(RequestTooLarge("the values have more than 16 MiB: ask for fewer keys at once"))
+                try:
+                    check_response_size(records)
+                except RequestTooLarge as error:
+                    return Failure.of(error)
                 seen = [self._record_for_reader(record, now) if record else None for record in records]
                 return Found(encode(seen), self._receipt(siblings=self._siblings_in_receipt(siblings, seen)))
             case PageDone(records=records, upto=upto):
