@@ -78,6 +78,8 @@ class GlobalOptions:
     yes: bool = False
     asks_password: bool = False
     """Set by `\\login`: configured passwords are those of another user."""
+    has_keyspace_option: bool = False
+    """Whether the keyspace is that of -k, although KVSTORE_KEYSPACE may name the same one."""
 
     @property
     def levels(self) -> dict[str, Any]:
@@ -100,7 +102,8 @@ class GlobalOptions:
     def with_given(self, given: Mapping[str, Any]) -> "GlobalOptions":
         """Return these settings, changed by the options that were given."""
         names = {field.name for field in fields(self)}
-        return replace(self, **{name: value for name, value in given.items() if name in names and value is not None})
+        changes = {name: value for name, value in given.items() if name in names and value is not None}
+        return replace(self, **{"has_keyspace_option": self.has_keyspace_option or "keyspace" in changes} | changes)
 
     @classmethod
     def from_environment(cls, environment: Mapping[str, str] | None = None) -> "GlobalOptions":
@@ -114,7 +117,7 @@ class GlobalOptions:
                     given[option.name] = convert(option, variables[name])
                 except ValueError as error:
                     raise ValueError(f"{name}: {error}") from error
-        return cls().with_given(given)
+        return replace(cls().with_given(given), has_keyspace_option=False)
 
 
 def convert(option: Option, text: str) -> Any:

@@ -30,3 +30,10 @@ def test_choices_are_checked() -> None:
     assert convert(option, "a") == "a"
     with pytest.raises(ValueError, match="'c' is not one of a, b"):
         convert(option, "c")
+
+
+def test_the_keyspace_option_is_told_from_the_variable() -> None:
+    """A restore with `-k` must not replace all keyspaces because KVSTORE_KEYSPACE names the same one."""
+    settings = GlobalOptions.from_environment({"KVSTORE_KEYSPACE": "carts"}).with_given({"keyspace": None})
+    assert not settings.has_keyspace_option
+    assert settings.with_given({"keyspace": "carts"}).with_given({"quiet": True}).has_keyspace_option

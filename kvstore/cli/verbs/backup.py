@@ -58,7 +58,7 @@ def _progress_bar(context: Context, action: str) -> Iterator["ProgressCallback |
 def _keyspaces(context: Context, parsed: Parsed) -> list[str]:
     """Return the keyspaces of the arguments, else that of -k. KVSTORE_KEYSPACE must not shrink a backup unnoticed."""
     in_use = context.settings.keyspace
-    is_chosen = in_use and in_use != os.environ.get("KVSTORE_KEYSPACE")
+    is_chosen = in_use and (context.settings.has_keyspace_option or in_use != os.environ.get("KVSTORE_KEYSPACE"))
     return [str(word) for word in parsed.words("names")] or ([str(in_use)] if is_chosen else [])
 
 

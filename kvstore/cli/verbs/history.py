@@ -35,9 +35,9 @@ def parse_instant(when: str) -> datetime | str:
     """
     try:
         moment = datetime.fromisoformat(when)
-    except ValueError:
+        return moment.astimezone() if moment.tzinfo is None else moment
+    except (ValueError, OverflowError):
         return when
-    return moment.astimezone() if moment.tzinfo is None else moment
 
 
 def history(context: Context, parsed: Parsed) -> CliResult:

@@ -526,6 +526,7 @@ class AsyncClient(AsyncSpace[bytes]):
 
 
 def _check_names(names: Sequence[str]) -> list[str]:
-    if isinstance(names, str) or not all(isinstance(name, str) for name in names):
+    listed = list(names)  # an iterator yields its names only once, and no names mean all keyspaces
+    if isinstance(names, str) or not all(isinstance(name, str) for name in listed):
         raise InvalidRequest(f"keyspaces must be a list of names, got {names!r}")
-    return list(names)
+    return listed
