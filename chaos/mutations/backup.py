@@ -129,6 +129,11 @@ RULES = (
         replace_with(Node, "reply_when_persisted", lambda self, out, handle, answer: out.reply(handle, answer)),
     ),
     Rule(
+        "backup-detects-restored-disks",
+        "A backup continues a log only at a node that has run since the position was read.",
+        replace_with(BackupService, "_check_running_since", lambda *_: None),
+    ),
+    Rule(
         "backup-differences-have-deletes",
         "An incremental backup records the keys that were deleted.",
         wrap_with(take, "encode_difference", _without_deleted),

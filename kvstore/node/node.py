@@ -116,7 +116,7 @@ class Node:
         self.scrubber = Scrubber(config.storage, engine, now.monotonic)
         self.quota_meter = QuotaMeter(engine, self.groups, self.open_requests.quota_used_bytes)
         self.ledger = ConflictLedger(config.conflicts, engine)
-        self.backups = BackupService(self)
+        self.backups = BackupService(self, now.monotonic)
         self.ledger_hand_over = LedgerHandOver(self)
         self.clock_rejections = ClockRefusals()
         self.damage: list[str] = []

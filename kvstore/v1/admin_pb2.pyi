@@ -355,14 +355,16 @@ class BackupPageRequest(_message.Message):
     def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., bytes_max: _Optional[int] = ..., after: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., others: _Optional[bytes] = ...) -> None: ...
 
 class BackupLogRequest(_message.Message):
-    __slots__ = ("group", "node", "after")
+    __slots__ = ("group", "node", "after", "seen")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
+    SEEN_FIELD_NUMBER: _ClassVar[int]
     group: int
     node: str
     after: bytes
-    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., after: _Optional[bytes] = ...) -> None: ...
+    seen: int
+    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., after: _Optional[bytes] = ..., seen: _Optional[int] = ...) -> None: ...
 
 class RestorePageRequest(_message.Message):
     __slots__ = ("group", "node", "rows", "after")

@@ -107,6 +107,17 @@ def check_file(target: Target, manifest: Manifest, file: int) -> None:
     if not expected.startswith(header):
         found = header.removeprefix(_MAGIC).decode(errors="replace").strip()
         raise BackupError(f"{shown} is damaged, or is a copy of another file: its header names {found!r}")
-    if size != manifest.files[file]:
-        cause = "is truncated" if size < manifest.files[file] else "is too long"
-        raise BackupError(f"{shown} {cause}: it has {size:,} bytes instead of {manifest.files[file]:,}")
+    _check_size(shown, size, manifest.files[file])
+
+
+def check_file_sizes(target: Target, manifest: Manifest) -> None:
+    """Check that all data files of a backup exist and have their sizes. None is read. Raises BackupError."""
+    for file, expected in enumerate(manifest.files):
+        path = _path(manifest.name, file)
+        _check_size(target.describe(path), target.size(path), expected)
+
+
+def _check_size(shown: str, size: int, expected: int) -> None:
+    if size != expected:
+        cause = "is truncated" if size < expected else "is too long"
+        raise BackupError(f"{shown} {cause}: it has {size:,} bytes instead of {expected:,}")

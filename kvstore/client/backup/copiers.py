@@ -12,7 +12,7 @@ import msgspec
 
 from kvstore.client.backup.blocks import BlockWriter
 from kvstore.client.backup.calls import GRACE_S, RETRY_S, Calls, until_first_error
-from kvstore.client.backup.manifest import Block
+from kvstore.client.backup.manifest import Block, PartitionCopy
 from kvstore.client.backup.pages import EncodedPage
 from kvstore.client.records import KeyspaceInfo
 from kvstore.core.causality import Context, decode, decode_context, descends, joined
@@ -39,6 +39,8 @@ class Copier(ABC):
         self._buffer_bytes = buffer_bytes
         self.positions: dict[str, bytes] = {}
         """The end of the log that was read, as in `PartitionCopy`."""
+        self._seen = 0
+        """A stamp at which the cluster had these positions. Only nodes that have run since then continue the log."""
         self.earliest = 0
         self.log: list[Block] = []
         self.unread: list[str] = []
@@ -50,6 +52,10 @@ class Copier(ABC):
     @abstractmethod
     async def begin(self) -> None:
         """Note where the log begins."""
+
+    async def resume(self, before: PartitionCopy, instant: int) -> None:
+        """Begin where the log of the backup with this instant ends."""
+        self.positions, self.earliest, self._seen = dict(before.positions), before.earliest, instant
 
     @abstractmethod
     async def page(self, start: bytes, bytes_max: int) -> EncodedPage:
@@ -83,16 +89,20 @@ class Copier(ABC):
         async with self._reading.setdefault(source, Lock()):
             if source not in self.positions:
                 return pb.BackupReply()
-            call = pb.BackupLogRequest(group=self._group, after=self.positions[source])
+            call = pb.BackupLogRequest(group=self._group, after=self.positions[source], seen=self._seen)
             reply = await self._calls.at_any(call, nodes, patience_s)
             if source in self.positions:
-                self.positions[source] = reply.position
+                self._advance(source, reply)
             if reply.count:
                 self._buffer.append(self._without_repeated(reply.data))
                 self._buffered_bytes += len(self._buffer[-1])
             if self._buffered_bytes >= self._buffer_bytes:
                 await self.flush()
             return reply
+
+    def _advance(self, source: str, reply: pb.BackupReply) -> bytes:
+        self.positions[source], self._seen = reply.position, max(self._seen, reply.stamp)
+        return reply.position
 
     def _without_repeated(self, items: bytes) -> bytes:
         return items
@@ -119,7 +129,7 @@ class LeaderCopier(Copier):
 
     async def begin(self) -> None:
         reply = await self._calls.at_any(pb.BackupPageRequest(group=self._group, end=b"\0"))  # a mark is the leader's
-        self._start = self.positions[""] = reply.position
+        self._start = self._advance("", reply)
 
     async def page(self, start: bytes, bytes_max: int) -> EncodedPage:
         return await self._page_after(start, bytes_max, self._start)
@@ -128,6 +138,7 @@ class LeaderCopier(Copier):
         return {"": await self._calls.at_any(pb.BackupMarkRequest(group=self._group, closes=closes))}
 
     async def catch_up(self, marks: dict[str, pb.BackupReply]) -> None:
+        await self._read_next("")  # detects a restart
         goal = decode_context(marks[""].position)
         while not self._has_reached(goal):
             leader = self._calls.runtime.cluster_map.leader_of(self._group)  # followers apply entries later
@@ -144,7 +155,7 @@ class MultileaderCopier(Copier):
 
     async def begin(self) -> None:
         reply = await self._calls.at_any(pb.BackupMarkRequest(group=self._group))
-        self._start = self.positions[""] = reply.position
+        self._start = self._advance("", reply)
 
     async def page(self, start: bytes, bytes_max: int) -> EncodedPage:
         try:
@@ -159,6 +170,7 @@ class MultileaderCopier(Copier):
         return await self._calls.at_each(call, self._calls.replicas_of(self._group), 1)
 
     async def catch_up(self, marks: dict[str, pb.BackupReply]) -> None:
+        await self._read_next("")  # detects a restart
         for node, mark in marks.items():
             goal = decode_context(mark.position)
             try:
@@ -187,6 +199,13 @@ class LeaderlessCopier(Copier):
         replicas = self._calls.replicas_of(self._group)
         marks = await self._calls.at_each(pb.BackupMarkRequest(group=self._group), replicas, majority_of(len(replicas)))
         self.positions = {node: marks[node].position for node in sorted(marks)}
+
+    async def resume(self, before: PartitionCopy, instant: int) -> None:
+        """Continue the logs, unless a replica that the backup before has left out can be read again."""
+        await super().resume(before, instant)
+        left_out = [node for node in self._calls.replicas_of(self._group) if node not in self.positions]
+        if left_out and (back := await self._calls.at_each(pb.BackupMarkRequest(group=self._group), left_out, 0)):
+            raise FeedCompacted(f"the backup before has not read {' '.join(back)}")
 
     def _leave_out(self, nodes: Sequence[str], cause: object) -> None:
         """Stop reading these replicas. Raises FeedCompacted if too few remain."""

@@ -65,6 +65,10 @@ class Manifest(msgspec.Struct, frozen=True):
     warnings: list[str] = []
     access: Access | None = None
     """Users, roles and tokens, with their hashes; only in a backup of all keyspaces."""
+    base: str = ""
+    """The full backup with which the chain of an incremental one begins."""
+    is_partial: bool = False
+    """Whether it was taken of named keyspaces only."""
 
     def keyspace(self, keyspace_id: int) -> KeyspaceCopy | None:
         return next((each for each in self.keyspaces if each.id == keyspace_id), None)

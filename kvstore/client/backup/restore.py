@@ -3,6 +3,7 @@
 from asyncio import Lock, create_task, to_thread
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import accumulate
 from typing import Final, NamedTuple
 
 import msgspec
@@ -29,10 +30,12 @@ from kvstore.client.rpc.bulk import Bulk, WriteColumns
 from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.core import causality
+from kvstore.core.causality import Versions
 from kvstore.core.commands import Kind
 from kvstore.core.errors import BackupError, InvalidRequest, KeyspaceExists, KvError, UnknownKeyspace
 from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.limits import TTL_MS_MAX, VALUE_BYTES_MAX
+from kvstore.core.limits import REQUEST_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
 from kvstore.core.text_format import format_names
 from kvstore.placement.keyspaces import MERGE_FUNCTION_PREFIX, majority_of
 from kvstore.replication.leaderless.configuration import quorum_of
@@ -80,7 +83,8 @@ def select(catalog: Catalog, options: RestoreOptions) -> Selection:
         keyspaces = [each for each in manifest.keyspaces if not options.keyspaces or each.name in options.keyspaces]
         if len(keyspaces) >= len(set(options.keyspaces)):
             found.append(Selection(manifest, manifest.instant, keyspaces))
-            if instant is None or manifest.instant < instant:
+            # Backups are in the order of their beginnings, so a slow one may have a later instant than the next.
+            if instant is None or (manifest.instant < instant and any(_has(each, instant) for each in found)):
                 break
     if not found and not names:
         raise BackupError(f"{catalog.target} has no complete backup: all were interrupted, or are still being written")
@@ -89,11 +93,11 @@ def select(catalog: Catalog, options: RestoreOptions) -> Selection:
         raise UnknownKeyspace(f"no backup in {catalog.target} has {wanted}; there are {format_names(names)}")
     if instant is None:
         return found[0]
-    later = [each for each in found if each.instant >= instant]
-    for selection in reversed(later):
-        if _earliest(selection) <= instant:
+    for selection in reversed(found):
+        if _has(selection, instant):
             return selection._replace(instant=instant)
-    nearest = [each.instant for each in found if each.instant < instant] + [_earliest(each) for each in later[-1:]]
+    nearest = sorted(each.instant for each in found if each.instant < instant)[-1:]
+    nearest += sorted(_earliest(each) for each in found if each.instant >= instant)[:1]
     raise InvalidRequest(
         f"{catalog.target} does not have the state of {format_stamp(instant)}; the nearest that it has: "
         f"{' and '.join(map(format_stamp, nearest))}. `kvstore backup list` shows the times of each backup"
@@ -104,16 +108,27 @@ def _earliest(selection: Selection) -> int:
     return max((copy.earliest for keyspace in selection.keyspaces for copy in keyspace.partitions), default=0)
 
 
+def _has(selection: Selection, instant: int) -> bool:
+    return _earliest(selection) <= instant <= selection.instant
+
+
 def _left_out(catalog: Catalog, manifest: Manifest) -> list[str]:
-    """Return warnings of keyspaces that the backup before has, and this one has not. They may exist at the instant."""
+    """Return warnings of keyspaces that this backup lacks, and earlier ones have. They may exist at the instant.
+
+    The search ends at the first backup of all keyspaces.
+    """
+    warnings, known = [], {each.name for each in manifest.keyspaces}
     with suppress(BackupError):  # a damaged backup must not prevent the restore of another one
-        before = next(catalog.newest_first(before=manifest.name), manifest)
-        if names := {each.name for each in before.keyspaces} - {each.name for each in manifest.keyspaces}:
-            return [
-                f"not restored: {format_names(sorted(names))}, dropped before the end of this backup or left out of "
-                f"it; the backup {before.name} has an earlier state"
-            ]
-    return []
+        for before in catalog.newest_first(before=manifest.name):
+            if names := {each.name for each in before.keyspaces} - known:
+                known |= names
+                why = "left out of this backup" if manifest.is_partial else "dropped before the end of this backup"
+                warnings.append(
+                    f"not restored: {format_names(sorted(names))}, {why}; the backup {before.name} has an earlier state"
+                )
+            if not before.is_partial:
+                break
+    return warnings
 
 
 def fitted_settings(keyspace: KeyspaceCopy, nodes: Sequence[str], replicas: int) -> dict[str, Setting]:
@@ -305,8 +320,8 @@ class RestoreRun:
             rows, completes_page = chunk
             if rows and not route.is_causal and max([len(row[2]) for row in rows]) > route.info.value_bytes_max:
                 await self._lift_value_limit(route.info.name, keyspace.settings["value_bytes_max"])
-            if rows:
-                written = await loader.write(rows)
+            for part in _in_requests(rows, route.info.name, self._warnings) if route.is_causal else [rows]:
+                written = await loader.write(part) if part else 0
                 self._keys += written
             if completes_page:
                 share, pages = size // pages, pages - 1
@@ -314,6 +329,33 @@ class RestoreRun:
             if self._options.progress is not None:
                 self._options.progress(BackupProgress(self._done_bytes, self._total_bytes, self._done_bytes))
         await loader.finish()
+
+
+def _in_requests(rows: list[Row], keyspace: str, warnings: list[str]) -> list[list[Row]]:
+    """Split records with siblings into parts that fit into a request. Of a larger record the newest siblings remain."""
+    if sum([len(row[1]) for row in rows]) <= VALUE_BYTES_MAX // 2:
+        return [rows]
+    parts: list[list[Row]] = [[]]
+    size = 0
+    for key, record in rows:
+        if len(record) > REQUEST_BYTES_MAX:
+            record = _newest_that_fit(record)
+            warnings.append(
+                f"{keyspace}: the siblings of {key!r} exceed 16 MiB together, so only the newest were restored"
+            )
+        if size + len(key) + len(record) > VALUE_BYTES_MAX // 2:
+            parts, size = [*parts, []], 0
+        parts[-1].append((key, record))
+        size += len(key) + len(record)
+    return parts
+
+
+def _newest_that_fit(record: bytes) -> bytes:
+    versions = causality.decode(record)
+    newest = sorted(versions.siblings, key=lambda each: each.stamp, reverse=True)
+    sizes = accumulate(len(each.value or b"") for each in newest)
+    kept = newest[: max(1, sum(size <= VALUE_BYTES_MAX for size in sizes))]
+    return causality.encode(Versions(versions.context, tuple(each for each in versions.siblings if each in kept)))
 
 
 def _size_of(layers: Sequence[Layer]) -> int:

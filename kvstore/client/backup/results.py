@@ -27,7 +27,7 @@ class BackupInfo:
     size_bytes: int = 0
     """Of its own files."""
     warnings: tuple[str, ...] = ()
-    """Replicas that could not be read."""
+    """Replicas that could not be read, for example."""
     problems: tuple[str, ...] = ()
     """Why it cannot be restored; each names a file."""
 

@@ -7,7 +7,7 @@ from itertools import islice
 from typing import Final, Literal, NamedTuple
 
 from kvstore.client.backup.access import with_access
-from kvstore.client.backup.blocks import BlockWriter
+from kvstore.client.backup.blocks import BlockWriter, check_file_sizes
 from kvstore.client.backup.calls import Calls, Throttle, cancel, run_all, until_first_error
 from kvstore.client.backup.catalog import Catalog, info_of, name_of
 from kvstore.client.backup.copiers import COPIERS, Copier
@@ -91,20 +91,33 @@ async def take_backup(runtime: ClientRuntime, location: Location, options: Backu
         )
     if newest is not None:
         began = max(began, newest.instant + 1)
-    continues = options.incremental and newest is not None and newest.timeline == runtime.cluster_map.timeline
-    name = name_of(began, runtime.rng.getrandbits(16))
-    return await BackupRun(calls, throttle, catalog, name, newest if continues else None, options).run(began)
+    is_foreign = newest is not None and newest.timeline != runtime.cluster_map.timeline
+    name, parent = (
+        name_of(began, runtime.rng.getrandbits(16)),
+        newest if options.incremental and not is_foreign else None,
+    )
+    run = BackupRun(calls, throttle, catalog, name, parent, options)
+    if is_foreign:
+        run.warnings.append(
+            "the backup before this one is of another cluster with the same name. Unless this cluster has replaced "
+            "that one, give each a target of its own: a restore takes the newest backup"
+        )
+    return await run.run(began)
 
 
 def _newest(catalog: Catalog, options: BackupOptions) -> Manifest | None:
-    """Return the newest complete backup. Raises BackupError if a manifest is missing or damaged that is needed.
+    """Return the newest complete backup. Raises BackupError if a file is missing or truncated that is needed.
 
-    A backup that follows the logs must begin soon after the one before, so it checks only the end of a long chain.
+    A backup that follows the logs must begin soon after the one before, so it checks only both ends of a long chain.
     """
     try:
         newest = next(catalog.newest_first(), None)
         if newest is not None and options.incremental:
-            list(islice(catalog.chain(newest), 2 if options.follow_s else None))
+            needed = list(islice(catalog.chain(newest), 2 if options.follow_s else None))
+            if needed[-1].parent:
+                needed.append(catalog.get(needed[-1].base or needed[-1].parent))
+            for manifest in needed:
+                check_file_sizes(catalog.target, manifest)
     except BackupError as error:
         if options.incremental:
             raise BackupError(f"{error}; take a full backup") from error
@@ -127,6 +140,7 @@ class BackupRun:
         self._calls, self._throttle, self._catalog, self._runtime = calls, throttle, catalog, calls.runtime
         self._name, self._parent, self._options = name, parent, options
         self._writer = BlockWriter(catalog.target, name)
+        self.warnings: list[str] = []
         self._keyspaces: dict[int, list[PartitionJob]] = {}
         self._jobs: list[PartitionJob] = []
         self._copied: set[PartitionJob] = set()
@@ -228,9 +242,7 @@ class BackupRun:
             ]
         self._jobs = [job for jobs in self._keyspaces.values() for job in jobs]
         self._copied.intersection_update(self._jobs)
-        for job in self._jobs:
-            if job.before is not None and not job.attempts:
-                await self._continue(job, job.before)
+        await run_all(self._continue, [job for job in self._jobs if not job.attempts], MARKS_AT_ONCE)
 
     async def _new_copier(self, job: PartitionJob) -> Copier:
         if job.attempts == ATTEMPTS_MAX:
@@ -245,12 +257,15 @@ class BackupRun:
         job.copier = COPIERS[job.info.mode](self._calls, self._writer, job.info, job.group, buffer_bytes)
         return job.copier
 
-    async def _continue(self, job: PartitionJob, before: PartitionCopy) -> None:
-        """Continue the log of the parent. If that fails, the partition is begun again."""
-        copier = await self._new_copier(job)
-        job.kind, copier.positions, copier.earliest = "log", dict(before.positions), before.earliest
-        self._copied.add(job)
-        job.follower = create_task(self._follow(job, copier))
+    async def _continue(self, job: PartitionJob) -> None:
+        """Continue the log of the parent, if that has the partition. After a failure the partition is begun again."""
+        if self._parent is None or job.before is None:
+            return
+        copier, job.kind = await self._new_copier(job), "log"
+        with self._handling_errors(job, copier):
+            await copier.resume(job.before, self._parent.instant)
+            self._copied.add(job)
+            job.follower = create_task(self._follow(job, copier))
 
     async def _follow(self, job: PartitionJob, copier: Copier) -> None:
         try:
@@ -293,7 +308,7 @@ class BackupRun:
             self._options.progress(BackupProgress(len(self._copied), len(self._jobs), self._writer.size_bytes))
 
     def _manifest(self) -> Manifest:
-        keyspaces, warnings = [], []
+        keyspaces, warnings = [], self.warnings
         for jobs in sorted(self._keyspaces.values(), key=lambda jobs: jobs[0].info.name):
             info = jobs[0].info
             keyspaces.append(KeyspaceCopy(info.id, info.name, _settings_of(info), [job.result() for job in jobs]))
@@ -302,9 +317,14 @@ class BackupRun:
                 names = " ".join(unread)
                 warnings.append(f"{info.name}: {names} could not be read; writes that no other node has are missing")
         needs_parent = any(job.kind != "whole" for job in self._jobs)
-        parent = self._parent.name if self._parent is not None and needs_parent else ""
+        parent = base = ""
+        if self._parent is not None and needs_parent:
+            parent, base = self._parent.name, self._parent.base or self._parent.name
         cluster, timeline = self._runtime.cluster_map.cluster, self._runtime.cluster_map.timeline
-        return Manifest(self._name, cluster, timeline, self._instant, parent, self._writer.files, keyspaces, warnings)
+        return Manifest(
+            self._name, cluster, timeline, self._instant, parent, self._writer.files, keyspaces, warnings,
+            base=base, is_partial=bool(self._options.keyspaces),
+        )  # fmt: skip
 
 
 def _settings_of(info: KeyspaceInfo) -> dict[str, Setting]:

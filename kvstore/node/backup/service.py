@@ -6,9 +6,9 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.backup_data import BackupAnswer
-from kvstore.core.errors import NotReady, NotYetAvailable
-from kvstore.core.hybrid_clock import Stamp, stamp_at
-from kvstore.core.ids import METADATA_GROUP
+from kvstore.core.errors import FeedCompacted, NotReady, NotYetAvailable
+from kvstore.core.hybrid_clock import Stamp, stamp_at, wall_of
+from kvstore.core.ids import METADATA_GROUP, Instant, Millis
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.backup.loading import load
 from kvstore.node.backup.sources import source_of
@@ -39,8 +39,8 @@ def check_level(ring: Ring | None) -> None:
 class BackupService:
     """The requests of backups at one node."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(self, node: "Node", started_at: Millis) -> None:
+        self._node, self._started_at = node, started_at
         self.bytes = {"pages": 0, "logs": 0, "restored": 0}
         """Bytes that were sent to backups, and received from restores."""
 
@@ -72,6 +72,7 @@ class BackupService:
                 self.bytes["pages"] += len(answer.data)
                 return answer
             case BackupLogRequest():
+                self._check_running_since(out.now, Stamp(request.seen))
                 answer = source.log(request.after)
                 self.bytes["logs"] += len(answer.data)
                 return answer
@@ -82,3 +83,11 @@ class BackupService:
                 node.groups.touch(request.group)
                 self.bytes["restored"] += len(request.rows)
                 return source.mark()
+
+    def _check_running_since(self, now: Instant, seen: Stamp) -> None:
+        """Raise FeedCompacted if the node has started since a position was seen.
+
+        All nodes may have started on older copies of their directories. Then the same position stands for other writes.
+        """
+        if seen and now.wall - wall_of(seen) > now.monotonic - self._started_at:
+            raise FeedCompacted(f"{self._node.me} has restarted since the last request for its log")

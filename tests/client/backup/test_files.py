@@ -90,6 +90,15 @@ def test_an_incremental_backup_needs_its_parent(db, target):
         db.backup(target, incremental=True)
 
 
+@pytest.mark.parametrize("follow", [0, 0.01])
+def test_a_chain_is_not_continued_without_the_files_of_its_base(db, target, follow):
+    base = min(target.iterdir())
+    db.backup(target, keyspaces=["default"], incremental=True)
+    (base / FIRST).unlink()
+    with pytest.raises(errors.BackupError, match=f"{base.name}/{FIRST} is missing; take a full backup"):
+        db.backup(target, keyspaces=["default"], incremental=True, follow=follow)
+
+
 def test_wrong_targets(db, target, tmp_path, monkeypatch):
     with pytest.raises(errors.BackupError, match="it is one backup itself; name the target"):
         db.restore(min(target.iterdir()))

@@ -4,7 +4,8 @@ import pytest
 
 from kvstore import codecs, errors, list_backups
 from kvstore.client.backup.manifest import KeyspaceCopy
-from kvstore.client.backup.restore import fitted_settings
+from kvstore.client.backup.restore import _in_requests, fitted_settings
+from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.merge_functions.functions import BUILT_IN, merge_function
 from kvstore.testing import SimCluster
 
@@ -159,6 +160,16 @@ def test_an_incremental_backup_of_another_timeline_is_a_full_one(before, after, 
     (tmp_path / name).symlink_to(before["target"] / name)
     info = after[1].backup(tmp_path, keyspaces=["books"], incremental=True)
     assert info.parent == "" and [each.name for each in list_backups(tmp_path)] == [name, info.name]
+    assert "another cluster with the same name" in info.warnings[0]
+
+
+def test_a_record_that_exceeds_a_request_keeps_its_newest_siblings():
+    old, new = (Sibling(actor, 1, actor, bytes(9 << 20), 0, 0) for actor in (1, 2))
+    large, fitted = (encode(Versions({1: 1, 2: 1}, siblings)) for siblings in ((old, new), (new,)))
+    warnings = []
+    parts = _in_requests([(b"a", b"small"), (b"b", large), (b"c", fitted)], "big", warnings)
+    assert parts == [[(b"a", b"small")], [(b"b", fitted)], [(b"c", fitted)]]
+    assert len(warnings) == 1 and "b'b'" in warnings[0]
 
 
 def test_a_keyspace_is_not_replaced_by_one_whose_merge_function_is_missing(tmp_path):

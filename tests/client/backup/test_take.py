@@ -1,9 +1,11 @@
 """Backups of simulated clusters: increments, earlier instants, and faults at chosen moments."""
 
 import asyncio
+import shutil
 
 import pytest
 
+import kvstore
 from chaos.simulation.backup_run import run_backup_seed
 from kvstore import errors, list_backups
 from kvstore.client.backup import pages
@@ -79,6 +81,74 @@ def test_without_the_log_an_increment_has_the_rows_that_differ(tmp_path):
         assert restored(db, tmp_path) == dict(db.scan())
         with pytest.raises(errors.InvalidRequest, match=r"the nearest that it has: .* and "):
             restored(db, tmp_path, at=lost)
+
+
+@pytest.mark.parametrize("mode", ["leader", "multileader"])
+def test_an_increment_after_a_physical_restore_has_the_present_rows(tmp_path, mode):
+    data, copy, target = tmp_path / "data", tmp_path / "copy", tmp_path / "backups"
+    with kvstore.open(data) as db:
+        db.create_keyspace("rows", mode=mode, partitions=1)
+    shutil.copytree(data, copy)
+    with kvstore.open(data) as db:
+        db.keyspace("rows").put("undone", b"1")
+        db.backup(target, keyspaces=["rows"])
+    with kvstore.open(copy) as db:
+        for key in list(ROWS)[:5]:
+            db.keyspace("rows").put(key, b"1")
+        db.backup(target, keyspaces=["rows"], incremental=True)
+        db.restore(target, rename="restored")
+        assert dict(db.keyspace("restored").scan()) == dict(db.keyspace("rows").scan())
+
+
+@pytest.mark.parametrize("mode", ["leader", "multileader"])
+def test_the_log_continues_while_the_nodes_restart_one_after_another(tmp_path, mode):
+    with SimCluster(3, mode=mode, partitions=1) as cluster:
+        db = cluster.client(timeout=30)
+        db.backup(tmp_path)
+        for name in ("n1", "n2", "n3"):
+            cluster.stop(name)
+            cluster.start(name)
+            db.put(name, b"value")
+            assert kinds(tmp_path, db.backup(tmp_path, incremental=True)) == {"log"}
+        assert restored(db, tmp_path) == dict(db.scan())
+
+
+def test_a_leaderless_replica_that_was_left_out_is_read_again(tmp_path):
+    with SimCluster(3, mode="leaderless", partitions=1) as cluster:
+        db = cluster.client(timeout=30)
+        db.backup(tmp_path)
+        cluster.kill("n2")
+        for _ in range(2):
+            info = db.backup(tmp_path, incremental=True)
+            assert info.warnings and kinds(tmp_path, info) == {"log"}
+        cluster.start("n2")
+        assert db.backup(tmp_path, incremental=True).warnings == ()
+
+
+def test_a_restore_warns_of_keyspaces_that_several_backups_have_left_out(tmp_path):
+    with SimCluster(1, partitions=1) as cluster:
+        db = cluster.client()
+        db.create_keyspace("orders", partitions=1)
+        full = db.backup(tmp_path)
+        for _ in range(2):
+            assert db.backup(tmp_path, keyspaces=iter(["orders"]), incremental=True).keyspaces == ("orders",)
+        (warning,) = db.restore(tmp_path).warnings
+        assert warning.startswith("not restored: default, left out") and full.name in warning
+
+
+def test_an_instant_is_found_in_a_backup_that_began_first_and_ended_last(tmp_path):
+    with SimCluster(1, partitions=1) as cluster:
+
+        async def main():
+            db = cluster.async_client()
+            slow = asyncio.create_task(db.backup(tmp_path, follow=3))
+            await asyncio.sleep(1)
+            await db.backup(tmp_path)
+            await db.put("key", b"new")
+            return await slow
+
+        instant = cluster.run(main()).instant
+        assert restored(cluster.client(), tmp_path, at=instant) == {b"key": b"new"}
 
 
 def test_a_range_with_many_earlier_pages_is_not_collected_in_memory():
