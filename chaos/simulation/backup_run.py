@@ -48,6 +48,8 @@ CHAINS: Final[dict[str, list[dict[str, Any]]]] = {
 }
 """The settings that a seed draws from, for the chain of each mode."""
 FAULTS: Final = ("kill", "kill all", "cut", "pause", "leader", "hand over", "move", "join")
+OUTAGE_FAULTS_MAX: Final = 8
+"""Only the first faults may kill all nodes: a backup begins again after that, and would never end."""
 SKEW_MS: Final = 150
 PATIENCE_S: Final = 120.0
 EARLIER_INSTANTS: Final = 5
@@ -216,6 +218,8 @@ class BackupSimulation:
             await asyncio.sleep(rng.uniform(0.3, 2))
             kind, node, duration = rng.choice(kinds), rng.choice(cluster.nodes), rng.choice((0.1, 0.5, 1.5, 4))
             self.report.faults += 1
+            if kind == "kill all" and self.report.faults > OUTAGE_FAULTS_MAX:
+                kind = "kill"
             if kind.startswith("kill"):
                 nodes = cluster.nodes if kind == "kill all" else [node]
                 cluster.kill(*nodes)
