@@ -118,6 +118,16 @@ def test_a_thread_may_make_the_first_call_after_the_main_thread_has_ended() -> N
         assert output(program, cluster.url) == ["nothing"]
 
 
+def test_a_child_also_dials_the_members_that_its_parent_knew() -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
+        await db.put("a", b"1")
+        db._runtime._endpoints = ()  # as if the nodes of the URL had left
+        db._runtime.on_fork()
+        assert await db.get("a") == b"1"
+
+    play(scenario, FakeCluster())
+
+
 def test_a_watch_continues_in_both_processes() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         assert isinstance(cluster, FeedCluster)
