@@ -111,7 +111,7 @@ def _set_replicas(context: Context, parsed: Parsed, name: str) -> CliResult:
         quorums = f", r={info.read_quorum} w={info.write_quorum}" if info.is_leaderless else ""
         return f"keyspace {name} has {format_count(wanted, 'replica')} of each partition{quorums}"
 
-    return members.apply_change(context, parsed, lambda: context.client.cluster.set_replicas(name, wanted), outcome)
+    return members.apply_change(context, parsed, [lambda: context.client.cluster.set_replicas(name, wanted)], outcome)
 
 
 def _options() -> tuple[Option, ...]:

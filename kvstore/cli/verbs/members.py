@@ -6,6 +6,7 @@ the first step, so that several changes move their data once.
 
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kvstore.cli import plan_view
@@ -66,22 +67,26 @@ def _follow(context: Context, is_done: Callable[["ClusterPlan"], bool] = lambda 
 # ── staging and committing ────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def apply_change(context: Context, parsed: Parsed, stage: Callable[[], "ClusterPlan"], outcome: Outcome) -> CliResult:
-    """Stage a change and, without --stage, commit it. If it is not committed, it does not stay staged."""
+def apply_change(
+    context: Context, parsed: Parsed, stages: Sequence[Callable[[], "ClusterPlan"]], outcome: Outcome
+) -> CliResult:
+    """Stage changes and, without --stage, commit them. If they are not committed, they do not stay staged."""
     if parsed.flag("stage"):
-        return _report(context, stage())
+        return _report(context, [stage() for stage in stages][-1])
     if staged := context.client.cluster.plan().staged:
         raise CommandRefused(
             f"changes are staged already: {', '.join(map(str, staged))}",
             "add --stage and run kvstore cluster commit for all of them, or discard them with kvstore cluster clear",
             REFUSED,
         )
-    own = None
+    own: list[ClusterPlan] = []
     try:
-        own = stage()
-        plan = _review_and_commit(context, parsed, own)
-    except (CommandRefused, InvalidRequest, KeyboardInterrupt):
-        if own is None or context.client.cluster.plan().version == own.version:  # else another client has staged more
+        own.extend(stage() for stage in stages)
+        plan = _review_and_commit(context, parsed, own[-1])
+    except (CommandRefused, InvalidRequest, KeyboardInterrupt) as error:
+        may_have_staged = isinstance(error, KeyboardInterrupt) and len(own) < len(stages)
+        # With another version, another client has staged changes.
+        if may_have_staged or (own and context.client.cluster.plan().version == own[-1].version):
             context.client.cluster.clear()
         raise
     return _finish(context, parsed, plan, outcome)
@@ -125,10 +130,8 @@ def _have_left(nodes: Sequence[str], plan: "ClusterPlan") -> str:
 def leave(context: Context, parsed: Parsed) -> CliResult:
     nodes = list(dict.fromkeys(map(str, parsed.words("nodes"))))
 
-    def stage() -> "ClusterPlan":
-        return [context.client.cluster.leave(node) for node in nodes][-1]
-
-    return apply_change(context, parsed, stage, lambda plan: _have_left(nodes, plan))
+    stages = [partial(context.client.cluster.leave, node) for node in nodes]
+    return apply_change(context, parsed, stages, lambda plan: _have_left(nodes, plan))
 
 
 def replace(context: Context, parsed: Parsed) -> CliResult:
@@ -137,7 +140,7 @@ def replace(context: Context, parsed: Parsed) -> CliResult:
     def outcome(plan: "ClusterPlan") -> str:
         return f"{_have_left([old], plan)}, and {new} has {format_count(_member(plan, new).replicas, 'replica')}"
 
-    return apply_change(context, parsed, lambda: context.client.cluster.replace(old, new), outcome)
+    return apply_change(context, parsed, [lambda: context.client.cluster.replace(old, new)], outcome)
 
 
 def weight(context: Context, parsed: Parsed) -> CliResult:
@@ -149,13 +152,13 @@ def weight(context: Context, parsed: Parsed) -> CliResult:
             raise cancelled(f"{node} has weight {member.weight}")
         return f"{node} has weight {member.weight} and {format_count(member.replicas, 'replica')}"
 
-    return apply_change(context, parsed, lambda: context.client.cluster.set_weight(node, wanted), outcome)
+    return apply_change(context, parsed, [lambda: context.client.cluster.set_weight(node, wanted)], outcome)
 
 
 def balance(context: Context, parsed: Parsed) -> CliResult:
     cluster, action = context.client.cluster, parsed.text("action")
     if action == "now":
-        return apply_change(context, parsed, cluster.rebalance, lambda _: "the round of balancing has ended")
+        return apply_change(context, parsed, [cluster.rebalance], lambda _: "the round of balancing has ended")
     if parsed.flag("stage"):
         raise CommandRefused("--stage is for balance now; on and off take effect at once")
     plan = cluster.plan() if action is None else cluster.set_balancing(action == "on")

@@ -56,6 +56,14 @@ def test_a_change_that_is_not_committed_leaves_nothing_staged(kvstore, words, an
     assert (plan["staged"], plan["committed"], plan["is_settled"]) == ([], [], True)
 
 
+def test_a_refused_change_leaves_that_of_another_client_staged(cluster, monkeypatch):
+    db = cluster.client()
+    leave = type(db.cluster).leave
+    monkeypatch.setattr(type(db.cluster), "leave", lambda self, node: (self.set_weight("n2", 200), leave(self, node)))
+    assert command_line_on(db)("cluster", "leave", "n9", "--yes").code == 2
+    assert len(db.cluster.plan().staged) == 1
+
+
 def test_staged_changes_are_committed_only_together(kvstore):
     assert "cluster commit begins" in kvstore("keyspace", "alter", "default", "-n", "2", "--stage").text
     refused = kvstore("cluster", "leave", "n1", "--yes")
