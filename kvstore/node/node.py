@@ -556,6 +556,10 @@ class Node:
         return not any(host.raft.is_leader for host in self.groups.raft_groups())
 
     @property
+    def has_leaderships_to_transfer(self) -> bool:
+        return any(host.raft.is_leader and not host.raft.is_only_voter for host in self.groups.raft_groups())
+
+    @property
     def is_ready(self) -> bool:
         """Whether the node can serve: it has the ring, does not stop, and each of its Raft groups has a leader."""
         ring = self.ring

@@ -519,6 +519,8 @@ def problems_of(node: "Node") -> list[str]:
     recovering = sum(bool(host.group_metadata.voter_status) for host in node.groups.all() if host.group not in arriving)
     if recovering:
         problems.append(f"{recovering} replicas are recovering from the loss of this node's disk")
+    if any(host.group_metadata.voter_status and host.raft.is_only_voter for host in node.groups.settled_raft_groups()):
+        problems.append("the lost disk had the only replica of some partitions: kvstore cluster recover lists them")
     if recovers_from_older_disk(node):
         problems.append(
             "this node's disk is an older copy, and the node catches up. If too few other nodes are up to date for "

@@ -334,7 +334,7 @@ class NodeRuntime:
         give_up_at = time.monotonic() + TRANSFER_MS_MAX / 1000
         while time.monotonic() < give_up_at and not self.ended.done():
             await asyncio.sleep(0.02)
-            if not self.peer_connections.any_connected or self.node.leads_nothing:
+            if not self.peer_connections.any_connected or not self.node.has_leaderships_to_transfer:
                 break
 
     async def wait_for_replies(self, seconds: float) -> None:

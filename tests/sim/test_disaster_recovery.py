@@ -7,6 +7,8 @@ from random import Random
 import pytest
 
 from kvstore.core.errors import InvalidRequest, KvError, WrongTimeline
+from kvstore.node.effects import Stopping
+from kvstore.node.status import problems_of
 from kvstore.placement.recovery_plan import Loss
 from kvstore.testing import SimCluster
 
@@ -216,3 +218,19 @@ def test_a_new_client_finds_the_only_node_of_its_url_that_is_up(seed):
     with SimCluster(5, seed=seed) as cluster:
         cluster.kill("n1", "n2", "n3", "n4")
         assert cluster.client().cluster.plan_recovery().refusals
+
+
+def test_a_node_names_the_loss_of_an_only_replica():
+    with SimCluster(3) as cluster:
+        db = cluster.client(timeout=30)
+        db.create_keyspace("single", replicas=1, partitions=1)
+        name = db.keyspace("single").write("key", b"value").receipt.node
+        machine = cluster._cluster.machines[name]
+        machine._enqueue(Stopping())
+        cluster.sleep(1)
+        assert not machine.node.leads_nothing and not machine.node.has_leaderships_to_transfer
+        cluster.kill(name)
+        cluster.wipe(name)
+        cluster.start(name, wait=False)
+        cluster.sleep(5)
+        assert any("had the only replica" in problem for problem in problems_of(machine.node))
