@@ -1,7 +1,10 @@
 """Databases that are not closed: the interpreter ends cleanly, after the application's own atexit functions."""
 
+import asyncio
 import subprocess
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from textwrap import dedent
 
@@ -79,6 +82,19 @@ def test_no_event_loop_outlives_the_interpreter(tmp_path: Path, name: str) -> No
     """
     ended = ending(beginning + ENDINGS[name], tmp_path / "data")
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "['MainThread']\n", "")
+
+
+def test_closing_ends_a_call_that_pauses_in_another_thread(tmp_path: Path) -> None:
+    with ThreadPoolExecutor(1) as pool, kvstore.open(tmp_path / "data") as db:
+        started = threading.Event()
+
+        async def pause() -> None:
+            started.set()
+            await asyncio.sleep(30)
+
+        call = pool.submit(db._thread.run, pause())
+        assert started.wait(30)
+    assert isinstance(call.exception(), kvstore.errors.OutcomeUnknown)
 
 
 def test_a_database_closed_inside_an_offline_block_may_leave_it(tmp_path: Path) -> None:

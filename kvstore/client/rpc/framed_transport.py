@@ -163,17 +163,18 @@ async def _open(connection: asyncio.Protocol, host: str, port: int, tls: SSLCont
     """
     resolve = partial(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM)
     try:
-        addresses = resolve(flags=socket.AI_NUMERICHOST)
+        resolve(flags=socket.AI_NUMERICHOST)
+        addresses = [host]
     except socket.gaierror:
-        addresses = await asyncio.to_thread(resolve)
-    for found in addresses:
+        addresses = list(dict.fromkeys(str(found[4][0]) for found in await asyncio.to_thread(resolve)))
+    for address in addresses:
         try:
             await asyncio.get_running_loop().create_connection(
-                lambda: connection, str(found[4][0]), port, ssl=tls, server_hostname=host if tls else None
+                lambda: connection, address, port, ssl=tls, server_hostname=host if tls else None
             )
             return
         except OSError:
-            if found is addresses[-1]:
+            if address == addresses[-1]:
                 raise
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 from weakref import WeakSet, finalize
 
 from kvstore.client.rpc.runtime import never_finalize, register_fork_aware
-from kvstore.core.errors import ClientClosed, KvError
+from kvstore.core.errors import ClientClosed, KvError, OutcomeUnknown
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -111,6 +111,8 @@ class _CoroutineCall(Generic[T]):
 
     def result(self) -> T:
         assert self._task is not None, "it has ended"
+        if self._task.cancelled():
+            raise OutcomeUnknown("the client was closed during the call")
         return self._task.result()
 
 
@@ -265,6 +267,10 @@ async def _end(last: Last) -> None:
     try:
         await last()
         rest = asyncio.all_tasks() - {asyncio.current_task()}
+        if rest:
+            _, rest = await asyncio.wait(rest, timeout=REST_S_MAX)
+        for task in rest:  # a thread may wait for it, for example for a backup that pauses
+            task.cancel()
         if rest:
             await asyncio.wait(rest, timeout=REST_S_MAX)
     finally:
