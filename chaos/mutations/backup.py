@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.backup import blocks, pages, take
+from kvstore.client.backup.calls import Calls
 from kvstore.client.backup.copiers import LeaderlessCopier, MultileaderCopier
 from kvstore.client.backup.replay import LeaderlessReplay, LeaderReplay, MultileaderReplay
 from kvstore.core import causality
@@ -131,7 +132,7 @@ RULES = (
     Rule(
         "backup-detects-restored-disks",
         "A backup continues a log only at a node that has run since the position was read.",
-        replace_with(BackupService, "_check_running_since", lambda *_: None),
+        replace_with(Calls, "has_run_since", lambda *_: True),
     ),
     Rule(
         "backup-differences-have-deletes",

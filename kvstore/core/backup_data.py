@@ -38,3 +38,5 @@ class BackupAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False):
     more: bool = False
     digest: bytes = b""
     operations: int = 0
+    boot: int = 0
+    uptime_ms: int = 0

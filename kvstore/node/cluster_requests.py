@@ -154,7 +154,6 @@ class BackupLogRequest(msgspec.Struct, frozen=True, gc=False):
     group: GroupId
     node: str
     after: bytes
-    seen: int = 0
 
 
 class RestorePageRequest(msgspec.Struct, frozen=True, gc=False):

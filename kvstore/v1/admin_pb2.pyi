@@ -355,16 +355,14 @@ class BackupPageRequest(_message.Message):
     def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., bytes_max: _Optional[int] = ..., after: _Optional[bytes] = ..., digest: _Optional[bytes] = ..., others: _Optional[bytes] = ...) -> None: ...
 
 class BackupLogRequest(_message.Message):
-    __slots__ = ("group", "node", "after", "seen")
+    __slots__ = ("group", "node", "after")
     GROUP_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
-    SEEN_FIELD_NUMBER: _ClassVar[int]
     group: int
     node: str
     after: bytes
-    seen: int
-    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., after: _Optional[bytes] = ..., seen: _Optional[int] = ...) -> None: ...
+    def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., after: _Optional[bytes] = ...) -> None: ...
 
 class RestorePageRequest(_message.Message):
     __slots__ = ("group", "node", "rows", "after")
@@ -379,7 +377,7 @@ class RestorePageRequest(_message.Message):
     def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., rows: _Optional[bytes] = ..., after: _Optional[bytes] = ...) -> None: ...
 
 class BackupReply(_message.Message):
-    __slots__ = ("position", "stamp", "data", "count", "upto", "more", "digest", "operations")
+    __slots__ = ("position", "stamp", "data", "count", "upto", "more", "digest", "operations", "boot", "uptime_ms")
     POSITION_FIELD_NUMBER: _ClassVar[int]
     STAMP_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -388,6 +386,8 @@ class BackupReply(_message.Message):
     MORE_FIELD_NUMBER: _ClassVar[int]
     DIGEST_FIELD_NUMBER: _ClassVar[int]
     OPERATIONS_FIELD_NUMBER: _ClassVar[int]
+    BOOT_FIELD_NUMBER: _ClassVar[int]
+    UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
     position: bytes
     stamp: int
     data: bytes
@@ -396,7 +396,9 @@ class BackupReply(_message.Message):
     more: bool
     digest: bytes
     operations: int
-    def __init__(self, position: _Optional[bytes] = ..., stamp: _Optional[int] = ..., data: _Optional[bytes] = ..., count: _Optional[int] = ..., upto: _Optional[bytes] = ..., more: _Optional[bool] = ..., digest: _Optional[bytes] = ..., operations: _Optional[int] = ...) -> None: ...
+    boot: int
+    uptime_ms: int
+    def __init__(self, position: _Optional[bytes] = ..., stamp: _Optional[int] = ..., data: _Optional[bytes] = ..., count: _Optional[int] = ..., upto: _Optional[bytes] = ..., more: _Optional[bool] = ..., digest: _Optional[bytes] = ..., operations: _Optional[int] = ..., boot: _Optional[int] = ..., uptime_ms: _Optional[int] = ...) -> None: ...
 
 class WhyNotGcRequest(_message.Message):
     __slots__ = ("keyspace", "key")

@@ -2,7 +2,8 @@
 
 from asyncio import FIRST_EXCEPTION, Task, create_task, gather, sleep, wait
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Sequence
+from math import inf
 from typing import Any, Final, TypeVar
 
 from kvstore.client.rpc.connection_pool import call_admin, call_node
@@ -97,6 +98,13 @@ class Calls:
     def __init__(self, runtime: ClientRuntime, patience_s: float, throttle: Throttle | None = None) -> None:
         self.runtime, self.patience_s, self._throttle = runtime, patience_s, throttle
         self._failing_since: dict[str, float] = {}
+        self.boots: dict[str, int] = {}
+        """The latest boot number of each node that has answered."""
+        self.parent_boots: Collection[int] = ()
+        """The same of the backup that this one continues."""
+
+    def is_failing(self, node: str) -> bool:
+        return node in self._failing_since
 
     def replicas_of(self, group: int) -> list[str]:
         """Return the replicas of a partition: those that fail last, and before them the leader, which has most work.
@@ -131,13 +139,30 @@ class Calls:
                 self._failing_since.setdefault(node, began)
             return error
         self._failing_since.pop(node, None)
+        self.boots[node] = reply.boot
         if self._throttle is not None and reply.operations + reply.count:
             writes = reply.count if isinstance(call, pb.BackupLogRequest) else 0
             self._throttle.on_reply(node, reply.operations, writes)
         return reply
 
-    async def at_any(self, call: Call, nodes: Sequence[str] = (), patience_s: float = 0) -> pb.BackupReply:
-        """Return the reply of one of the nodes; by default, of any replica.
+    def has_run_since(self, reply: pb.BackupReply | KvError, since: float) -> bool:
+        """Return whether the node of a reply has run since this time, or since the parent was taken.
+
+        Otherwise all nodes may have started on older copies of their directories. No clocks of nodes are compared.
+        Of the errors, only those of a replica that is behind are checked.
+        """
+        if not isinstance(reply, KvError):
+            boot, uptime_ms = reply.boot, reply.uptime_ms
+        elif reply.facts.get("is_behind"):
+            boot, uptime_ms = reply.facts.get("boot", 0), reply.facts.get("uptime_ms", 0)
+        else:
+            return True
+        return boot in self.parent_boots or self.runtime.clock() - uptime_ms / 1000 <= since
+
+    async def at_any(
+        self, call: Call, nodes: Sequence[str] = (), patience_s: float = 0, running_since: float = inf
+    ) -> pb.BackupReply:
+        """Return the reply of one of the nodes; by default, of any replica. See `has_run_since` for the last argument.
 
         Raises FeedCompacted if that is the answer of all, or of some while the others fail for a few seconds.
         """
@@ -146,6 +171,8 @@ class Calls:
             errors = {}
             for node in nodes or self.replicas_of(call.group):
                 result = await self.attempt(call, node)
+                if not self.has_run_since(result, running_since):
+                    result = FeedCompacted(f"{node} has restarted since the last request for its log")
                 if not isinstance(result, KvError):
                     return result
                 errors[node] = result

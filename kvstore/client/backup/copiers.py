@@ -6,6 +6,7 @@ A copier is *lost* when its log has a gap. The backup then begins the partition 
 from abc import ABC, abstractmethod
 from asyncio import Lock, sleep
 from collections.abc import Sequence
+from math import inf
 from typing import Final
 
 import msgspec
@@ -39,8 +40,8 @@ class Copier(ABC):
         self._buffer_bytes = buffer_bytes
         self.positions: dict[str, bytes] = {}
         """The end of the log that was read, as in `PartitionCopy`."""
-        self._seen = 0
-        """A stamp at which the cluster had these positions. Only nodes that have run since then continue the log."""
+        self._read_at = calls.runtime.clock()
+        """When the positions were requested. Only nodes that have run since then continue the log."""
         self.earliest = 0
         self.log: list[Block] = []
         self.unread: list[str] = []
@@ -53,9 +54,12 @@ class Copier(ABC):
     async def begin(self) -> None:
         """Note where the log begins."""
 
-    async def resume(self, before: PartitionCopy, instant: int) -> None:
-        """Begin where the log of the backup with this instant ends."""
-        self.positions, self.earliest, self._seen = dict(before.positions), before.earliest, instant
+    def resume(self, before: PartitionCopy) -> None:
+        """Begin where the log of the parent ends."""
+        self.positions, self.earliest, self._read_at = dict(before.positions), before.earliest, -inf
+
+    async def check_left_out(self, stamp: int) -> None:  # noqa: B027  # only one mode leaves replicas out
+        """Raise FeedCompacted if a replica that the parent has left out can close this stamp."""
 
     @abstractmethod
     async def page(self, start: bytes, bytes_max: int) -> EncodedPage:
@@ -85,24 +89,24 @@ class Copier(ABC):
         return await self._read_log(source, ())
 
     async def _read_log(self, source: str, nodes: Sequence[str], patience_s: float = 0) -> pb.BackupReply:
-        """Read the next part of a log from one of the nodes, or from any replica."""
+        """Read the next part of a log from one of the nodes, or from any replica.
+
+        A leaderless replica, which is its own `source`, detects its restarts by itself.
+        """
         async with self._reading.setdefault(source, Lock()):
             if source not in self.positions:
                 return pb.BackupReply()
-            call = pb.BackupLogRequest(group=self._group, after=self.positions[source], seen=self._seen)
-            reply = await self._calls.at_any(call, nodes, patience_s)
+            call = pb.BackupLogRequest(group=self._group, after=self.positions[source])
+            began = self._calls.runtime.clock()
+            reply = await self._calls.at_any(call, nodes, patience_s, inf if source else self._read_at)
             if source in self.positions:
-                self._advance(source, reply)
+                self.positions[source], self._read_at = reply.position, began
             if reply.count:
                 self._buffer.append(self._without_repeated(reply.data))
                 self._buffered_bytes += len(self._buffer[-1])
             if self._buffered_bytes >= self._buffer_bytes:
                 await self.flush()
             return reply
-
-    def _advance(self, source: str, reply: pb.BackupReply) -> bytes:
-        self.positions[source], self._seen = reply.position, max(self._seen, reply.stamp)
-        return reply.position
 
     def _without_repeated(self, items: bytes) -> bytes:
         return items
@@ -129,7 +133,7 @@ class LeaderCopier(Copier):
 
     async def begin(self) -> None:
         reply = await self._calls.at_any(pb.BackupPageRequest(group=self._group, end=b"\0"))  # a mark is the leader's
-        self._start = self._advance("", reply)
+        self._start = self.positions[""] = reply.position
 
     async def page(self, start: bytes, bytes_max: int) -> EncodedPage:
         return await self._page_after(start, bytes_max, self._start)
@@ -155,7 +159,7 @@ class MultileaderCopier(Copier):
 
     async def begin(self) -> None:
         reply = await self._calls.at_any(pb.BackupMarkRequest(group=self._group))
-        self._start = self._advance("", reply)
+        self._start = self.positions[""] = reply.position
 
     async def page(self, start: bytes, bytes_max: int) -> EncodedPage:
         try:
@@ -200,11 +204,12 @@ class LeaderlessCopier(Copier):
         marks = await self._calls.at_each(pb.BackupMarkRequest(group=self._group), replicas, majority_of(len(replicas)))
         self.positions = {node: marks[node].position for node in sorted(marks)}
 
-    async def resume(self, before: PartitionCopy, instant: int) -> None:
-        """Continue the logs, unless a replica that the backup before has left out can be read again."""
-        await super().resume(before, instant)
-        left_out = [node for node in self._calls.replicas_of(self._group) if node not in self.positions]
-        if left_out and (back := await self._calls.at_each(pb.BackupMarkRequest(group=self._group), left_out, 0)):
+    async def check_left_out(self, stamp: int) -> None:
+        calls, call = self._calls, pb.BackupMarkRequest(group=self._group, closes=stamp)
+        nodes = [
+            each for each in calls.replicas_of(self._group) if not (each in self.positions or calls.is_failing(each))
+        ]
+        if nodes and (back := await calls.at_each(call, nodes, 0)):
             raise FeedCompacted(f"the backup before has not read {' '.join(back)}")
 
     def _leave_out(self, nodes: Sequence[str], cause: object) -> None:

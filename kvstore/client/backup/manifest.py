@@ -69,6 +69,8 @@ class Manifest(msgspec.Struct, frozen=True):
     """The full backup with which the chain of an incremental one begins."""
     is_partial: bool = False
     """Whether it was taken of named keyspaces only."""
+    boots: list[int] = []
+    """The boot numbers of the nodes that answered. Only these processes continue the logs for the next backup."""
 
     def keyspace(self, keyspace_id: int) -> KeyspaceCopy | None:
         return next((each for each in self.keyspaces if each.id == keyspace_id), None)

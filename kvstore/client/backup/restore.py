@@ -1,7 +1,7 @@
 """Restores a backup: creates its keyspaces, and writes their rows as they were at one instant."""
 
 from asyncio import Lock, create_task, to_thread
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import accumulate
 from typing import Final, NamedTuple
@@ -78,7 +78,7 @@ def select(catalog: Catalog, options: RestoreOptions) -> Selection:
     instant = None if options.at is None else snapshot_time_of(options.at).stamp
     found: list[Selection] = []
     names: set[str] = set()
-    for manifest in [catalog.get(options.backup)] if options.backup else catalog.newest_first():
+    for manifest in [catalog.get(options.backup)] if options.backup else _newest_first(catalog, instant):
         names.update(each.name for each in manifest.keyspaces)
         keyspaces = [each for each in manifest.keyspaces if not options.keyspaces or each.name in options.keyspaces]
         if len(keyspaces) >= len(set(options.keyspaces)):
@@ -104,6 +104,16 @@ def select(catalog: Catalog, options: RestoreOptions) -> Selection:
     )
 
 
+def _newest_first(catalog: Catalog, instant: int | None) -> Iterator[Manifest]:
+    """Yield the complete backups. After one that ended before the instant, a damaged manifest only ends the search."""
+    manifests = catalog.newest_first()
+    for manifest in manifests:
+        yield manifest
+        if instant is not None and manifest.instant < instant:
+            with suppress(BackupError):
+                yield from manifests
+
+
 def _earliest(selection: Selection) -> int:
     return max((copy.earliest for keyspace in selection.keyspaces for copy in keyspace.partitions), default=0)
 
@@ -120,6 +130,8 @@ def _left_out(catalog: Catalog, manifest: Manifest) -> list[str]:
     warnings, known = [], {each.name for each in manifest.keyspaces}
     with suppress(BackupError):  # a damaged backup must not prevent the restore of another one
         for before in catalog.newest_first(before=manifest.name):
+            if before.timeline != manifest.timeline:
+                break
             if names := {each.name for each in before.keyspaces} - known:
                 known |= names
                 why = "left out of this backup" if manifest.is_partial else "dropped before the end of this backup"

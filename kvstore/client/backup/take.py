@@ -141,6 +141,7 @@ class BackupRun:
         self._name, self._parent, self._options = name, parent, options
         self._writer = BlockWriter(catalog.target, name)
         self.warnings: list[str] = []
+        calls.parent_boots = parent.boots if parent is not None else ()
         self._keyspaces: dict[int, list[PartitionJob]] = {}
         self._jobs: list[PartitionJob] = []
         self._copied: set[PartitionJob] = set()
@@ -236,6 +237,8 @@ class BackupRun:
                     job.info = route.info
                 continue
             before = self._parent.keyspace(keyspace_id) if self._parent is not None else None
+            if before and (before.settings["mode"], len(before.partitions)) != (route.info.mode, len(route.groups)):
+                before = None  # after a restore of older disks, another keyspace has its id
             self._keyspaces[keyspace_id] = [
                 PartitionJob(route.info, number, group, before.partitions[number] if before else None)
                 for number, group in enumerate(route.groups)
@@ -259,11 +262,13 @@ class BackupRun:
 
     async def _continue(self, job: PartitionJob) -> None:
         """Continue the log of the parent, if that has the partition. After a failure the partition is begun again."""
-        if self._parent is None or job.before is None:
+        if job.before is None:
             return
         copier, job.kind = await self._new_copier(job), "log"
+        copier.resume(job.before)
         with self._handling_errors(job, copier):
-            await copier.resume(job.before, self._parent.instant)
+            if not self._options.follow_s:  # otherwise the instants until the rows are read again would be missing
+                await copier.check_left_out(self._instant)
             self._copied.add(job)
             job.follower = create_task(self._follow(job, copier))
 
@@ -323,7 +328,7 @@ class BackupRun:
         cluster, timeline = self._runtime.cluster_map.cluster, self._runtime.cluster_map.timeline
         return Manifest(
             self._name, cluster, timeline, self._instant, parent, self._writer.files, keyspaces, warnings,
-            base=base, is_partial=bool(self._options.keyspaces),
+            base=base, is_partial=bool(self._options.keyspaces), boots=sorted(self._calls.boots.values()),
         )  # fmt: skip
 
 

@@ -6,9 +6,9 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.backup_data import BackupAnswer
-from kvstore.core.errors import FeedCompacted, NotReady, NotYetAvailable
-from kvstore.core.hybrid_clock import Stamp, stamp_at, wall_of
-from kvstore.core.ids import METADATA_GROUP, Instant, Millis
+from kvstore.core.errors import NotReady, NotYetAvailable
+from kvstore.core.hybrid_clock import Stamp, stamp_at
+from kvstore.core.ids import METADATA_GROUP, Millis
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.backup.loading import load
 from kvstore.node.backup.sources import source_of
@@ -50,9 +50,15 @@ class BackupService:
         """
         node = self._node
         check_level(node.ring)
-        answer = BackupAnswer() if request.group == METADATA_GROUP else self._execute(out, request)
+        boot, uptime_ms = node.identity.boot, out.now.monotonic - self._started_at
+        try:
+            answer = BackupAnswer() if request.group == METADATA_GROUP else self._execute(out, request)
+        except NotReady as error:  # on an older disk the replica may never reach the position
+            error.facts.update(boot=boot, uptime_ms=uptime_ms)
+            raise
         stamp = max(answer.stamp, node.clock.latest, stamp_at(out.now.wall))
-        answer = replace(answer, stamp=stamp, operations=sum(node.operations.values()))
+        operations = sum(node.operations.values())
+        answer = replace(answer, stamp=stamp, operations=operations, boot=boot, uptime_ms=uptime_ms)
         node.reply_when_persisted(out, handle, AdminResult(encode(answer)))
 
     def _execute(self, out: StepOutput, request: BackupRequest) -> BackupAnswer:
@@ -72,7 +78,6 @@ class BackupService:
                 self.bytes["pages"] += len(answer.data)
                 return answer
             case BackupLogRequest():
-                self._check_running_since(out.now, Stamp(request.seen))
                 answer = source.log(request.after)
                 self.bytes["logs"] += len(answer.data)
                 return answer
@@ -83,11 +88,3 @@ class BackupService:
                 node.groups.touch(request.group)
                 self.bytes["restored"] += len(request.rows)
                 return source.mark()
-
-    def _check_running_since(self, now: Instant, seen: Stamp) -> None:
-        """Raise FeedCompacted if the node has started since a position was seen.
-
-        All nodes may have started on older copies of their directories. Then the same position stands for other writes.
-        """
-        if seen and now.wall - wall_of(seen) > now.monotonic - self._started_at:
-            raise FeedCompacted(f"{self._node.me} has restarted since the last request for its log")

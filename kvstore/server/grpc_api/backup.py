@@ -54,7 +54,7 @@ class BackupApi:
 
     async def backup_log(self, call: pb.BackupLogRequest, deadline_ms: int) -> pb.BackupReply:
         return await self._at_replica(
-            cluster_requests.BackupLogRequest(GroupId(call.group), call.node, call.after, call.seen), deadline_ms
+            cluster_requests.BackupLogRequest(GroupId(call.group), call.node, call.after), deadline_ms
         )
 
     async def restore_page(self, call: pb.RestorePageRequest, deadline_ms: int) -> pb.BackupReply:

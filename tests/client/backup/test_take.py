@@ -1,11 +1,9 @@
 """Backups of simulated clusters: increments, earlier instants, and faults at chosen moments."""
 
 import asyncio
-import shutil
 
 import pytest
 
-import kvstore
 from chaos.simulation.backup_run import run_backup_seed
 from kvstore import errors, list_backups
 from kvstore.client.backup import pages
@@ -13,7 +11,7 @@ from kvstore.client.backup.catalog import Catalog
 from kvstore.client.backup.targets import open_target
 from kvstore.client.rpc.connection_pool import call_node
 from kvstore.core import format_levels
-from kvstore.sim.faults import ClockJump, SlowDisk
+from kvstore.sim.faults import ClockJump, CopyDisk, RestoreDisk, SlowDisk
 from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2
 
@@ -83,21 +81,29 @@ def test_without_the_log_an_increment_has_the_rows_that_differ(tmp_path):
             restored(db, tmp_path, at=lost)
 
 
-@pytest.mark.parametrize("mode", ["leader", "multileader"])
-def test_an_increment_after_a_physical_restore_has_the_present_rows(tmp_path, mode):
-    data, copy, target = tmp_path / "data", tmp_path / "copy", tmp_path / "backups"
-    with kvstore.open(data) as db:
-        db.create_keyspace("rows", mode=mode, partitions=1)
-    shutil.copytree(data, copy)
-    with kvstore.open(data) as db:
-        db.keyspace("rows").put("undone", b"1")
-        db.backup(target, keyspaces=["rows"])
-    with kvstore.open(copy) as db:
-        for key in list(ROWS)[:5]:
-            db.keyspace("rows").put(key, b"1")
-        db.backup(target, keyspaces=["rows"], incremental=True)
-        db.restore(target, rename="restored")
-        assert dict(db.keyspace("restored").scan()) == dict(db.keyspace("rows").scan())
+@pytest.mark.parametrize(("mode", "undone"), [("leader", 1), ("leader", 40), ("multileader", 1)])
+def test_an_increment_after_a_physical_restore_has_the_present_rows(tmp_path, mode, undone):
+    """With many undone writes, the log does not reach the position of the backup again."""
+    with SimCluster(3, mode=mode, partitions=1) as cluster:
+        db = cluster.client(timeout=60)
+        for name in cluster.nodes:
+            cluster.inject(CopyDisk(name))
+        for _ in range(undone):
+            db.put("undone", b"1")
+        db.create_keyspace("first", partitions=1)
+        db.backup(tmp_path)
+        for name in cluster.nodes:
+            cluster.inject(RestoreDisk(name))
+        cluster.inject(ClockJump("n3", -5_000))
+        for name in cluster.nodes:
+            cluster.start(name, wait=False)
+        cluster.wait_ready()
+        db = cluster.client(timeout=60)
+        for key in list(ROWS)[:10]:
+            db.put(key, b"1")
+        db.create_keyspace("with-the-same-id", partitions=2)
+        db.backup(tmp_path, incremental=True)
+        assert restored(db, tmp_path) == dict(db.scan())
 
 
 @pytest.mark.parametrize("mode", ["leader", "multileader"])
