@@ -368,7 +368,7 @@ def test_siblings_that_exceed_a_request_are_reported_and_replaced() -> None:
 
 
 def test_siblings_that_exceed_any_message_can_be_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvstore.node.leaderless.partition.RECORD_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("kvstore.node.causal_partition.RECORD_BYTES_MAX", 1 << 20)
     carts = Carts()
     on_both_sides(carts, b"l" * (1 << 20), b"r")
     refused = carts.answer(N2, ReadRequest(carts.group(), [b"k"]))
