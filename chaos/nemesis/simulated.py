@@ -124,7 +124,7 @@ class SimNemesis(Nemesis):
         self._trigger_subscription = 0
         self._copied: NodeId | None = None
         self._rolled_back: tuple[NodeId, int] | None = None
-        """The node whose disk went back to a copy, and its incarnation then."""
+        """The node whose disk went back to a copy, and the incarnation of that copy."""
 
     def begin(self) -> None:
         self.recorder.begin()
@@ -247,8 +247,8 @@ class SimNemesis(Nemesis):
             self._copied = state.victim()
             self.recorder.inject(CopyDisk(self._copied))
         elif self._active <= 1 and self._limits.may_restore(copied):
-            self._copied, self._rolled_back = None, (copied, machines[copied].incarnation)
             self.recorder.inject(RestoreDisk(copied))
+            self._copied, self._rolled_back = None, (copied, machines[copied].incarnation)
             self.recorder.inject(Restart((copied,)))
 
     def may_inject(self) -> bool:
@@ -276,9 +276,9 @@ class SimNemesis(Nemesis):
 
     def _draw_move(self, rng: Random) -> MoveReplicas | None:
         ring = self._cluster.ring
-        if ring is None or not self._traffic.groups:
+        others = [each.group for keyspace in ring.keyspaces for each in keyspace.partitions] if ring else []
+        if ring is None or not self._traffic.groups or not others:
             return None
-        others = [each.group for keyspace in ring.keyspaces for each in keyspace.partitions]
         number = rng.choice(rng.choices((self._traffic.groups, others, [METADATA_GROUP]), (7, 1, 2))[0])
         place, group = ring.place_of(number), ring.keyspaces.carrier_of(number) or number
         replicas = ring.replica_set(group)

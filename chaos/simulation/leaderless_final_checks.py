@@ -41,10 +41,17 @@ class LeaderlessConvergence(FinalChecks):
         if self._config.alters_quorums:
             return 0
         keyspace = self._config.keyspace
-        counts = [len(replicas_of(self._cluster, group)) or keyspace.replicas for group in self._traffic.groups]
+        counts = [self._fewest_replicas(group) or keyspace.replicas for group in self._traffic.groups]
         fewest = min(counts, default=keyspace.replicas)  # the keyspace may not exist yet
         keyspace = replace(keyspace, replicas=fewest)
         return min((len(self._cluster.names) - 1) // 2, max(0, fewest - max(keyspace.r, keyspace.w)))
+
+    def _fewest_replicas(self, group: GroupId) -> int:
+        """Return the size of a group. During a change, requests need their quorum of both sets."""
+        replicas = self._cluster.ring.replica_set(group) if self._cluster.ring is not None else None
+        if replicas is None or replicas.change is None:
+            return len(replicas_of(self._cluster, group))
+        return min(len(replicas.change.before), len(replicas.change.after))
 
     def _replace_bad_disks(self) -> None:
         """Keep the disks: the other replicas must repair what is damaged."""
