@@ -5,7 +5,7 @@ from typing import Any
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false
 from kvstore.core.ids import Index, Millis
 from kvstore.node import liveness, node
-from kvstore.node.liveness import Identity
+from kvstore.node.liveness import Identity, Liveness
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.replication.raft import election, lease, recovery, snapshot
 from kvstore.replication.raft.effects import Effects, VoterStatus
@@ -55,6 +55,17 @@ RULES = (
         "rollback-is-noticed",
         "A node whose disk went back in time knows it, and so do its peers.",
         combine(replace_with(node, "is_rolled_back", return_false), replace_with(liveness, "refutes", return_false)),
+    ),
+    Rule(
+        "replaced-disk-is-noticed",
+        "A disk is an older copy once its node has recovered on another one.",
+        replace_with(liveness, "_mark_replaced_disks", do_nothing),
+    ),
+    Rule(
+        "quorum-of-one-awaits-heartbeats",
+        "After a start, a leaderless replica answers alone only when its peers have confirmed its disk, or are down.",
+        replace_with(Liveness, "awaits_heartbeat", return_false),
+        mode="merge",
     ),
     Rule(
         "recovering-does-not-vote",

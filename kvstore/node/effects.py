@@ -30,6 +30,11 @@ class DiskSeen(msgspec.Struct, frozen=True, gc=False):
     incarnation: Incarnation
     boot: int
     position: int
+    """REPLACED if the peer has run on another disk since."""
+
+
+REPLACED = (1 << 63) - 1
+"""A position that no disk reaches."""
 
 
 class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
@@ -59,6 +64,8 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """The epoch of the sender's member list; 0 if it has none."""
     member_list: MemberList | None = None
     """That list, if the receiver may lack it (`member_tracker.py`)."""
+    has_recovered: bool = False
+    """Whether the sender's replica of the metadata does not recover. Until then its disk has acknowledged nothing."""
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):

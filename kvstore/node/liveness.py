@@ -33,12 +33,13 @@ the first small delay must not raise an alarm.
 from collections import deque
 from dataclasses import dataclass, field
 from enum import Enum
+from itertools import takewhile
 from math import erfc, log, log10, pi, sqrt
 from typing import Final
 
 from kvstore.core import format_levels
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
-from kvstore.node.effects import ClusterFormation, DiskSeen, NodeHeartbeat
+from kvstore.node.effects import REPLACED, ClusterFormation, DiskSeen, NodeHeartbeat
 from kvstore.placement.member_list import MemberList
 from kvstore.replication.raft.replica import next_tick
 from kvstore.storage.disk_history import DiskHistory, refutes, writer_of
@@ -140,14 +141,18 @@ class Peer:
     up: bool = False
     boot: int = 0
     incarnation: int = 0
+    last_incarnation: int = 0
+    """The incarnation in its last heartbeat, even if that was ignored as one of an earlier incarnation."""
     earlier_incarnations: set[int] = field(default_factory=set)
     """Earlier incarnations: their disks are lost, with everything that they acknowledged."""
     clock_ahead_ms: int = 0
     """Milliseconds by which its wall clock is ahead of this node's, at its last heartbeat (network delay included)."""
     disks: dict[int, DiskSeen] = field(default_factory=dict)
-    """The last known state of its disk, by incarnation."""
+    """The last known state of its disks, by incarnation, in the order in which they were first seen."""
     is_behind: bool = False
     """Whether its last heartbeat came from a disk that is older than the last known state."""
+    has_checked_disk: bool = False
+    """Whether one of its heartbeats had what it knows of this node's present disk, rather than of another one."""
     newest_level: int = format_levels.FIRST_LEVEL
     """The newest format level that it reads."""
     holds_level: bool = False
@@ -215,6 +220,8 @@ class Liveness:
         """History of this node's disk; None if none is kept."""
         self.holds_level = False
         """Whether the format level of the cluster is held back at this node."""
+        self.has_recovered = False
+        """Whether this node's replica of the metadata is open and does not recover."""
         self.peers = {peer: Peer(PhiAccrualDetector(heartbeat_ms)) for peer in peers}
         self._heartbeat_ms, self._timeout_ms = heartbeat_ms, timeout_ms
         self._heartbeats: dict[NodeId, NodeHeartbeat] = {}
@@ -254,11 +261,12 @@ class Liveness:
             history.persisted if history else 0,
             history.starts if history else [],
             # the first heartbeat may precede the peer's
-            known.disks.get(known.incarnation or recorded) if history else None,
+            known.disks.get(known.last_incarnation) or known.disks.get(recorded) if history else None,
             extra and history is not None,
             format_levels.NEWEST_LEVEL,
             self.holds_level,
             identity.members_epoch,
+            has_recovered=self.has_recovered,
         )
 
     def is_stale(self, sender: NodeId, incarnation: Incarnation) -> bool:
@@ -293,6 +301,7 @@ class Liveness:
         earlier one is accepted again when the other one has sent nothing for the timeout.
         """
         peer = self.peers[sender]
+        peer.last_incarnation = heartbeat.incarnation
         if heartbeat.incarnation in peer.earlier_incarnations:
             if peer.last_frame_at is not None and now.monotonic - peer.last_frame_at <= self._timeout_ms:
                 return None
@@ -309,7 +318,10 @@ class Liveness:
         peer.newest_level, peer.holds_level = heartbeat.newest_level, heartbeat.holds_level
         peer.members_epoch = heartbeat.members_epoch
         self._heartbeats[sender] = heartbeat
+        peer.has_checked_disk |= heartbeat.seen is None or heartbeat.seen.incarnation == self.identity.incarnation
         _check_disk(peer, heartbeat)
+        if heartbeat.has_recovered and not peer.is_behind:
+            _mark_replaced_disks(peer)
         return PeerChange.RESTARTED if restarted else None
 
     def founding(self) -> ClusterFormation | None:
@@ -350,7 +362,11 @@ class Liveness:
         """Return whether a heartbeat of a peer, with this node's disk state as the peer knows it, arrived since the
         start.
         """
-        return peer not in self.peers or self.peers[peer].boot != 0
+        return peer not in self.peers or self.peers[peer].has_checked_disk
+
+    def awaits_heartbeat(self, peer: NodeId) -> bool:
+        """Return whether the first heartbeat of a peer may still arrive, and prove that this disk is an older copy."""
+        return not (self.has_sent_heartbeat(peer) or self.is_down(peer))
 
     def is_down(self, peer: NodeId) -> bool:
         """Return whether a peer is down. False as long as it may still send its first message to this node."""
@@ -422,3 +438,11 @@ def _check_disk(peer: Peer, heartbeat: NodeHeartbeat) -> None:
     writer = writer_of(heartbeat.starts, heartbeat.position)
     if writer is not None and not peer.is_behind:
         peer.disks[heartbeat.incarnation] = DiskSeen(heartbeat.incarnation, writer, heartbeat.position)
+
+
+def _mark_replaced_disks(peer: Peer) -> None:
+    """Record that the peer's earlier disks lack what its present one acknowledges, however far they were written."""
+    if len(peer.disks) > 1 and peer.incarnation in peer.disks:
+        for incarnation in takewhile(lambda each: each != peer.incarnation, list(peer.disks)):
+            if (seen := peer.disks[incarnation]).position != REPLACED:
+                peer.disks[incarnation] = DiskSeen(seen.incarnation, seen.boot, REPLACED)

@@ -445,6 +445,8 @@ class Node:
         return due
 
     def _send_heartbeats(self, out: StepOutput) -> None:
+        metadata = self.groups.host(METADATA_GROUP)
+        self.liveness.has_recovered = metadata is not None and not metadata.group_metadata.voter_status
         self.member_tracker.send_heartbeats(out)
         self.open_requests.expire(out)
         self.forwards.expire(out)

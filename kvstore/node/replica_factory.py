@@ -220,6 +220,7 @@ class ReplicaFactory:
             throttle=self.throttle,
             ring=ring,
             is_down=self._liveness.is_down,
+            awaits_heartbeat=self._liveness.awaits_heartbeat,
             slowness=self._liveness.slowness,
             hedging=self.hedging,
             functions=self.functions,

@@ -250,7 +250,7 @@ def _put_node_heartbeat(addressed: pb.Addressed, message: NodeHeartbeat) -> None
     to.formed, to.recorded, to.position = message.formed, message.recorded, message.position
     to.starts.extend(chain.from_iterable(message.starts))
     to.extra, to.newest_level, to.holds_level = message.extra, message.newest_level, message.holds_level
-    to.members_epoch = message.members_epoch
+    to.members_epoch, to.has_recovered = message.members_epoch, message.has_recovered
     if message.member_list is not None:
         to.member_list = msgspec.msgpack.encode(message.member_list)
     if message.seen is not None:
@@ -274,6 +274,7 @@ def _node_heartbeat_of(it: pb.NodeHeartbeat) -> NodeHeartbeat:
         it.holds_level,
         it.members_epoch,
         _member_list_of(it.member_list) if it.member_list else None,
+        it.has_recovered,
     )
 
 

@@ -1,5 +1,6 @@
 """A real node whose folder is replaced by an older copy: no acknowledged write is lost, whichever node then stops."""
 
+import shutil
 import subprocess
 import time
 from collections.abc import Iterator
@@ -104,3 +105,24 @@ def test_writes_after_the_copy_survive_the_stop_of_another_node(cluster: Process
             for what in ("before", "after the snapshot", "after the backup", "before the stop")
             for key in missing(client, what)
         ]
+
+
+def test_a_volume_that_is_mounted_again_after_the_node_has_recovered_without_it(cluster: ProcessCluster) -> None:
+    with Client(cluster.url, timeout=TIMEOUT_S) as client:
+        for mode in MODES:
+            client.create_keyspace(mode, mode=mode, partitions=2)
+        first, data = incarnation(cluster, N2), Path(cluster.data_path(N2))
+        cluster.stop(N2)
+        volume = data.rename(data.with_name("volume"))
+        cluster.start(N2)
+        assert wait_until(lambda: is_whole(cluster, N2, first), TIMEOUT_S)
+        cluster.stop(N3)
+        write_past_a_heartbeat(client, "without the volume")
+        cluster.stop(N2)
+        shutil.rmtree(data)
+        volume.rename(data)
+        for node in (N2, N3):
+            cluster.start(node, wait=False)
+        assert wait_until(lambda: is_whole(cluster, N2, first), TIMEOUT_S), status_of(cluster.node(N2).http, 5.0)
+        cluster.kill(N1)
+        assert not missing(client, "without the volume")

@@ -128,7 +128,7 @@ class SteppedCluster:
         if effects.rollback_proof is not None:
             self.behind[name] = effects.rollback_proof
             self.crash(name)
-            self.incarnations[name] = Incarnation(self.incarnations[name] + 1000)
+            self.incarnations[name] = Incarnation(self.incarnations[name] + 1_000_000)
             self.start(name)
             return
         if effects.founding is not None:

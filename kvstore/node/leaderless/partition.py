@@ -106,6 +106,7 @@ class LeaderlessPartition(CausalPartition):
         throttle: Throttle,
         ring: Ring,
         is_down: Callable[[NodeId], bool],
+        awaits_heartbeat: Callable[[NodeId], bool],
         slowness: Callable[[NodeId, Millis], float],
         hedging: Hedging,
         functions: MergeFunctionRegistry,
@@ -115,7 +116,7 @@ class LeaderlessPartition(CausalPartition):
         """
         super().__init__(me, where, functions)
         self.group, self.group_metadata, self._clock = group, group_metadata, clock
-        self._engine, self._is_down = engine, is_down
+        self._engine, self._is_down, self._awaits_heartbeat = engine, is_down, awaits_heartbeat
         recovering = int(group_metadata.voter_status) == RECOVERING
         configuration, fallback_nodes, down, _ = self._read_ring(ring, is_current=not recovering)
         self.wake_at: Millis | None = Millis(0)
@@ -229,6 +230,7 @@ class LeaderlessPartition(CausalPartition):
         """
         self._check_coordinates()
         needed = self._write_quorum(request)
+        self._check_disk_is_confirmed(needed)
         self.state.check_age(batch)
         commands = batch if isinstance(batch, PutBatch) else batch.commands
         sloppy = self._is_sloppy(request)
@@ -240,6 +242,16 @@ class LeaderlessPartition(CausalPartition):
         if not self.replica.is_coordinator:
             raise NotReady(f"the replica on {self._me} is arriving, leaving or recovering; nothing was done")
         self.check_can_serve()
+
+    def _check_disk_is_confirmed(self, quorum: int) -> None:
+        """Raise NotReady if this replica alone would answer, from a disk that a peer may still prove to be older.
+
+        Larger quorums need no check, because peers ignore such a node (`storage/rollback.py`).
+        """
+        if quorum == 1 and (awaited := [peer for peer in self.voters if self._awaits_heartbeat(peer)]):
+            raise NotReady(
+                f"{self._me} has just started and waits for a message of {' '.join(awaited)}; nothing was done"
+            )
 
     @property
     def has_proposed(self) -> bool:
@@ -291,6 +303,7 @@ class LeaderlessPartition(CausalPartition):
             )
         default = self._partition_place.keyspace.settings.read_quorum
         needed = self._check_quorum(request.read_quorum, "read") if request.read_quorum else default
+        self._check_disk_is_confirmed(needed)
         if isinstance(request, ReadRequest):
             self.step_replica(out, ReadRequested(handle, request.keys, needed, deadline))
         else:

@@ -12,6 +12,9 @@ and votes that it had given, and does not show it. Only peers can detect it. The
   again. All its replicas then keep what they have but start as RECOVERING, as after the loss of a disk: they do not
   vote, acknowledge or count until they have caught up (`replication/raft/recovery.py`,
   `replication/leaderless/range_reads.py`, `replication/multileader/state_transfer.py`).
+* A disk is also behind if the node has recovered on another one since, as when it started once without its volume. The
+  peers then record the position REPLACED for all its earlier disks. An empty disk that could not recover has
+  acknowledged nothing, and replaces none.
 
 Why this is correct: a position is sent only when it is on disk, and positions are written in order. So a disk that was
 not rolled back has every position that was ever sent, written by the boot that sent it, and its node is never taken for
@@ -51,7 +54,8 @@ Limits:
   write.
 * The loss of writes after the last heartbeat that a peer received is not detected. These are some 10 ms of work,
   because a heartbeat follows soon after each write.
-* Until the first heartbeat of a peer arrives, the node answers reads that need no other replica from its older data.
+* Requests that need no other replica wait for the first heartbeats of the peers. If none arrives within the timeout,
+  the node answers from its older data, and a leaderless write that only this replica has is lost when it is detected.
 * A machine that is resumed from a snapshot while the process runs keeps its boot number. Peers see its position go back
   and ignore it. But if it writes more than was lost before its next heartbeat arrives, it looks as if nothing had
   happened.
@@ -72,7 +76,7 @@ from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, Millis, NodeId, Term
 from kvstore.core.log_entries import LOG_START, HardState
-from kvstore.node.effects import DiskSeen
+from kvstore.node.effects import REPLACED, DiskSeen
 from kvstore.node.leaderless.hint_stores import HINTS_ONLY
 from kvstore.node.liveness import Peer
 from kvstore.node.metadata.group import MetadataState
@@ -107,10 +111,13 @@ def is_rolled_back(history: DiskHistory, seen: DiskSeen) -> bool:
 
 def describe_rollback(history: DiskHistory, peer: NodeId, seen: DiskSeen) -> str:
     """Return the message for the operator."""
+    if seen.position == REPLACED:
+        proof = f"{peer} knows that the node has run on another disk since"
+    else:
+        proof = f"{peer} knows its position {seen.position}, and this start found it at {history.opened_at}"
     return (
-        f"this node's disk is an older copy: {peer} knows its position {seen.position}, and this start found it at "
-        f"{history.opened_at}. Acknowledged writes may be missing here. The files are kept; the node starts again as a "
-        "new incarnation, and neither votes nor acknowledges until it has caught up"
+        f"this node's disk is an older copy: {proof}. Acknowledged writes may be missing here. The files are kept; the "
+        "node starts again as a new incarnation, and neither votes nor acknowledges until it has caught up"
     )
 
 

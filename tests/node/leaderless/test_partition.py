@@ -451,3 +451,16 @@ def test_collected_writes_of_a_dropped_keyspace_are_not_applied() -> None:
     ((handle, answer),) = out.effects.replies
     assert handle == 1_000 and isinstance(answer, Failure) and answer.definite
     assert not host.has_collected_writes
+
+
+@pytest.mark.parametrize("peers_run", [True, False])
+def test_a_quorum_of_one_waits_until_the_peers_have_confirmed_the_disk_or_are_down(peers_run: bool) -> None:
+    carts = Carts()
+    carts.run(2_000)
+    for name in carts.names if not peers_run else (N2,):
+        carts.crash(name)
+    carts.start(N2)
+    refused = carts.answer(N2, ReadRequest(carts.group(), [b"k"], read_quorum=1))
+    assert isinstance(refused, Failure) and "n2 has just started and waits for a message of" in refused.message
+    carts.run(200 if peers_run else 2_000)
+    carts.write(N2, b"k", b"v", write_quorum=1)

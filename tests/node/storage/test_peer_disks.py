@@ -1,5 +1,6 @@
 """What a node knows of its peers' disks survives a stop of all nodes, so that an older copy is still detected."""
 
+from collections.abc import Callable
 from copy import deepcopy
 
 import pytest
@@ -131,3 +132,59 @@ def test_no_acknowledged_write_is_lost_when_all_nodes_stop_and_one_disk_is_resto
     for key, group in keys.items():
         answer = send_request(ReadRequest(group, [key]))
         assert isinstance(answer, Found) and b"acknowledged" in answer.versions, (key, answer)
+
+
+def unmount(cluster: SteppedCluster, name: NodeId) -> Callable[[], None]:
+    """Start a node on an empty disk. Return a function that starts it on the first one again."""
+    cluster.step(name, [Stopping()])
+    cluster.settle()
+    disk = cluster.engines[name], cluster.incarnations[name], cluster.manifests[name]
+    cluster.wipe(name)
+
+    def mount() -> None:
+        cluster.crash(name)
+        cluster.engines[name], cluster.incarnations[name], cluster.manifests[name] = disk
+        cluster.start(name)
+
+    return mount
+
+
+@pytest.mark.parametrize("restarts_peer", [False, True])
+def test_a_disk_that_returns_after_an_empty_one_has_acknowledged_writes_is_older(restarts_peer: bool) -> None:
+    cluster = SteppedCluster()
+    cluster.run(3_000)
+    mount = unmount(cluster, N2)
+    cluster.start(N2)
+    cluster.run(5_000)
+    cluster.crash(N3)
+    cluster.run(3_000)
+    assert isinstance(cluster.answer(cluster.leader_of(b"k"), cluster.put(b"k", b"new")), Written)
+    if restarts_peer:
+        cluster.crash(N1)
+        cluster.start(N1)
+    mount()
+    cluster.start(N3)
+    cluster.run(300)
+    assert set(cluster.behind) == {N2} and "has run on another disk since" in cluster.behind[N2]
+    cluster.run(8_000)
+    assert not any(recovers_from_older_disk(node) for node in cluster.nodes.values())
+    cluster.crash(N1)
+    cluster.run(3_000)
+    answer = cluster.answer(cluster.leader_of(b"k"), ReadRequest(cluster.group_of(b"k"), [b"k"]))  # type: ignore[arg-type]
+    assert isinstance(answer, Found) and b"new" in answer.versions
+
+
+def test_disks_return_unchanged_if_the_empty_ones_could_not_recover() -> None:
+    cluster = SteppedCluster()
+    cluster.run(3_000)
+    assert isinstance(cluster.answer(cluster.leader_of(b"k"), cluster.put(b"k", b"old")), Written)
+    mounts = [unmount(cluster, name) for name in (N2, N3)]
+    for name in (N2, N3):
+        cluster.start(name)
+    cluster.run(5_000)
+    for mount in mounts:
+        mount()
+    cluster.run(5_000)
+    assert not cluster.behind
+    answer = cluster.answer(cluster.leader_of(b"k"), ReadRequest(cluster.group_of(b"k"), [b"k"]))  # type: ignore[arg-type]
+    assert isinstance(answer, Found) and b"old" in answer.versions
