@@ -1,4 +1,4 @@
-"""Rules by which watches continue at new leaderless and multileader replicas (`kvstore/node/feeds/feed_copy.py`)."""
+"""Rules by which watches continue at new replicas (`node/feeds/feed_copy.py`, `node/leader/move_sender.py`)."""
 
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -9,6 +9,7 @@ from kvstore.core.change_feed import Source, Sources
 from kvstore.node import change_reports
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
 from kvstore.node.feeds.feed_history import FeedHistory
+from kvstore.node.leader.move_sender import MoveSender
 from kvstore.replication.leaderless.catch_up import CatchUp
 
 
@@ -27,6 +28,11 @@ def _continue_at_the_end(self: ReplicaFeed | VectorFeed, history: FeedHistory) -
 _rule = partial(Rule, mode="leaderless")
 
 RULES = (
+    Rule(
+        "snapshot-has-recent-writes",
+        "A snapshot has the latest writes of each partition, so that cursors continue on its receiver.",
+        replace_with(MoveSender, "with_history", lambda self, peer, part, state_bytes=0: part),
+    ),
     _rule(
         "new-replica-copies-the-feed",
         "A new replica confirms the copying step only when it has the end of an old replica's change feed.",

@@ -236,3 +236,27 @@ def test_a_cursor_relies_on_a_restarted_replica_only_after_the_propagation_time(
             db.put("last", b"")
             cluster.sleep(1)
             keys_until(resumed, b"last")
+
+
+@pytest.mark.parametrize("has_lost_disk", [True, False])
+def test_a_cursor_continues_on_a_voter_that_was_filled_from_a_snapshot(has_lost_disk):
+    settings = {"raft": {"log_entries_max": 20}, "storage": {"flush_interval_ms": 100}}
+    with SimCluster(nodes=3, seed=3, partitions=1, settings=settings) as cluster:
+        db = cluster.client()
+        leader = db.write("earlier", b"1").receipt.node
+        behind = next(node for node in cluster.nodes if node != leader)
+        cluster.kill(behind)
+        if has_lost_disk:
+            cluster.wipe(behind)
+        for number in range(100):
+            db.put(f"k{number}", b"1")
+        with db.watch() as watch:
+            cursor = watch.cursor
+        db.put("missed", b"1")
+        cluster.sleep(2)
+        cluster.start(behind)
+        cluster.sleep(3)
+        db.transfer_leader(db.partitions()[0].group, behind)
+        assert db.write("last", b"1").receipt.node == behind
+        with db.watch(since=cursor, progress=5) as resumed:
+            assert keys_until(resumed, b"missed", b"last") == {b"missed", b"last"}

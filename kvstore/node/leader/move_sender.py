@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.move_snapshots import HISTORY_CURSOR, HistoryReader
+from kvstore.node.storage.move_snapshots import GROUP_BYTES_MAX, HISTORY_CURSOR, STATE_PER_HISTORY, HistoryReader
 from kvstore.node.storage.rolling_snapshot import DUE_ROWS_MAX, RollingSnapshot
 from kvstore.node.storage.snapshot_transfer import Part
 from kvstore.placement.replica_change import ReplicaChange
@@ -27,7 +27,7 @@ class _History(NamedTuple):
 
 
 class MoveSender:
-    """Reads the snapshots for learners as fast as the throttle allows, and appends the history to them."""
+    """Reads the snapshots for learners as fast as the throttle allows, and appends the history to all snapshots."""
 
     def __init__(self, group: "PartitionGroup", context: "GroupContext") -> None:
         self._group, self._raft, self._throttle = group, group.raft, context.move_throttle
@@ -66,8 +66,7 @@ class MoveSender:
         return bool(log.start.index)
 
     def is_for_move(self, wanted: SnapshotChunkRequest) -> bool:
-        is_learner = wanted.peer in self._raft.configuration.learners
-        return is_learner or wanted.cursor.startswith((ROLLING_CURSOR, HISTORY_CURSOR))
+        return wanted.peer in self._raft.configuration.learners or wanted.cursor.startswith(ROLLING_CURSOR)
 
     def read(self, now: Millis, wanted: SnapshotChunkRequest) -> Part | None:
         """Return the requested part; None if it has to wait. Raises Corruption."""
@@ -77,14 +76,14 @@ class MoveSender:
             self.delayed[peer] = wanted
             return None
         if wanted.cursor.startswith(HISTORY_CURSOR):
-            part = self._history_part(wanted)
+            part = self.history_part(wanted)
         else:
             rolling, cursor = self._snapshot_for(wanted)
             found = rolling.read(now, cursor, max(wanted.mark_min, self._oldest_mark))
             if found is None:
                 return None
             # The copy would never end if the throttle were slower than the writes of clients.
-            part, free_bytes = self._with_history(peer, found, rolling.copied_bytes), rolling.changed_bytes
+            part, free_bytes = self.with_history(peer, found, rolling.copied_bytes), rolling.changed_bytes
         self._next_chunk_at[peer] = self._throttle.charge(now, len(part.data), free_bytes)
         self._copied_bytes += len(part.data)
         self._copied_upto[peer], self._installed[peer] = part.mark.index, Index(part.mark.index * part.done)
@@ -121,7 +120,7 @@ class MoveSender:
         )
         return rolling, b""
 
-    def _history_part(self, wanted: SnapshotChunkRequest) -> Part:
+    def history_part(self, wanted: SnapshotChunkRequest) -> Part:
         """Return the requested part of the history. If it is of an earlier transfer, end the snapshot without any."""
         assert wanted.mark is not None, "a transfer that has a cursor has a mark"
         history, (prefix, _, number) = self._histories.get(wanted.peer), wanted.cursor.rpartition(b":")
@@ -129,8 +128,8 @@ class MoveSender:
         data, is_last = found or (b"", True)
         return Part(wanted.mark, wanted.cursor, data, b"%b:%d" % (prefix, int(number) + 1), is_last)
 
-    def _with_history(self, peer: NodeId, part: Part, state_bytes: int) -> Part:
-        """Let the history follow the last part of the state."""
+    def with_history(self, peer: NodeId, part: Part, state_bytes: int = STATE_PER_HISTORY * GROUP_BYTES_MAX) -> Part:
+        """Let the history follow the last part of the state; without `state_bytes`, as much as the limits allow."""
         group, log, history = self._group, self._raft.log, self._histories.get(peer)
         if not part.done or part.mark.index < log.start.index:
             return part

@@ -36,7 +36,7 @@ from kvstore.node.leader.reads import ReadConfirmation
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.move_snapshots import LogSpan, MoveThrottle
+from kvstore.node.storage.move_snapshots import HISTORY_CURSOR, LogSpan, MoveThrottle
 from kvstore.node.storage.snapshot_transfer import Part, SnapshotReceiver, SnapshotStore
 from kvstore.placement.replica_change import Progress, ReplicaChange
 from kvstore.replication.raft.effects import Damaged, Effects, Persisted, Received, SnapshotChunkRequest
@@ -312,7 +312,11 @@ class PartitionGroup(RaftGroup):
     def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
         if self.moves.is_for_move(wanted):
             return self.moves.read(out.now.monotonic, wanted)
-        return super()._read_part(out, wanted)
+        if wanted.cursor.startswith(HISTORY_CURSOR):
+            return self.moves.history_part(wanted)
+        part = super()._read_part(out, wanted)
+        # A group with a single partition may have replicas at format level 1, which cannot read the history.
+        return self.moves.with_history(wanted.peer, part) if part is not None and self.carries_partitions else part
 
     def _close_snapshot(self, peer: NodeId) -> None:
         super()._close_snapshot(peer)

@@ -5,8 +5,8 @@
     part := 0xC1 msgpack [[action, partition, [[bytes, bytes] ...]] ...]
 
 A snapshot has only the state. Cursors of watches are older than that, so the new replica also gets what the log and the
-feed archive (`storage/feed_archive.py`) have before the snapshot's mark, and puts it into its own archive. These parts
-have cursors that begin with `HISTORY_CURSOR`:
+feed archive (`storage/feed_archive.py`) have before the snapshot's mark, and puts it into its own archive. So does a
+voter of a shared group that needs a snapshot. These parts have cursors that begin with `HISTORY_CURSOR`:
 
     part := msgpack [[partition, after, [LoggedWrites ...]] ...]
 
