@@ -53,7 +53,7 @@ REMEDIES = {
     "WrongMode": "kvstore keyspace describe shows the keyspace's mode",
     "WrongType": "get KEY shows the value. The verbs increment, hash and members are for the types of Redis; "
     "counter, map and set for CRDTs",
-    "NotYetAvailable": "this version does not support it; kvstore version shows the version",
+    "NotYetAvailable": "kvstore version shows the version, and kvstore cluster level what the nodes support",
     "UnknownMergeFunction": "kvstore merge list shows all merge functions; kvstore merge check NAME tests one",
     "WrongCluster": "check the addresses given with -c or KVSTORE_URL",
     "WrongTimeline": "the cluster was restored: connect again (in the shell with \\c) and read the key again",

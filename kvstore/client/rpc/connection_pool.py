@@ -346,7 +346,8 @@ async def _request_any_node(
     """Send a request to some node and return its answer. `request` gets a transport and the seconds left.
 
     Definite errors are retried until the deadline, on the node that the error names, if any. Indefinite errors are
-    retried only if the request is `repeatable` (idempotent).
+    retried only if the request is `repeatable` (idempotent). If a node of an older version lacks the call, each other
+    node is tried.
     """
     await runtime.ready(deadline)
     leader, avoid, attempts = "", "", 0
@@ -357,6 +358,9 @@ async def _request_any_node(
             transport, node = await _open_transport(runtime, leader, avoid, not_ready, deadline)
             return await request(transport, deadline - runtime.clock())
         except KvError as error:
+            if error.facts.get("lacks_call") and node not in not_ready:
+                not_ready.append(node)
+                continue
             if not (repeatable or error.definite):
                 raise
             attempts += 1

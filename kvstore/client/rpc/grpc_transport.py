@@ -243,7 +243,7 @@ def call_error(error: grpc.aio.AioRpcError, address: str) -> KvError:
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
         return DeadlineExceeded(message)
     if error.code() is grpc.StatusCode.UNIMPLEMENTED:
-        return NotYetAvailable(message)
+        return NotYetAvailable(f"the node at {address} runs an older version, which lacks this call", lacks_call=1)
     if error.code() is grpc.StatusCode.UNAVAILABLE and NOT_SENT_MESSAGE in (error.details() or ""):
         return NotConnected(message)
     return OutcomeUnknown(message)

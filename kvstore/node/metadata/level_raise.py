@@ -4,7 +4,8 @@ With every heartbeat a node announces the newest level that it reads, and whethe
 leader of group 0 checks at its own heartbeats whether all nodes are up and agree, and then proposes `RaiseLevel`.
 
 A hold is a row on each node's disk, and one node with it is enough. It is not replicated by group 0, because nodes of
-older versions could not apply such an entry.
+older versions could not apply such an entry. Instead, a node that starts takes the hold of any peer: it may just have
+been upgraded, or have lost its disk.
 
 An embedded database is raised when it is created, or when its hold is released: until then older versions can open it.
 """
@@ -52,10 +53,11 @@ class LevelRaise:
         is_old = is_embedded and metadata is not None and metadata.raft.last.index > 0
         self._is_embedded, row = is_embedded, engine.get(LEVEL_HOLD)
         liveness.holds_level = row != _RELEASED if row is not None else is_old and self._is_behind
+        self._is_starting = True
 
     def hold(self, out: StepOutput, handle: int, *, held: bool) -> None:
         """Hold the level back at this node, or release it. The request is answered when this is on disk."""
-        self._liveness.holds_level = held
+        self._liveness.holds_level, self._is_starting = held, False
         if held:
             out.batch.put(LEVEL_HOLD, seal(b""))
         elif self._is_embedded:  # it may be closed before the level has risen
@@ -66,12 +68,22 @@ class LevelRaise:
 
     def on_heartbeat(self, out: StepOutput) -> None:
         """Propose the newest level if this node leads group 0 and nothing prevents it."""
+        if self._is_starting and self._liveness.identity.founded:
+            self._take_hold_of_peers(out)
         group = self._groups.get(METADATA_GROUP)
         if isinstance(group, MetadataGroup) and group.raft.is_leader and self._is_behind:
             self._groups.touch(METADATA_GROUP)
             group.is_level_blocked = bool(self._obstacles())
             if not group.is_level_blocked:
                 group.raise_level(out, format_levels.NEWEST_LEVEL)
+
+    def _take_hold_of_peers(self, out: StepOutput) -> None:
+        """Store a hold if one of the first heartbeats has it. Later ones could undo a release."""
+        liveness = self._liveness
+        if not liveness.holds_level and any(peer.holds_level for peer in liveness.peers.values()):
+            liveness.holds_level = True
+            out.batch.put(LEVEL_HOLD, seal(b""))
+        self._is_starting = any(map(liveness.awaits_heartbeat, liveness.peers))
 
     @property
     def _is_behind(self) -> bool:

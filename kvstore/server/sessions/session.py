@@ -349,4 +349,5 @@ def check_hello(request: pb.SessionRequest, config: NodeConfig, ring: Ring | Non
             f"cluster {cluster!r} was restored or recovered: it is on timeline {timeline:08x}, the client on "
             f"{hello.timeline:08x}; create a new client"
         )
-    return pb.SessionWelcome(node=config.node.id, cluster=cluster, timeline=timeline)
+    # Clients of 2c0d979 take 0, the timeline of a node without a ring, for that of a restored cluster.
+    return pb.SessionWelcome(node=config.node.id, cluster=cluster, timeline=timeline or hello.timeline)

@@ -30,6 +30,8 @@ def test_all_modes_are_served_while_a_cluster_is_upgraded_and_back(cluster: Mixe
     with kvstore.Client(cluster.url, timeout=30) as db, db.session() as session:
         for mode in MODES:
             db.create_keyspace(mode, mode=mode)
+        for _ in range(6):  # whichever node gets the call first
+            assert db.hold_level() == ["n2"]
         written: dict[str, bytes] = {}
         for turn, node in enumerate(cluster.nodes):
             written[f"turn:{turn}"] = b"%d" % turn

@@ -44,6 +44,12 @@ def test_hold_and_release_name_the_nodes_that_did_not_answer(kvstore: CommandLin
     assert document == "n3" and kvstore.client.store.holds_level == [True, False]
 
 
+def test_nodes_of_an_older_version_do_not_fail_a_hold(kvstore: CommandLine) -> None:
+    kvstore.client.store.reports = [report("n1", format_level=level(held=True)), report("n3", incarnation="01")]
+    run = kvstore("cluster", "level", "hold", "-o", "table")
+    assert run.code == 0 and "no answer" not in run.text
+
+
 def test_the_progress_of_the_migration(kvstore: CommandLine) -> None:
     moving = level(level=2, single_groups=7, hand_over="partition 2 from group 2 to 9: sealing")
     kvstore.client.store.reports = [report("n1", format_level=moving), DOWN]

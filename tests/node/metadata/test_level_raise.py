@@ -117,6 +117,23 @@ def test_a_hold_at_one_node_is_enough_and_outlives_the_process(
     assert not cluster.nodes[N2].level_raise.status.held
 
 
+def test_a_node_that_starts_takes_the_hold_of_a_peer(cluster: SteppedCluster, release: Callable[[], None]) -> None:
+    assert cluster.answer(N1, HoldLevelRequest(N1, held=True)) == AdminResult()
+    cluster.crash(N2)
+    release()
+    cluster.nodes[N1].liveness.holds_level = True
+    cluster.start(N2)
+    cluster.run(2_000)
+    cluster.wipe(N1)
+    cluster.start(N1)
+    cluster.run(5_000)
+    assert levels(cluster) == [1, 1, 1] and sorted(waits_for(cluster)) == ["n1 holds it back", "n2 holds it back"]
+    for name in (N1, N2):
+        assert cluster.answer(N3, HoldLevelRequest(name, held=False)) == AdminResult()
+        cluster.run(1_000)
+    assert levels(cluster) == [2, 2, 2]
+
+
 def test_a_hold_is_answered_when_it_is_on_disk(cluster: SteppedCluster) -> None:
     handle = cluster.request(N1, HoldLevelRequest(N1, held=True))
     assert handle not in cluster.answers

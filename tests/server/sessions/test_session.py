@@ -10,6 +10,7 @@ import pytest
 from kvstore.core.errors import KvError, MalformedFrame, RequestTooLarge, WrongCluster, WrongTimeline
 from kvstore.server.sessions import session
 from kvstore.v1 import kv_pb2 as pb
+from tests.node.three_nodes import config_of
 from tests.server.real_nodes import (
     DEADLINE_MS,
     InProcessCluster,
@@ -320,3 +321,8 @@ async def test_sessions_and_failures_are_counted(cluster: InProcessCluster, raw_
     assert "kvstore_sessions_total 1.0" in text
     assert 'kvstore_errors_total{code="EmptyKey",operation="read"} 1.0' in text
     assert 'kvstore_request_seconds_count{operation="read"} 1.0' in text
+
+
+def test_a_node_without_a_ring_does_not_contradict_the_timeline_of_a_client() -> None:
+    request = pb.SessionRequest(hello=pb.SessionHello(client=1, timeline=7))
+    assert session.check_hello(request, config_of("n1", 3), None).timeline == 7
