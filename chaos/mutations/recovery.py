@@ -2,10 +2,11 @@
 
 from typing import Any
 
-from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false
+from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true
 from kvstore.core.ids import Index, Millis
 from kvstore.node import liveness, node
 from kvstore.node.liveness import Identity, Liveness
+from kvstore.node.member_tracker import MemberTracker
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.replication.raft import election, lease, recovery, snapshot
 from kvstore.replication.raft.effects import Effects, VoterStatus
@@ -60,6 +61,16 @@ RULES = (
         "replaced-disk-is-noticed",
         "A disk is an older copy once its node has recovered on another one.",
         replace_with(liveness, "_mark_replaced_disks", do_nothing),
+    ),
+    Rule(
+        "only-whole-disks-replace",
+        "A disk replaces an earlier one only when all its replicas have recovered.",
+        replace_with(ReplicaLifecycle, "have_all_recovered", return_true),
+    ),
+    Rule(
+        "second-founding-is-refused",
+        "Nodes ignore a cluster that was founded with the same id on empty disks.",
+        replace_with(MemberTracker, "refuses", return_false),
     ),
     Rule(
         "quorum-of-one-awaits-heartbeats",

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 import msgspec
 
 from kvstore.core.format_levels import FIRST_LEVEL
-from kvstore.core.ids import GroupId, Incarnation, Millis, NodeId
+from kvstore.core.ids import GroupId, Incarnation, Millis, NodeId, TimelineId
 from kvstore.node.requests import Answer, Request
 from kvstore.placement.member_list import MemberList
 from kvstore.replication.leaderless.messages import Message as LeaderlessMessage
@@ -65,7 +65,9 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     member_list: MemberList | None = None
     """That list, if the receiver may lack it (`member_tracker.py`)."""
     has_recovered: bool = False
-    """Whether the sender's replica of the metadata does not recover. Until then its disk has acknowledged nothing."""
+    """Whether all replicas on the sender's disk have recovered, or never had to."""
+    timeline: TimelineId = TimelineId(0)
+    """The timeline of the sender's cluster; 0 if it is not known."""
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):

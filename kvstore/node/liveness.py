@@ -16,6 +16,9 @@ So the first start of a cluster needs all its nodes; afterwards none of them is 
 incarnation of a peer only when that peer reports that it is founded with it: then its own disk has recorded that it was
 wiped. Once the members have changed, the member list decides instead (`member_tracker.py`).
 
+If all nodes start with empty disks, they found a second cluster with the same id. Its timeline has another origin, so
+its nodes and those with the first disks ignore each other. A disk has the timeline from the first flush on.
+
 *Disks that were rolled back* (`storage/rollback.py`). A heartbeat also has the position of its sender's disk, and the
 last position of the receiver's disk that the sender knows. A node ignores a peer whose disk is behind the last known
 position.
@@ -38,7 +41,7 @@ from math import erfc, log, log10, pi, sqrt
 from typing import Final
 
 from kvstore.core import format_levels
-from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
+from kvstore.core.ids import Incarnation, Instant, Millis, NodeId, TimelineId
 from kvstore.node.effects import REPLACED, ClusterFormation, DiskSeen, NodeHeartbeat
 from kvstore.placement.member_list import MemberList
 from kvstore.replication.raft.replica import next_tick
@@ -143,6 +146,8 @@ class Peer:
     incarnation: int = 0
     last_incarnation: int = 0
     """The incarnation in its last heartbeat, even if that was ignored as one of an earlier incarnation."""
+    foreign_incarnation: int | None = None
+    """An incarnation that belongs to another cluster with the same id."""
     earlier_incarnations: set[int] = field(default_factory=set)
     """Earlier incarnations: their disks are lost, with everything that they acknowledged."""
     clock_ahead_ms: int = 0
@@ -220,8 +225,8 @@ class Liveness:
         """History of this node's disk; None if none is kept."""
         self.holds_level = False
         """Whether the format level of the cluster is held back at this node."""
-        self.has_recovered = False
-        """Whether this node's replica of the metadata is open and does not recover."""
+        self.has_recovered, self.timeline = False, TimelineId(0)
+        """As in heartbeats."""
         self.peers = {peer: Peer(PhiAccrualDetector(heartbeat_ms)) for peer in peers}
         self._heartbeat_ms, self._timeout_ms = heartbeat_ms, timeout_ms
         self._heartbeats: dict[NodeId, NodeHeartbeat] = {}
@@ -267,12 +272,13 @@ class Liveness:
             self.holds_level,
             identity.members_epoch,
             has_recovered=self.has_recovered,
+            timeline=self.timeline,
         )
 
     def is_stale(self, sender: NodeId, incarnation: Incarnation) -> bool:
-        """Return whether a frame comes from an earlier incarnation of the sender, or from an unknown node."""
+        """Return whether a frame comes from an earlier or foreign incarnation, or from an unknown node."""
         peer = self.peers.get(sender)
-        return peer is None or (peer.incarnation != 0 and peer.incarnation != incarnation)
+        return peer is None or peer.incarnation not in (0, incarnation) or incarnation == peer.foreign_incarnation
 
     def accepts(self, sender: NodeId, boot: int) -> bool:
         """Return whether to accept messages for groups from this start of a peer.

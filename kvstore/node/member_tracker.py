@@ -86,7 +86,7 @@ class MemberTracker:
     def send_heartbeats(self, out: StepOutput) -> None:
         """Send a heartbeat to each peer, and what is repeated until it has arrived."""
         listed, liveness = self._identity.member_list, self._liveness
-        is_due = out.now.monotonic >= self._repeat_at
+        is_due, liveness.timeline = out.now.monotonic >= self._repeat_at, self._timeline
         for name, peer in liveness.peers.items():
             heartbeat = liveness.heartbeat_for(name, out.now)
             if is_due and listed is not None and (not peer.up or peer.members_epoch < listed.epoch):
@@ -113,6 +113,18 @@ class MemberTracker:
                 member_list=identity.member_list,
             )
             out.send(NODE_LEVEL, sender, answer)
+
+    def refuses(self, sender: NodeId, heartbeat: NodeHeartbeat) -> bool:
+        """Return whether a peer is of another cluster with the same id. Its frames are ignored from then on."""
+        timeline = self._timeline
+        if not (timeline and heartbeat.timeline) or has_same_origin(timeline, heartbeat.timeline):
+            return False
+        self._liveness.peers[sender].foreign_incarnation = heartbeat.incarnation
+        self._node.refused_peers[sender] = (
+            f"{sender} belongs to another cluster with the id {self._node.config.cluster.id!r}: one of the two was "
+            "founded on empty data directories. Start all nodes on the directories of one cluster"
+        )
+        return True
 
     def on_member_list(self, out: StepOutput, sender: NodeId | None, listed: MemberList) -> None:
         """Handle the list of another node. `sender` is None for the answer to a `JoinRequest`."""

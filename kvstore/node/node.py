@@ -377,6 +377,8 @@ class Node:
         self.member_tracker.on_heartbeat(out, sender, heartbeat)
         if heartbeat.incarnation != frame.incarnation or sender not in self.liveness.peers:
             return
+        if self.member_tracker.refuses(sender, heartbeat):
+            return
         if heartbeat.seen is not None and is_rolled_back(self.history, heartbeat.seen):
             out.effects.rollback_proof = describe_rollback(self.history, sender, heartbeat.seen)
         if self.liveness.on_heartbeat(sender, heartbeat, out.now) is PeerChange.RESTARTED:
@@ -445,8 +447,7 @@ class Node:
         return due
 
     def _send_heartbeats(self, out: StepOutput) -> None:
-        metadata = self.groups.host(METADATA_GROUP)
-        self.liveness.has_recovered = metadata is not None and not metadata.group_metadata.voter_status
+        self.liveness.has_recovered = self.liveness.has_recovered or self.lifecycle.have_all_recovered()
         self.member_tracker.send_heartbeats(out)
         self.open_requests.expire(out)
         self.forwards.expire(out)

@@ -352,6 +352,12 @@ class ReplicaLifecycle:
             and self._replicas.ring.place_of(group) is None
         )
 
+    def have_all_recovered(self) -> bool:
+        """Return whether this disk has every replica that the current metadata assigns to it, and none recovers."""
+        if self._replicas.host(METADATA_GROUP) is None or not self._is_metadata_current():
+            return False
+        return not any(host.group_metadata.voter_status for host in self._replicas.all())
+
     def _close(self, out: StepOutput, host: Host, error: KvError) -> None:
         """Close a replica, and answer its open requests with this error."""
         self._replicas.remove(out, host, error)

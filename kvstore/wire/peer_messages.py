@@ -12,7 +12,7 @@ import msgspec
 
 from kvstore.core.errors import MalformedFrame
 from kvstore.core.format_levels import FIRST_LEVEL
-from kvstore.core.ids import Incarnation, Index, Millis, Term
+from kvstore.core.ids import Incarnation, Index, Millis, Term, TimelineId
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node.effects import DiskSeen, Forward, ForwardReply, NodeHeartbeat, PeerMessage
 from kvstore.node.requests import (
@@ -250,7 +250,7 @@ def _put_node_heartbeat(addressed: pb.Addressed, message: NodeHeartbeat) -> None
     to.formed, to.recorded, to.position = message.formed, message.recorded, message.position
     to.starts.extend(chain.from_iterable(message.starts))
     to.extra, to.newest_level, to.holds_level = message.extra, message.newest_level, message.holds_level
-    to.members_epoch, to.has_recovered = message.members_epoch, message.has_recovered
+    to.members_epoch, to.has_recovered, to.timeline = message.members_epoch, message.has_recovered, message.timeline
     if message.member_list is not None:
         to.member_list = msgspec.msgpack.encode(message.member_list)
     if message.seen is not None:
@@ -275,6 +275,7 @@ def _node_heartbeat_of(it: pb.NodeHeartbeat) -> NodeHeartbeat:
         it.members_epoch,
         _member_list_of(it.member_list) if it.member_list else None,
         it.has_recovered,
+        TimelineId(it.timeline),
     )
 
 

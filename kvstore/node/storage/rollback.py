@@ -12,9 +12,9 @@ and votes that it had given, and does not show it. Only peers can detect it. The
   again. All its replicas then keep what they have but start as RECOVERING, as after the loss of a disk: they do not
   vote, acknowledge or count until they have caught up (`replication/raft/recovery.py`,
   `replication/leaderless/range_reads.py`, `replication/multileader/state_transfer.py`).
-* A disk is also behind if the node has recovered on another one since, as when it started once without its volume. The
-  peers then record the position REPLACED for all its earlier disks. An empty disk that could not recover has
-  acknowledged nothing, and replaces none.
+* A disk is also behind if all replicas of the node have recovered on another one since, as when it started once
+  without its volume. The peers then record the position REPLACED for all its earlier disks. If a replica could not
+  recover, the earlier disk may be needed for its majority, and is not replaced.
 
 Why this is correct: a position is sent only when it is on disk, and positions are written in order. So a disk that was
 not rolled back has every position that was ever sent, written by the boot that sent it, and its node is never taken for
@@ -32,7 +32,7 @@ The rule is log matching as in Raft (term and index), for a whole disk. Related 
 `recover_if_older` prepares the replicas on such a disk, before a node opens it. All of them have to recover, as after
 the loss of a disk, but nothing is deleted that may be the last copy:
 
-* Replicas in leader mode keep their log and state, and continue from there.
+* Replicas in leader mode keep their log and state, and continue from there. So does the only replica of a partition.
 * Others begin empty. Their old records may have values whose tombstones are removed everywhere; merged with the records
   of other replicas, such values would reappear. These records are put aside, as a group whose number has the top bit,
   until the replica has recovered. A multileader replica then applies the writes of that log that no other leader has.
@@ -59,6 +59,8 @@ Limits:
 * A machine that is resumed from a snapshot while the process runs keeps its boot number. Peers see its position go back
   and ignore it. But if it writes more than was lost before its next heartbeat arrives, it looks as if nothing had
   happened.
+* An earlier disk is not detected if only some replicas recovered on the later one, although those have acknowledged
+  writes; nor by peers that have lost their own disks since they last saw it.
 * More than `STARTS_KEPT` starts after the copy, older positions can no longer be compared.
 
 The positions of the peers are in one row:
@@ -164,7 +166,7 @@ def _can_continue(reader: Reader, group: GroupId, ring: Ring | None) -> bool:
     where = ring.place_of(group) if ring is not None else None
     if group == METADATA_GROUP or where is None:
         return group == METADATA_GROUP or reader.get(hard_state_key(group)) is not None
-    return where.keyspace.settings.mode == "leader"
+    return where.keyspace.settings.mode == "leader" or len(where.partition.replicas) == 1
 
 
 def _move_log(reader: Reader, batch: DiskBatch, group: GroupId, to: GroupId) -> None:

@@ -2,9 +2,13 @@
 
 from copy import deepcopy
 
+import pytest
+
 from kvstore.core.ids import NodeId
 from kvstore.node.requests import Found, ReadRequest, Written
 from kvstore.node.storage.rollback import accept
+from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk
+from kvstore.testing import SimCluster
 from tests.node.three_nodes import SteppedCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
@@ -35,3 +39,22 @@ def test_a_majority_of_older_disks_waits_until_they_are_accepted() -> None:
     assert not any(cluster.nodes[name].groups.get(group).group_metadata.voter_status for name in cluster.names)  # type: ignore[union-attr]
     answer = cluster.answer(cluster.leader_of(b"k"), ReadRequest(group, [b"k"]))
     assert isinstance(answer, Found) and b"old" in answer.versions
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_the_only_replica_of_a_partition_keeps_what_the_older_disk_has(mode: str) -> None:
+    with SimCluster(nodes=3, seed=1, mode=mode, partitions=1, replicas=1) as cluster:
+        db = cluster.client()
+        (node,) = db.partitions()[0].replicas
+        db.put("before", b"1")
+        cluster.sleep(6)  # the rows have the keyspace
+        cluster.inject(CopyDisk(node))
+        db.put("after", b"1")
+        cluster.sleep(1)
+        incarnation = cluster._cluster.machines[node].incarnation
+        cluster.inject(RestoreDisk(node))
+        cluster.inject(Restart((node,)))
+        cluster.sleep(5)
+        assert cluster._cluster.machines[node].incarnation != incarnation
+        db.put("last", b"1")
+        assert db.get_many(["before", "after", "last"]) == {"before": b"1", "last": b"1"}

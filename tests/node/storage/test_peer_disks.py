@@ -34,6 +34,11 @@ def seen(position: int, incarnation: int = 7) -> DiskSeen:
     return DiskSeen(Incarnation(incarnation), 1 << 62, position)
 
 
+def has_value(cluster: SteppedCluster, value: bytes) -> bool:
+    answer = cluster.answer(cluster.leader_of(b"k"), ReadRequest(cluster.group_of(b"k"), [b"k"]))
+    return isinstance(answer, Found) and value in answer.versions
+
+
 def test_changed_states_are_stored_once_per_interval_and_loaded_again() -> None:
     engine, known = MemoryEngine(), peers(N2, N3)
     disks = PeerDisks(engine, known)
@@ -94,8 +99,7 @@ def test_one_write_after_the_copy_is_enough_if_all_nodes_stop_in_order() -> None
         was_recovering |= recovers_from_older_disk(cluster.nodes[N2])
     assert set(cluster.behind) == {N2} and was_recovering
     assert not any(recovers_from_older_disk(node) for node in cluster.nodes.values())
-    answer = cluster.answer(cluster.leader_of(b"k"), ReadRequest(cluster.group_of(b"k"), [b"k"]))  # type: ignore[arg-type]
-    assert isinstance(answer, Found) and b"new" in answer.versions
+    assert has_value(cluster, b"new")
 
 
 @pytest.mark.parametrize("seed", range(6))
@@ -170,21 +174,41 @@ def test_a_disk_that_returns_after_an_empty_one_has_acknowledged_writes_is_older
     assert not any(recovers_from_older_disk(node) for node in cluster.nodes.values())
     cluster.crash(N1)
     cluster.run(3_000)
-    answer = cluster.answer(cluster.leader_of(b"k"), ReadRequest(cluster.group_of(b"k"), [b"k"]))  # type: ignore[arg-type]
-    assert isinstance(answer, Found) and b"new" in answer.versions
+    assert has_value(cluster, b"new")
 
 
-def test_disks_return_unchanged_if_the_empty_ones_could_not_recover() -> None:
-    cluster = SteppedCluster()
+@pytest.mark.parametrize("nodes", [3, 5])
+def test_disks_return_unchanged_if_a_replica_could_not_recover_without_them(nodes: int) -> None:
+    """Of five nodes, the other three are a majority of the metadata group."""
+    cluster = SteppedCluster(nodes)
     cluster.run(3_000)
     assert isinstance(cluster.answer(cluster.leader_of(b"k"), cluster.put(b"k", b"old")), Written)
-    mounts = [unmount(cluster, name) for name in (N2, N3)]
-    for name in (N2, N3):
+    names = cluster.nodes[N1].ring.partition_of("default", b"k").replicas[:2]
+    mounts = [unmount(cluster, name) for name in names]
+    for name in names:
         cluster.start(name)
     cluster.run(5_000)
     for mount in mounts:
         mount()
     cluster.run(5_000)
-    assert not cluster.behind
-    answer = cluster.answer(cluster.leader_of(b"k"), ReadRequest(cluster.group_of(b"k"), [b"k"]))  # type: ignore[arg-type]
-    assert isinstance(answer, Found) and b"old" in answer.versions
+    assert not cluster.behind and has_value(cluster, b"old")
+
+
+def test_a_cluster_that_was_founded_without_the_volumes_does_not_mix_with_the_first_one() -> None:
+    cluster = SteppedCluster()
+    cluster.run(3_000)
+    assert isinstance(cluster.answer(cluster.leader_of(b"k"), cluster.put(b"k", b"old")), Written)
+    cluster.run(6_000)  # the rows have the timeline
+    mounts = [unmount(cluster, name) for name in cluster.names]
+    for name in cluster.names:
+        cluster.start(name)
+    cluster.run(3_000)
+    mounts[0]()
+    cluster.run(3_000)
+    for one, other in ((N1, N2), (N3, N1)):
+        assert "belongs to another cluster with the id 'test'" in cluster.nodes[one].refused_peers[other]
+    for mount in mounts[1:]:
+        mount()
+        cluster.run(3_000)
+    assert not cluster.behind and not cluster.failures and has_value(cluster, b"old")
+    assert not any(node.refused_peers for node in cluster.nodes.values())
