@@ -7,6 +7,7 @@ from kvstore.core.ids import Index, Millis
 from kvstore.node import liveness, node
 from kvstore.node.liveness import Identity, Liveness
 from kvstore.node.member_tracker import MemberTracker
+from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.replication.raft import election, lease, recovery, snapshot
 from kvstore.replication.raft.effects import Effects, VoterStatus
@@ -71,6 +72,11 @@ RULES = (
         "second-founding-is-refused",
         "Nodes ignore a cluster that was founded with the same id on empty disks.",
         replace_with(MemberTracker, "refuses", return_false),
+    ),
+    Rule(
+        "timeline-is-flushed-at-once",
+        "A node writes a new timeline to its rows at once, so that it knows its cluster after a restart.",
+        replace_with(MetadataGroup, "has_unstored_timeline", False),
     ),
     Rule(
         "quorum-of-one-awaits-heartbeats",

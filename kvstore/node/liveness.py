@@ -17,7 +17,7 @@ incarnation of a peer only when that peer reports that it is founded with it: th
 wiped. Once the members have changed, the member list decides instead (`member_tracker.py`).
 
 If all nodes start with empty disks, they found a second cluster with the same id. Its timeline has another origin, so
-its nodes and those with the first disks ignore each other. A disk has the timeline from the first flush on.
+its nodes and those with the first disks ignore each other.
 
 *Disks that were rolled back* (`storage/rollback.py`). A heartbeat also has the position of its sender's disk, and the
 last position of the receiver's disk that the sender knows. A node ignores a peer whose disk is behind the last known

@@ -201,7 +201,7 @@ class Node:
         groups.gathering.finish(out, groups.touched, disk_is_busy=bool(self._pending_writes.batches))
         if METADATA_GROUP in groups.touched:
             self.lifecycle.finish(out)
-            if groups.metadata_group.has_unstored_access:
+            if groups.metadata_group.has_unstored_access or groups.metadata_group.has_unstored_timeline:
                 self.flush_scheduler.flush_now(groups.metadata_group)
         if self.feeds.polls:
             self.feeds.finish(out, groups)

@@ -354,7 +354,7 @@ class ReplicaLifecycle:
 
     def have_all_recovered(self) -> bool:
         """Return whether this disk has every replica that the current metadata assigns to it, and none recovers."""
-        if self._replicas.host(METADATA_GROUP) is None or not self._is_metadata_current():
+        if self._replicas.ring is None or not self._is_metadata_current():
             return False
         return not any(host.group_metadata.voter_status for host in self._replicas.all())
 

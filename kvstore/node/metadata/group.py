@@ -267,6 +267,11 @@ class MetadataGroup(RaftGroup):
         """Whether the rows have older users and roles. Their flush is due at once: the command waits for it."""
         return self._state is not None and self._state.on_disk.access is not self._state.now.access
 
+    @property
+    def has_unstored_timeline(self) -> bool:
+        """Whether the rows have another timeline. Their flush is due at once: it tells two foundings apart."""
+        return self._state is not None and self._state.on_disk.timeline != self._state.now.timeline
+
     def read_epoch(self, out: StepOutput, handle: int) -> None:
         """Answer with the latest epoch. This is a linearizable read: a leader that was replaced does not answer."""
         self.step_replica(out, ReadRequested(handle))

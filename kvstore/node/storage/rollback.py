@@ -61,6 +61,7 @@ Limits:
   happened.
 * An earlier disk is not detected if only some replicas recovered on the later one, although those have acknowledged
   writes; nor by peers that have lost their own disks since they last saw it.
+* A leaderless replica that has become the only one since the copy was made recovers as an empty one.
 * More than `STARTS_KEPT` starts after the copy, older positions can no longer be compared.
 
 The positions of the peers are in one row:

@@ -198,11 +198,12 @@ def test_a_cluster_that_was_founded_without_the_volumes_does_not_mix_with_the_fi
     cluster = SteppedCluster()
     cluster.run(3_000)
     assert isinstance(cluster.answer(cluster.leader_of(b"k"), cluster.put(b"k", b"old")), Written)
-    cluster.run(6_000)  # the rows have the timeline
     mounts = [unmount(cluster, name) for name in cluster.names]
     for name in cluster.names:
         cluster.start(name)
     cluster.run(3_000)
+    cluster.crash(N3)  # sooner than a regular flush
+    cluster.start(N3)
     mounts[0]()
     cluster.run(3_000)
     for one, other in ((N1, N2), (N3, N1)):
