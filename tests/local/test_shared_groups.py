@@ -12,7 +12,7 @@ from urllib.request import urlopen
 import pytest
 
 from kvstore.client.sync.client import Client
-from kvstore.core.errors import InvalidRequest, Unavailable
+from kvstore.core.errors import DeadlineExceeded, InvalidRequest, Unavailable
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
@@ -84,8 +84,13 @@ def test_a_keyspace_is_spread_and_gathered_while_a_client_counts(cluster: Proces
         down = first.replicas[-1]
         cluster.kill(down)
         assert wait_until(lambda: not any(report["healthy"] for report in db.status().nodes), TIMEOUT_S)
-        with pytest.raises(Unavailable, match=f"{down} is down"):
-            db.hand_over(first.group, first.replicas[1], timeout=3)
+
+        def is_refused() -> bool:
+            with pytest.raises((Unavailable, DeadlineExceeded)) as caught:  # the deadline may end its last attempt
+                db.hand_over(first.group, first.replicas[1], timeout=3)
+            return f"{down} is down" in str(caught.value)
+
+        assert wait_until(is_refused, TIMEOUT_S)
 
 
 NODE_WITH_IDLE_CORES = """
