@@ -61,7 +61,7 @@ RULES = (
     Rule(
         "replaced-disk-is-noticed",
         "A disk is an older copy once its node has recovered on another one.",
-        replace_with(liveness, "_mark_replaced_disks", do_nothing),
+        replace_with(Liveness, "_mark_replaced_disks", do_nothing),
     ),
     Rule(
         "only-whole-disks-replace",

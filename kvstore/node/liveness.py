@@ -36,7 +36,6 @@ the first small delay must not raise an alarm.
 from collections import deque
 from dataclasses import dataclass, field
 from enum import Enum
-from itertools import takewhile
 from math import erfc, log, log10, pi, sqrt
 from typing import Final
 
@@ -153,7 +152,9 @@ class Peer:
     clock_ahead_ms: int = 0
     """Milliseconds by which its wall clock is ahead of this node's, at its last heartbeat (network delay included)."""
     disks: dict[int, DiskSeen] = field(default_factory=dict)
-    """The last known state of its disks, by incarnation, in the order in which they were first seen."""
+    """The last known state of its disk, by incarnation."""
+    first_seen_at: dict[int, int] = field(default_factory=dict)
+    """For disks that were first seen since the start: the position of this node's own disk at that time."""
     is_behind: bool = False
     """Whether its last heartbeat came from a disk that is older than the last known state."""
     has_checked_disk: bool = False
@@ -325,10 +326,25 @@ class Liveness:
         peer.members_epoch = heartbeat.members_epoch
         self._heartbeats[sender] = heartbeat
         peer.has_checked_disk |= heartbeat.seen is None or heartbeat.seen.incarnation == self.identity.incarnation
+        if self.history is not None and heartbeat.incarnation not in peer.disks:
+            peer.first_seen_at[heartbeat.incarnation] = self.history.persisted
         _check_disk(peer, heartbeat)
-        if heartbeat.has_recovered and not peer.is_behind:
-            _mark_replaced_disks(peer)
+        if len(peer.disks) > 1 and heartbeat.has_recovered and not peer.is_behind:
+            self._mark_replaced_disks(peer, heartbeat.seen)
         return PeerChange.RESTARTED if restarted else None
+
+    def _mark_replaced_disks(self, peer: Peer, echo: DiskSeen | None) -> None:
+        """Record that the peer's other disks lack what its present one acknowledges, however far they were written.
+
+        The heartbeat may be a late one of an earlier disk. So it counts against another disk only if it returns a
+        position that this node has reached after it first saw that disk.
+        """
+        if echo is None or self.history is None or echo.incarnation != self.identity.incarnation:
+            return
+        for incarnation, seen in peer.disks.items():
+            is_earlier = peer.first_seen_at.get(incarnation, self.history.opened_at) < echo.position
+            if incarnation != peer.incarnation and is_earlier and seen.position != REPLACED:
+                peer.disks[incarnation] = DiskSeen(seen.incarnation, seen.boot, REPLACED)
 
     def founding(self) -> ClusterFormation | None:
         """Return the new content of the manifest, if the last heartbeats changed it. The rules are at the top."""
@@ -444,11 +460,3 @@ def _check_disk(peer: Peer, heartbeat: NodeHeartbeat) -> None:
     writer = writer_of(heartbeat.starts, heartbeat.position)
     if writer is not None and not peer.is_behind:
         peer.disks[heartbeat.incarnation] = DiskSeen(heartbeat.incarnation, writer, heartbeat.position)
-
-
-def _mark_replaced_disks(peer: Peer) -> None:
-    """Record that the peer's earlier disks lack what its present one acknowledges, however far they were written."""
-    if len(peer.disks) > 1 and peer.incarnation in peer.disks:
-        for incarnation in takewhile(lambda each: each != peer.incarnation, list(peer.disks)):
-            if (seen := peer.disks[incarnation]).position != REPLACED:
-                peer.disks[incarnation] = DiskSeen(seen.incarnation, seen.boot, REPLACED)

@@ -4,11 +4,12 @@ from collections.abc import Callable
 from copy import deepcopy
 
 import pytest
+from msgspec.structs import replace
 
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
-from kvstore.node.effects import DiskSeen, Stopping
+from kvstore.node.effects import REPLACED, DiskSeen, NodeHeartbeat, Stopping
 from kvstore.node.liveness import Identity, Liveness, Peer, PhiAccrualDetector
 from kvstore.node.requests import Answer, Found, ReadRequest, WriteRequest, Written
 from kvstore.node.status import recovers_from_older_disk
@@ -67,6 +68,22 @@ def test_the_first_heartbeat_after_a_start_names_the_stored_state() -> None:
     liveness.history = DiskHistory(MemoryEngine(), Incarnation(6), 1)
     liveness.peers[N2].disks = {7: seen(5), 8: seen(9, 8)}
     assert liveness.heartbeat_for(N2, Instant(Millis(0), Millis(0))).seen == seen(5)
+
+
+def test_a_late_heartbeat_of_an_earlier_disk_does_not_replace_the_present_one() -> None:
+    liveness = Liveness(Identity(N1, Incarnation(6), 1, {N1: 6, N2: 7}), (N2,), 100, 900)
+    history = liveness.history = DiskHistory(MemoryEngine(), Incarnation(6), 1)
+
+    def receive(incarnation: int, echo: int, now: int) -> dict[int, int]:
+        heartbeat = NodeHeartbeat(incarnation, incarnation, 0, True, 6, 5, [(incarnation, 1)], DiskSeen(6, 1, echo))
+        liveness.on_heartbeat(N2, replace(heartbeat, has_recovered=True), Instant(Millis(now), Millis(0)))
+        return {each: state.position for each, state in liveness.peers[N2].disks.items()}
+
+    history.on_persisted(3)
+    receive(8, 3, 0)
+    assert receive(7, 3, 10) == {8: 5, 7: 5}
+    history.on_persisted(4)
+    assert receive(8, 4, 1_000) == {8: 5, 7: REPLACED}
 
 
 def test_a_damaged_row_is_reported() -> None:
