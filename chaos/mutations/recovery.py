@@ -76,7 +76,7 @@ RULES = (
     Rule(
         "timeline-is-flushed-at-once",
         "A node writes a new timeline to its rows at once, so that it knows its cluster after a restart.",
-        replace_with(MetadataGroup, "has_unstored_timeline", False),
+        replace_with(MetadataGroup, "has_unstored_founding", False),
     ),
     Rule(
         "quorum-of-one-awaits-heartbeats",

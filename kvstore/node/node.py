@@ -201,7 +201,7 @@ class Node:
         groups.gathering.finish(out, groups.touched, disk_is_busy=bool(self._pending_writes.batches))
         if METADATA_GROUP in groups.touched:
             self.lifecycle.finish(out)
-            if groups.metadata_group.has_unstored_access or groups.metadata_group.has_unstored_timeline:
+            if groups.metadata_group.has_unstored_access or groups.metadata_group.has_unstored_founding:
                 self.flush_scheduler.flush_now(groups.metadata_group)
         if self.feeds.polls:
             self.feeds.finish(out, groups)
@@ -564,10 +564,13 @@ class Node:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the node can serve: it has the ring, does not stop, and each of its Raft groups has a leader."""
+        """Whether the node can serve: it has the present ring, does not stop, and its Raft groups have leaders."""
         ring = self.ring
         if ring is None or self.groups.metadata.next_keyspace == 1 or self.open_requests.stopping:
             return False
+        metadata = self.groups.metadata_group
+        if metadata.state is not None and metadata.state.applied.term != metadata.raft.term:
+            return False  # the ring is that of the rows, and the log may have a newer one
         return self.me in ring.nodes and all(
             host.raft.leader is not None and not (isinstance(host, SharedGroup) and host.waits_for_first_partition)
             for host in self.groups.settled_raft_groups()

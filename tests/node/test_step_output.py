@@ -60,7 +60,7 @@ class Journaled(SteppedCluster):
         if effects.batch is not None:
             effects.batch = self._route(name, effects.batch)
         if effects.rows is not None:
-            self._check_restart(name, DiskBatch())
+            self._check_restart(name, effects.batch or DiskBatch())
         super()._execute_effects(name, effects)
 
     def _route(self, name: NodeId, batch: DiskBatch) -> DiskBatch:

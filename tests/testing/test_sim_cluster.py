@@ -130,6 +130,7 @@ def test_a_slow_node_is_slow_until_it_is_healed() -> None:
         with pytest.raises(DeadlineExceeded), kvstore.timeout(0.1):
             db.get("a", read="all")
         cluster.heal()
+        cluster.sleep(0.3)  # new frames queue behind those that are still delayed
         assert reading() < 0.1
 
 

@@ -268,9 +268,15 @@ class MetadataGroup(RaftGroup):
         return self._state is not None and self._state.on_disk.access is not self._state.now.access
 
     @property
-    def has_unstored_timeline(self) -> bool:
-        """Whether the rows have another timeline. Their flush is due at once: it tells two foundings apart."""
-        return self._state is not None and self._state.on_disk.timeline != self._state.now.timeline
+    def has_unstored_founding(self) -> bool:
+        """Whether the rows lack the timeline, the level or the first keyspace. Their flush is due at once.
+
+        The timeline tells two foundings apart. Without the other two, a restarted node would refuse valid requests.
+        """
+        if self._state is None:
+            return False
+        old, new = self._state.on_disk, self._state.now
+        return old.timeline != new.timeline or old.level != new.level or old.next_keyspace == 1 < new.next_keyspace
 
     def read_epoch(self, out: StepOutput, handle: int) -> None:
         """Answer with the latest epoch. This is a linearizable read: a leader that was replaced does not answer."""
@@ -405,6 +411,8 @@ class MetadataGroup(RaftGroup):
         for entry in entries:
             if self._state is None or entry.index <= self._state.applied.index:
                 continue
+            if entry.term != self._state.applied.term:
+                out.effects.ring_changed = True  # the node may be ready now
             error = self._state.apply(entry)
             self._latest = self._state.now
             if self.dirty_since is None:

@@ -38,7 +38,7 @@ def test_the_exit_code_is_that_of_the_command_and_the_lock_is_free_afterwards(
 
 def test_the_command_is_not_run_without_the_lock(line: CommandLine, db: kvstore.Client) -> None:
     with db.lock("jobs"):
-        run = line("lock", "jobs", "--timeout", "50ms", *PYTHON, "print('never')")
+        run = line("lock", "jobs", "--timeout", "2s", *PYTHON, "print('never')")
     assert run.code == 4 and "error: jobs is held by" in run.err and "--timeout 1m" in run.err
 
 
