@@ -11,9 +11,10 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
 from kvstore.node.effects import REPLACED, DiskSeen, NodeHeartbeat, Stopping
 from kvstore.node.liveness import Identity, Liveness, Peer, PhiAccrualDetector
-from kvstore.node.requests import Answer, Found, ReadRequest, WriteRequest, Written
+from kvstore.node.requests import AdminResult, Answer, CreateKeyspaceRequest, Found, ReadRequest, WriteRequest, Written
 from kvstore.node.status import recovers_from_older_disk
 from kvstore.node.storage.rollback import SAVE_INTERVAL_MS, PeerDisks
+from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.faults import CopyDisk, Crash, Restart, RestoreDisk, Stop
 from kvstore.sim.scheduler import SECOND
@@ -230,3 +231,32 @@ def test_a_cluster_that_was_founded_without_the_volumes_does_not_mix_with_the_fi
         cluster.run(3_000)
     assert not cluster.behind and not cluster.failures and has_value(cluster, b"old")
     assert not any(node.refused_peers for node in cluster.nodes.values())
+
+
+def test_a_node_knows_its_cluster_after_a_restart_soon_after_the_founding() -> None:
+    cluster = SteppedCluster()
+    cluster.run(3_000)
+    before = cluster.nodes[N1].groups.metadata
+    for name in cluster.names:
+        cluster.crash(name)
+    cluster.start(N1)
+    after = cluster.nodes[N1].groups.metadata
+    assert (after.timeline, after.level, after.next_keyspace) == (before.timeline, 2, 2)
+
+
+def test_a_node_is_not_ready_with_the_ring_of_its_rows_after_a_restart_of_all() -> None:
+    cluster = SteppedCluster()
+    cluster.run(3_000)
+    assert cluster.answer(N1, CreateKeyspaceRequest(Settings("late", partitions=1))) == AdminResult()
+    for name in cluster.names:
+        cluster.crash(name)
+        cluster.start(name)
+    while not all(node.is_ready for node in cluster.nodes.values()):
+        if cluster.inbox:
+            name, event = cluster.inbox.popleft()
+            cluster.step(name, [event])
+        else:
+            cluster.now += 10
+            for name in cluster.names:
+                cluster.step(name, [])
+        assert all(node.groups.metadata.next_keyspace == 3 for node in cluster.nodes.values() if node.is_ready)
