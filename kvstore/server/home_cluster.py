@@ -96,6 +96,8 @@ class HomeClusterClient:
         """Start connecting for keyspaces that have a home cluster, and stop for those that were removed. The others
         check their tables.
         """
+        if not self._tasks and not self._runtime.node.is_ready:
+            return  # the rows may have an earlier session than the log
         ring = self._runtime.node.ring
         joined = (
             {each.name for each in ring.keyspaces.with_own_replicas if each.home is not None}
