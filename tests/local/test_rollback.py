@@ -55,6 +55,12 @@ def is_whole(cluster: ProcessCluster, node: NodeId, before: str) -> bool:
     return status.get("incarnation", before) != before and all(group["standing"] == "voter" for group in groups)
 
 
+def has_voters_of_all_groups(cluster: ProcessCluster, node: NodeId) -> bool:
+    """An empty node reports only the groups that it knows so far."""
+    own, all_groups = ((status_of(cluster.node(each).http, 5.0) or {}).get("groups") or [] for each in (node, N1))
+    return len(own) == len(all_groups) > 1 and all(group["standing"] == "voter" for group in own)
+
+
 def incarnation(cluster: ProcessCluster, node: NodeId) -> str:
     status = status_of(cluster.node(node).http, TIMEOUT_S)
     assert status is not None
@@ -116,6 +122,7 @@ def test_a_volume_that_is_mounted_again_after_the_node_has_recovered_without_it(
         volume = data.rename(data.with_name("volume"))
         cluster.start(N2)
         assert wait_until(lambda: is_whole(cluster, N2, first), TIMEOUT_S)
+        assert wait_until(lambda: has_voters_of_all_groups(cluster, N2), TIMEOUT_S)
         cluster.stop(N3)
         write_past_a_heartbeat(client, "without the volume")
         cluster.stop(N2)
