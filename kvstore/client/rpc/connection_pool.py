@@ -6,8 +6,9 @@
 
 import logging
 from asyncio import Future, Task, TimerHandle, sleep, timeout
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from google.protobuf.message import Message
@@ -114,14 +115,17 @@ class ConnectionPool:
             candidates.sort(key=lambda one: one is None or one.state is not ConnectionState.OPEN)
         return self._first_usable(candidates)
 
-    def find_any(self, first: str = "", avoid: str = "", not_ready: Sequence[str] = ()) -> NodeConnection | None:
+    def find_any(
+        self, first: str = "", avoid: str = "", refusals: Mapping[str, float] | None = None
+    ) -> NodeConnection | None:
         """Return a connection for questions about the cluster: to the node `first` if possible, else an open one,
-        else any. Nodes that were `not_ready` come last.
+        else any. Nodes with more `refusals` come later.
         """
         ring = [connection for node in self._cluster_map.nodes if (connection := self._connection_to(node)) is not None]
         known = list(dict.fromkeys([*self._by_address.values(), *ring]))
         known.sort(key=lambda one: (one.state is not ConnectionState.OPEN, bool(avoid) and one.node == avoid))
-        known.sort(key=lambda one: not_ready.count(one.node))
+        if refusals:
+            known.sort(key=lambda one: refusals.get(one.node, 0))
         return self._first_usable([self._connection_to(first) if first else None, *known])
 
     def _first_usable(self, candidates: Sequence[NodeConnection | None]) -> NodeConnection | None:
@@ -332,7 +336,7 @@ async def call_admin(runtime: "ClientRuntime", request: Message, deadline: float
 
 async def call_node(runtime: "ClientRuntime", node: str, request: Message, deadline: float) -> Any:
     """Make one attempt of a call of admin.proto: at this node if it is reachable, else at any other."""
-    transport, _ = await _open_transport(runtime, node, "", (), deadline)
+    transport, _ = await _open_transport(runtime, node, "", {}, deadline)
     return await transport.call_admin(request, deadline - runtime.clock())
 
 
@@ -351,15 +355,15 @@ async def _request_any_node(
     """
     await runtime.ready(deadline)
     leader, avoid, attempts = "", "", 0
-    not_ready: list[str] = []
+    refusals: dict[str, float] = {}
     while True:
         node = ""
         try:
-            transport, node = await _open_transport(runtime, leader, avoid, not_ready, deadline)
+            transport, node = await _open_transport(runtime, leader, avoid, refusals, deadline)
             return await request(transport, deadline - runtime.clock())
         except KvError as error:
-            if error.facts.get("lacks_call") and node not in not_ready:
-                not_ready.append(node)
+            if error.facts.get("lacks_call") and refusals.get(node) != inf:
+                refusals[node], leader = inf, ""
                 continue
             if not (repeatable or error.definite):
                 raise
@@ -373,16 +377,16 @@ async def _request_any_node(
             leader = (error.leader or "") if isinstance(error, NotLeader) else ""
             avoid = node
             if isinstance(error, NotReady):
-                not_ready.append(node)
+                refusals[node] = refusals.get(node, 0) + 1
             await sleep(decision.wait_s)
 
 
 async def _open_transport(
-    runtime: "ClientRuntime", first: str, avoid: str, not_ready: Sequence[str], deadline: float
+    runtime: "ClientRuntime", first: str, avoid: str, refusals: Mapping[str, float], deadline: float
 ) -> tuple[Transport, str]:
     """Return an open transport and the name of its node. Raises NotConnected."""
     while True:
-        connection = runtime.pool.find_any(first, avoid, not_ready)
+        connection = runtime.pool.find_any(first, avoid, refusals)
         if connection is None:
             raise runtime.pool.unreachable_error()
         if connection.state is ConnectionState.OPEN and connection.transport is not None:
