@@ -1,4 +1,4 @@
-"""Rules by which watches continue at new replicas (`node/feeds/feed_copy.py`, `node/leader/move_sender.py`)."""
+"""Rules by which watches continue at new replicas (`node/feeds/feed_copy.py`, `node/leader/history_sender.py`)."""
 
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -9,7 +9,7 @@ from kvstore.core.change_feed import Source, Sources
 from kvstore.node import change_reports
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
 from kvstore.node.feeds.feed_history import FeedHistory
-from kvstore.node.leader.move_sender import MoveSender
+from kvstore.node.leader.history_sender import HistorySender
 from kvstore.replication.leaderless.catch_up import CatchUp
 
 
@@ -31,7 +31,7 @@ RULES = (
     Rule(
         "snapshot-has-recent-writes",
         "A snapshot has the latest writes of each partition, so that cursors continue on its receiver.",
-        replace_with(MoveSender, "with_history", lambda self, peer, part, state_bytes=0: part),
+        replace_with(HistorySender, "follow", lambda self, peer, part, state_bytes=0: part),
     ),
     _rule(
         "new-replica-copies-the-feed",

@@ -9,7 +9,8 @@
     memtable.py         applied writes in memory, expiry times   transactions.py             transactions in the log
     flush.py            writes them to the engine                transaction_coordinator.py  two-phase commit
     member_changes.py   moves the group to other nodes           move_sender.py              snapshots for new replicas
-    edit_commands.py    checks and executes edits                edit_replies.py             their replies, for retries
+    edit_commands.py    checks and executes edits                history_sender.py           recent writes after them
+    edit_replies.py     their replies, for retries
 
 A group that carries many partitions, and their hand-over to another group:
 

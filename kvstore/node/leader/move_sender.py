@@ -1,11 +1,9 @@
 """What the leader of a group sends to its new replicas (`storage/move_snapshots.py`): when, and how much so far."""
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from kvstore.core.ids import Index, Millis, NodeId
-from kvstore.core.log_entries import LogPosition
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.move_snapshots import GROUP_BYTES_MAX, HISTORY_CURSOR, STATE_PER_HISTORY, HistoryReader
 from kvstore.node.storage.rolling_snapshot import DUE_ROWS_MAX, RollingSnapshot
 from kvstore.node.storage.snapshot_transfer import Part
 from kvstore.placement.replica_change import ReplicaChange
@@ -19,22 +17,14 @@ REPLAYED_BYTES_MAX: Final = 1 << 20
 """A new replica gets a log up to this size from its first entry on. Otherwise it gets a snapshot."""
 
 
-class _History(NamedTuple):
-    mark: LogPosition
-    prefix: bytes
-    """Begins its cursors, so that parts of two readers are never mixed."""
-    reader: HistoryReader
-
-
 class MoveSender:
-    """Reads the snapshots for learners as fast as the throttle allows, and appends the history to all snapshots."""
+    """Reads the snapshots for learners as fast as the throttle allows."""
 
     def __init__(self, group: "PartitionGroup", context: "GroupContext") -> None:
         self._group, self._raft, self._throttle = group, group.raft, context.move_throttle
-        self._store, self._oldest_cursors = context.snapshots, context.oldest_cursors
+        self._store = context.snapshots
         self._next_chunk_at: dict[NodeId, float] = {}
         self.delayed: dict[NodeId, SnapshotChunkRequest] = {}
-        self._histories: dict[NodeId, _History] = {}
         self.chunk_bytes, self._readers = self._throttle.chunk_bytes(self._store.chunk_bytes), 0
         self._restarts: dict[NodeId, str] = {}
         """Why the snapshot for each learner last began again."""
@@ -75,15 +65,14 @@ class MoveSender:
         if now < self._next_chunk_at.get(peer, 0):
             self.delayed[peer] = wanted
             return None
-        if wanted.cursor.startswith(HISTORY_CURSOR):
-            part = self.history_part(wanted)
-        else:
+        part = self._group.history.read(wanted)
+        if part is None:
             rolling, cursor = self._snapshot_for(wanted)
             found = rolling.read(now, cursor, max(wanted.mark_min, self._oldest_mark))
             if found is None:
                 return None
             # The copy would never end if the throttle were slower than the writes of clients.
-            part, free_bytes = self.with_history(peer, found, rolling.copied_bytes), rolling.changed_bytes
+            part, free_bytes = self._group.history.follow(peer, found, rolling.copied_bytes), rolling.changed_bytes
         self._next_chunk_at[peer] = self._throttle.charge(now, len(part.data), free_bytes)
         self._copied_bytes += len(part.data)
         self._copied_upto[peer], self._installed[peer] = part.mark.index, Index(part.mark.index * part.done)
@@ -120,33 +109,6 @@ class MoveSender:
         )
         return rolling, b""
 
-    def history_part(self, wanted: SnapshotChunkRequest) -> Part:
-        """Return the requested part of the history. If it is of an earlier transfer, end the snapshot without any."""
-        assert wanted.mark is not None, "a transfer that has a cursor has a mark"
-        history, (prefix, _, number) = self._histories.get(wanted.peer), wanted.cursor.rpartition(b":")
-        found = history.reader.part(int(number)) if history is not None and history.prefix == prefix else None
-        data, is_last = found or (b"", True)
-        return Part(wanted.mark, wanted.cursor, data, b"%b:%d" % (prefix, int(number) + 1), is_last)
-
-    def with_history(self, peer: NodeId, part: Part, state_bytes: int = STATE_PER_HISTORY * GROUP_BYTES_MAX) -> Part:
-        """Let the history follow the last part of the state; without `state_bytes`, as much as the limits allow."""
-        group, log, history = self._group, self._raft.log, self._histories.get(peer)
-        if not part.done or part.mark.index < log.start.index:
-            return part
-        if history is None or history.mark != part.mark or history.reader.has_begun:
-            reader = HistoryReader(
-                group.group,
-                log.between(log.start.index, part.mark.index),
-                group.log_spans(),
-                group.archive,
-                self.chunk_bytes,
-                state_bytes=state_bytes,
-                cursors=self._oldest_cursors(group.group),
-            )
-            self._readers += 1
-            history = self._histories[peer] = _History(part.mark, b"%b%d" % (HISTORY_CURSOR, self._readers), reader)
-        return part._replace(next_cursor=history.prefix + b":0", done=False)
-
     def obstacles(self) -> list[str]:
         """Describe what delays the snapshots, apart from the throttle."""
         reasons = [f"the snapshot for {peer} began again, because {why}" for peer, why in self._restarts.items()]
@@ -157,7 +119,6 @@ class MoveSender:
 
     def close(self, peer: NodeId) -> None:
         self.delayed.pop(peer, None)
-        self._histories.pop(peer, None)
 
     def copied_bytes(self, change: ReplicaChange) -> int:
         """Return the size of the snapshots and entries that this replica has sent until the learners caught up."""

@@ -9,6 +9,7 @@ The group has the state and decides the order of the work in a step. Its compone
     changes      entries that the metadata requires         `partition_changes.py`
     compaction   where the log is cut                       `log_retention.py`
     moves        snapshots for new replicas                 `move_sender.py`
+    history      recent writes that follow a snapshot       `history_sender.py`
     receiver     snapshots from the leader                  `storage/snapshot_transfer.py`
 """
 
@@ -25,6 +26,7 @@ from kvstore.core.log_entries import (
     LogPosition,
     Seal,
 )
+from kvstore.node.leader.history_sender import HistorySender
 from kvstore.node.leader.joint_commit import JointCommitQueue
 from kvstore.node.leader.log_retention import LogLimits
 from kvstore.node.leader.move_sender import MoveSender
@@ -36,7 +38,7 @@ from kvstore.node.leader.reads import ReadConfirmation
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.move_snapshots import HISTORY_CURSOR, LogSpan, MoveThrottle
+from kvstore.node.storage.move_snapshots import LogSpan, MoveThrottle
 from kvstore.node.storage.snapshot_transfer import Part, SnapshotReceiver, SnapshotStore
 from kvstore.placement.replica_change import Progress, ReplicaChange
 from kvstore.replication.raft.effects import Damaged, Effects, Persisted, Received, SnapshotChunkRequest
@@ -76,7 +78,7 @@ class PartitionGroup(RaftGroup):
         self.lease_reads, self.archive = context.lease_reads, context.archive_of(group)
         self._open_state_of = open_state
         self.receiver = SnapshotReceiver(group, context.snapshots, self.archive)
-        self.moves = MoveSender(self, context)
+        self.moves, self.history = MoveSender(self, context), HistorySender(self, context)
         self.is_single_replica = raft.is_only_voter
         """Whether no other replica could repair this one."""
         self.writing: dict[GroupId, LeaderPartition] = {}
@@ -312,15 +314,16 @@ class PartitionGroup(RaftGroup):
     def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
         if self.moves.is_for_move(wanted):
             return self.moves.read(out.now.monotonic, wanted)
-        if wanted.cursor.startswith(HISTORY_CURSOR):
-            return self.moves.history_part(wanted)
+        if part := self.history.read(wanted):
+            return part
         part = super()._read_part(out, wanted)
         # A group with a single partition may have replicas at format level 1, which cannot read the history.
-        return self.moves.with_history(wanted.peer, part) if part is not None and self.carries_partitions else part
+        return self.history.follow(wanted.peer, part) if part is not None and self.carries_partitions else part
 
     def _close_snapshot(self, peer: NodeId) -> None:
         super()._close_snapshot(peer)
         self.moves.close(peer)
+        self.history.close(peer)
 
     # ── damage, loss of leadership ────────────────────────────────────────────────────────────────────────────────────
 
