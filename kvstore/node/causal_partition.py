@@ -10,7 +10,7 @@ several steps while the disk is busy. Thus many clients cost little more than on
 from typing import Any
 
 from kvstore.core.causality import most_siblings, visible_at
-from kvstore.core.errors import Corruption, KvError, OutcomeUnknown, RequestTooLarge
+from kvstore.core.errors import Corruption, KvError, NotReady, OutcomeUnknown, RequestTooLarge
 from kvstore.core.hybrid_clock import HybridClock, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
@@ -87,6 +87,8 @@ class CausalPartition(EventDrivenReplica):
         clients.
         """
         self.feed_history: FeedHistory | None = None
+        self._is_starting = True
+        """Whether peers may still prove that the disk is an older copy (`storage/rollback.py`)."""
         self._collected_writes: list[tuple[Any, int]] = []
         """Writes that the replica has not got yet (`WriteRequested` of the mode), and their bytes."""
 
@@ -140,6 +142,13 @@ class CausalPartition(EventDrivenReplica):
         """Check that the node has the merge function of the keyspace. Raises MergeFunctionMissing."""
         if self.missing_merge_function:
             raise self._functions.missing(self.missing_merge_function, self._me)
+
+    def _check_not_awaiting(self, peers: list[NodeId]) -> None:
+        """Raise NotReady if the node has started, and needs the first message of these peers before it answers."""
+        if peers:
+            raise NotReady(
+                f"{self._me} has just started and waits for a message of {' '.join(peers)}; nothing was done"
+            )
 
     def _record_for_reader(self, record: bytes, now: Millis) -> bytes:
         """Return encoded versions for a reader: without expired ones, and as one value if there is a merge function."""

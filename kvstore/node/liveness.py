@@ -380,7 +380,7 @@ class Liveness:
         """Return whether a peer is up. False for this node itself."""
         return peer in self.peers and self.peers[peer].up
 
-    def has_sent_heartbeat(self, peer: NodeId) -> bool:
+    def has_checked_disk(self, peer: NodeId) -> bool:
         """Return whether a heartbeat of a peer, with this node's disk state as the peer knows it, arrived since the
         start.
         """
@@ -388,7 +388,7 @@ class Liveness:
 
     def awaits_heartbeat(self, peer: NodeId) -> bool:
         """Return whether the first heartbeat of a peer may still arrive, and prove that this disk is an older copy."""
-        return not (self.has_sent_heartbeat(peer) or self.is_down(peer))
+        return not (self.has_checked_disk(peer) or self.is_down(peer))
 
     def is_down(self, peer: NodeId) -> bool:
         """Return whether a peer is down. False as long as it may still send its first message to this node."""

@@ -116,8 +116,7 @@ class MemberTracker:
 
     def refuses(self, sender: NodeId, heartbeat: NodeHeartbeat) -> bool:
         """Return whether a peer is of another cluster with the same id. Its frames are ignored from then on."""
-        timeline = self._timeline
-        if not (timeline and heartbeat.timeline) or has_same_origin(timeline, heartbeat.timeline):
+        if not heartbeat.timeline or not self._is_foreign(heartbeat.timeline):
             return False
         self._liveness.peers[sender].foreign_incarnation = heartbeat.incarnation
         self._node.refused_peers[sender] = (
@@ -129,7 +128,7 @@ class MemberTracker:
     def on_member_list(self, out: StepOutput, sender: NodeId | None, listed: MemberList) -> None:
         """Handle the list of another node. `sender` is None for the answer to a `JoinRequest`."""
         identity, timeline = self._identity, self._timeline
-        if timeline and not has_same_origin(timeline, listed.timeline):
+        if self._is_foreign(listed.timeline):
             self._on_foreign_list(out, sender)
         elif listed.epoch <= identity.members_epoch:
             return
@@ -146,6 +145,11 @@ class MemberTracker:
     def _timeline(self) -> TimelineId:
         listed = self._identity.member_list
         return self._node.groups.metadata.timeline if listed is None else listed.timeline
+
+    def _is_foreign(self, timeline: TimelineId) -> bool:
+        """Return whether a timeline is of another founding. False as long as this node has none."""
+        own = self._timeline
+        return bool(own) and not has_same_origin(own, timeline)
 
     def _on_foreign_list(self, out: StepOutput, sender: NodeId | None) -> None:
         me, cluster = self._identity.me, self._node.config.cluster.id

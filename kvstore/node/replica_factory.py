@@ -276,7 +276,7 @@ class ReplicaFactory:
             ),
             functions=self.functions,
             disk=self._liveness.identity.place,
-            has_sent_heartbeat=self._liveness.has_sent_heartbeat,
+            has_checked_disk=self._liveness.has_checked_disk,
             is_down=self._liveness.is_down,
         )
 

@@ -248,10 +248,9 @@ class LeaderlessPartition(CausalPartition):
 
         Larger quorums need no check, because peers ignore such a node (`storage/rollback.py`).
         """
-        if quorum == 1 and (awaited := [peer for peer in self.voters if self._awaits_heartbeat(peer)]):
-            raise NotReady(
-                f"{self._me} has just started and waits for a message of {' '.join(awaited)}; nothing was done"
-            )
+        if quorum == 1 and self._is_starting:
+            self._check_not_awaiting([peer for peer in self.voters if self._awaits_heartbeat(peer)])
+            self._is_starting = False
 
     @property
     def has_proposed(self) -> bool:

@@ -21,7 +21,6 @@ from kvstore.core.errors import (
     Corruption,
     InvalidRequest,
     KvError,
-    NotReady,
     OperationExpired,
     OutsidePrefix,
     RequestTooLarge,
@@ -109,14 +108,14 @@ class MultileaderPartition(CausalPartition):
         settings: MultileaderSettings,
         functions: MergeFunctionRegistry,
         disk: str = "",
-        has_sent_heartbeat: Callable[[NodeId], bool] = lambda peer: True,
+        has_checked_disk: Callable[[NodeId], bool] = lambda peer: True,
         is_down: Callable[[NodeId], bool] = lambda peer: False,
     ) -> None:
         """Load the state and the log. Raises Corruption if the end of the log is damaged: it is unknown then what was
         acknowledged.
 
         `disk` is where the disk is now. If it is a copy, this leader may have written more, which the others have not
-        sent back yet. It writes as another actor from now on, so that no number is used twice. `has_sent_heartbeat`:
+        sent back yet. It writes as another actor from now on, so that no number is used twice. `has_checked_disk`:
         whether a node has sent, since the start, the last state of this node's disk that it knows.
         """
         super().__init__(me, where, functions)
@@ -143,8 +142,8 @@ class MultileaderPartition(CausalPartition):
             is_new_actor=group_metadata.disk not in ("", disk),
         )
         self.replica.down.update(filter(is_down, self.replica.links))
-        self._disk, self._has_sent_heartbeat, self._is_down = disk, has_sent_heartbeat, is_down
-        self._is_starting, self._opened_at = True, now
+        self._disk, self._has_checked_disk, self._is_down = disk, has_checked_disk, is_down
+        self._opened_at = now
         self._engine, self._restored_up_to = engine, Index(0)
         self.session_waits = SessionWaits()
         self._persisted_vector = self.replica.vector
@@ -258,12 +257,9 @@ class MultileaderPartition(CausalPartition):
         without_vector = [
             peer
             for peer, link in replica.links.items()
-            if link.offline_relation is None and not (link.ever_sent_vector and self._has_sent_heartbeat(peer))
+            if link.offline_relation is None and not (link.ever_sent_vector and self._has_checked_disk(peer))
         ]
-        if awaited := [peer for peer in replica.up if peer in without_vector]:
-            raise NotReady(
-                f"{self._me} has just started and waits for a message of {' '.join(awaited)}; nothing was done"
-            )
+        self._check_not_awaiting([peer for peer in replica.up if peer in without_vector])
         self._is_starting = False
         if (without_vector or self.replica_set.dead) and replica.counter:
             replica.write_as_another()
