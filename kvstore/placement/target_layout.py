@@ -124,8 +124,8 @@ def present_bundles(ring: Ring, goal: Goal) -> dict[tuple[bool, int], list[Bundl
 def plan_layout(ring: Ring, goal: Goal, domains: FailureDomains) -> list[Bundle]:
     """Return the bundles of the target.
 
-    A pool with more replicas than there are nodes gets a replica on each. It stays as it is while a node is leaving,
-    which would make its replicas fewer.
+    A pool with more replicas than there are nodes gets a replica on each. While a node is leaving, it only gains
+    replicas: the leave would make them fewer.
     """
     is_leaving = any(node.standing is MembershipState.LEAVING for node in ring.nodes.values())
     pools, receivers = present_bundles(ring, goal), goal.receivers(ring)
@@ -141,7 +141,19 @@ def plan_layout(ring: Ring, goal: Goal, domains: FailureDomains) -> list[Bundle]
                 pool.spread_over_domains()
                 pool.balance()
             pool.join_equal_bundles()
+        else:
+            for bundle in bundles:
+                _add_receivers(ring, bundle.row, receivers, count)
     return [bundle for bundles in pools.values() for bundle in bundles]
+
+
+def _add_receivers(ring: Ring, row: list[NodeId], receivers: list[NodeId], count: int) -> None:
+    """Put the receivers that a row lacks in the places of dead nodes, and in free places."""
+    for arriving in [node for node in receivers if node not in row]:
+        if dead := [node for node in row if not ring.nodes[node].is_member]:
+            row[row.index(dead[0])] = arriving
+        elif len(row) < count:
+            row.append(arriving)
 
 
 class _Pool:

@@ -51,11 +51,11 @@ def command_for(metadata: Metadata, action: PlanAction, down: Collection[NodeId]
         case StageChange(change=change):
             _check_change(metadata, change, down)
             others = (each for each in plan.staged if _subject(each) != _subject(change))
-            return SetPlan(plan if change in plan.staged else _with_staged(plan, (*others, change)))
+            return SetPlan(plan if change in plan.staged else plan.with_staged((*others, change)))
         case CommitPlan():
             return _checked_commit(metadata, action, down) if plan.staged else SetPlan(plan)
         case ClearPlan():
-            return SetPlan(_with_staged(plan, ()))
+            return SetPlan(plan.with_staged(()))
         case PauseMoves(paused=paused):
             return SetPlan(replace(plan, is_paused=paused))
         case CancelPlan():
@@ -81,10 +81,6 @@ def goal_of(plan: PlanState) -> Goal:
 
 
 # ── staging ───────────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def _with_staged(plan: PlanState, staged: tuple[StagedChange, ...]) -> PlanState:
-    return replace(plan, staged=staged, version=plan.version + (staged != plan.staged))
 
 
 def _subject(change: StagedChange) -> tuple[str, str]:
@@ -179,7 +175,7 @@ def plan_commit(metadata: Metadata, down: Collection[NodeId]) -> Commit:
     newcomers = tuple(name for name in plan.newcomers if name not in successors)
     balances = any(isinstance(each, SetWeight | Rebalance) for each in valid) or (newcomers and plan.is_balancing)
     after = replace(
-        _with_staged(plan, ()),
+        plan.with_staged(()),
         committed=(*(each for each in plan.committed if _subject(each) not in subjects), *valid),
         activity=Activity.BALANCE if balances else max(plan.activity, Activity.REPAIR),
         resizes=resizes,

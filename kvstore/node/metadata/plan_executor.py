@@ -26,7 +26,7 @@ from kvstore.node.metadata.state import Change, Metadata
 from kvstore.placement.cluster_plan import Replace
 from kvstore.placement.move_plan import ChangeMembers, plan_cluster, voters_for
 from kvstore.placement.nodes import MembershipState, NodeInfo
-from kvstore.placement.plan_review import holders
+from kvstore.placement.plan_review import holders, too_few_nodes
 from kvstore.placement.target_layout import Goal
 
 REPORTS_WAIT_MS: Final = 3_000
@@ -92,6 +92,9 @@ class PlanExecutor:
                 return SetPlan(replace(plan, newcomers=newcomers), (replace(node, standing=MembershipState.UP),))
         departing = _departing(metadata)
         held = holders(metadata.ring()) if departing else set()
+        if leaving := [node.id for node in departing if node.is_member and node.id in held]:
+            for reason in too_few_nodes(metadata.ring(), goal_of(plan))[:1]:
+                self.waits_for.append(f"{', '.join(leaving)} cannot leave: {reason}, or run `cluster cancel`")
         for node in departing:
             if node.id not in held and self._may_go(node, down):
                 self.reports.pop(node.id, None)

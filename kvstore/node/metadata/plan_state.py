@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId
 from kvstore.placement.alteration import altered
-from kvstore.placement.cluster_plan import SetWeight, StagedChange
+from kvstore.placement.cluster_plan import SetReplicas, SetWeight, StagedChange
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.replica_change import change_of
 
@@ -50,6 +50,14 @@ class PlanState(msgspec.Struct, frozen=True, omit_defaults=True):
     """Nodes that have joined, and are still to get their share."""
     is_paused: bool = False
     is_balancing: bool = True
+
+    def with_staged(self, staged: tuple[StagedChange, ...]) -> "PlanState":
+        return self if staged == self.staged else replace(self, staged=staged, version=self.version + 1)
+
+    def without_keyspace(self, name: str) -> "PlanState":
+        """Return the state without the staged change of a dropped keyspace, which a new one could inherit."""
+        others = (each for each in self.staged if not (isinstance(each, SetReplicas) and each.keyspace == name))
+        return self.with_staged(tuple(others))
 
 
 class SetPlan(msgspec.Struct, frozen=True, tag="plan"):

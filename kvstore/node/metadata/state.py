@@ -472,6 +472,7 @@ def _without_keyspace(state: Metadata, change: DropKeyspace) -> Metadata:
         hand_over=hand_over,
         changes=tuple(each for each in state.changes if each.group not in numbers),
         lineages={group: each for group, each in state.lineages.items() if group not in numbers},
+        plan=state.plan.without_keyspace(keyspace.name),
     )
 
 

@@ -4,10 +4,12 @@ from collections import Counter
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest, UnknownKeyspace
 from kvstore.node.cluster_requests import NodeReport
 from kvstore.node.metadata import plan_executor, state
+from kvstore.node.metadata.plan_state import SetPlan
 from kvstore.placement.cluster_plan import (
     CancelPlan,
     ClearPlan,
@@ -24,7 +26,7 @@ from kvstore.placement.cluster_plan import (
 )
 from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.move_plan import voters_for
-from kvstore.placement.nodes import NodeInfo
+from kvstore.placement.nodes import MembershipState, NodeInfo
 from tests.node.metadata.model_cluster import MB, ModelCluster
 
 MODES = ("leader", "leaderless", "multileader")
@@ -207,6 +209,30 @@ def test_fewer_nodes_than_replicas_are_refused_even_with_force():
     assert cluster.held("leader") == {"n1": 8, "n2": 8}
     with pytest.raises(InvalidRequest, match="no node would be left"):
         cluster.commit(Leave("n1"), Leave("n2"))
+
+
+def test_a_leave_that_has_too_few_nodes_left_names_that_and_does_not_block_the_repair():
+    cluster = cluster_with(modes=MODES)
+    cluster.join()
+    cluster.act(SetBalancing(False))
+    cluster.run(2)
+    cluster.act(PauseMoves())
+    cluster.commit(Leave("n1"))
+    dead = replace(cluster.ring.nodes["n3"], standing=MembershipState.DEAD)
+    cluster.down.add("n3")
+    cluster.apply(SetPlan(cluster.metadata.plan, (dead,)))
+    cluster.act(PauseMoves(False))
+    cluster.run(150)
+    assert [cluster.held(mode) for mode in MODES] == [{"n1": 8, "n2": 8, "n4": 8}] * 3
+    assert cluster.show().waits_for[0].startswith("n1 cannot leave: keyspace leader needs 3 nodes")
+
+
+def test_a_drop_discards_the_staged_change_of_its_keyspace():
+    cluster = cluster_with(modes=MODES)
+    for name in MODES[::2]:
+        cluster.act(StageChange(SetReplicas(name, 1)))
+    cluster.apply(state.DropKeyspace("leader"))
+    assert cluster.show().staged == (SetReplicas("multileader", 1),)
 
 
 def test_a_node_that_is_down_leaves_only_with_force():
