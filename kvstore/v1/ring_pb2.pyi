@@ -41,18 +41,22 @@ class RingRestriction(_message.Message):
     def __init__(self, user: _Optional[str] = ..., keyspaces: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RingNode(_message.Message):
-    __slots__ = ("id", "zone", "client_address", "http_address", "peer_address")
+    __slots__ = ("id", "zone", "client_address", "http_address", "peer_address", "is_joining", "is_leaving")
     ID_FIELD_NUMBER: _ClassVar[int]
     ZONE_FIELD_NUMBER: _ClassVar[int]
     CLIENT_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     HTTP_ADDRESS_FIELD_NUMBER: _ClassVar[int]
     PEER_ADDRESS_FIELD_NUMBER: _ClassVar[int]
+    IS_JOINING_FIELD_NUMBER: _ClassVar[int]
+    IS_LEAVING_FIELD_NUMBER: _ClassVar[int]
     id: str
     zone: str
     client_address: str
     http_address: str
     peer_address: str
-    def __init__(self, id: _Optional[str] = ..., zone: _Optional[str] = ..., client_address: _Optional[str] = ..., http_address: _Optional[str] = ..., peer_address: _Optional[str] = ...) -> None: ...
+    is_joining: bool
+    is_leaving: bool
+    def __init__(self, id: _Optional[str] = ..., zone: _Optional[str] = ..., client_address: _Optional[str] = ..., http_address: _Optional[str] = ..., peer_address: _Optional[str] = ..., is_joining: _Optional[bool] = ..., is_leaving: _Optional[bool] = ...) -> None: ...
 
 class RingKeyspace(_message.Message):
     __slots__ = ("id", "name", "mode", "replicas", "value_bytes_max", "history_versions", "history_seconds", "acks", "partitions", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "first_partition", "raft_groups", "ttl_ms", "quota_bytes")

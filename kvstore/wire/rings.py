@@ -10,7 +10,7 @@ from weakref import WeakKeyDictionary
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
 from kvstore.placement.keyspace_table import KeyspacePage
 from kvstore.placement.keyspaces import STRATEGIES, Keyspace, Partition, Settings
-from kvstore.placement.nodes import NodeInfo
+from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import single_partitions
 from kvstore.v1 import ring_pb2 as pb
@@ -99,6 +99,12 @@ def _compact_keyspace(keyspace: Keyspace) -> pb.RingKeyspace:
     return encoded
 
 
+def decode_node(node: pb.RingNode) -> NodeInfo:
+    standing = MembershipState("joining" if node.is_joining else "leaving" if node.is_leaving else "up")
+    addresses = node.client_address, node.http_address, node.peer_address
+    return NodeInfo(NodeId(node.id), node.zone, *addresses, standing=standing)
+
+
 def _encode_nodes(ring: Ring) -> pb.Ring:
     return pb.Ring(
         epoch=ring.epoch,
@@ -112,6 +118,8 @@ def _encode_nodes(ring: Ring) -> pb.Ring:
                 client_address=node.client_address,
                 http_address=node.http_address,
                 peer_address=node.peer_address,
+                is_joining=node.standing is MembershipState.JOINING,
+                is_leaving=node.standing is MembershipState.LEAVING,
             )
             for node in ring.nodes.values()
             if node.is_member
@@ -156,10 +164,7 @@ def decode_ring(ring: pb.Ring) -> Ring:
         epoch=ring.epoch,
         cluster=ClusterId(ring.cluster),
         timeline=TimelineId(ring.timeline),
-        nodes=[
-            NodeInfo(NodeId(node.id), node.zone, node.client_address, node.http_address, node.peer_address)
-            for node in ring.nodes
-        ],
+        nodes=list(map(decode_node, ring.nodes)),
         keyspaces=[decode_keyspace(keyspace) for keyspace in ring.keyspaces],
     )
 

@@ -117,8 +117,8 @@ def _explaining_interrupt() -> Iterator[None]:
     try:
         yield
     except KeyboardInterrupt:
-        what = "interrupted: keyspaces that the restore has created may be incomplete"
-        raise CommandRefused(what, "run it again with --replace, or drop them", INTERRUPTED) from None
+        what = "interrupted: the keyspaces that the restore has created or replaced are dropped or incomplete"
+        raise CommandRefused(what, "run it again with --replace", INTERRUPTED) from None
 
 
 def restore(context: Context, parsed: Parsed) -> CliResult:

@@ -1,21 +1,21 @@
 """Restores a backup: creates its keyspaces, and writes their rows as they were at one instant."""
 
 from asyncio import Lock, create_task, to_thread
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import accumulate
 from typing import Final, NamedTuple
-
-import msgspec
 
 from kvstore.client import codecs
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.backup.access import restore_access
 from kvstore.client.backup.calls import Calls, run_all
 from kvstore.client.backup.catalog import Catalog, Layer, verify_backups
+from kvstore.client.backup.loaders import LOADERS
 from kvstore.client.backup.manifest import KeyspaceCopy, Manifest, Setting
 from kvstore.client.backup.pages import Row
-from kvstore.client.backup.replay import expiry_of, rows_at
+from kvstore.client.backup.replay import rows_at
 from kvstore.client.backup.results import (
     BackupProgress,
     Location,
@@ -25,23 +25,21 @@ from kvstore.client.backup.results import (
     time_of,
 )
 from kvstore.client.backup.targets import open_target
-from kvstore.client.options import WRITE_ACKS, Acks, AsOf, Options, WriteMode, snapshot_time_of
-from kvstore.client.rpc.bulk import Bulk, WriteColumns
+from kvstore.client.options import AsOf, Options, snapshot_time_of
 from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring
-from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core import causality
 from kvstore.core.causality import Versions
-from kvstore.core.commands import Kind
-from kvstore.core.errors import BackupError, InvalidRequest, KeyspaceExists, KvError, UnknownKeyspace
+from kvstore.core.errors import BackupError, InvalidRequest, KeyspaceExists, KvError, Unavailable, UnknownKeyspace
 from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.limits import REQUEST_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX
+from kvstore.core.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
 from kvstore.core.text_format import format_names
 from kvstore.placement.keyspaces import MERGE_FUNCTION_PREFIX, majority_of
 from kvstore.replication.leaderless.configuration import quorum_of
 from kvstore.v1 import admin_pb2 as pb
 
 PARTITIONS_AT_ONCE: Final = 4
+ATTEMPTS_MAX: Final = 4
 CLEANUP_S: Final = 10.0
 SET_LAST: Final = ("ttl_ms", "quota_bytes")
 """Settings that would change or refuse the restored rows. They are set after the rows."""
@@ -187,7 +185,11 @@ class RestoreRun:
         self._layers: dict[tuple[int, int], list[Layer]] = {}
         self._last_settings: dict[str, dict[str, Setting]] = {}
         self._altering = Lock()
-        self._keys = self._done_bytes = self._total_bytes = 0
+        self._created: dict[str, None] = {}
+        self._lost: set[int] = set()
+        """The keyspaces that have to begin again, by their ids in the backup."""
+        self._keys, self._done_bytes = Counter[int](), Counter[int]()
+        self._attempts = self._total_bytes = 0
         self._wall_offset_ms = 0.0
         """The time of the cluster minus the clock of the client."""
 
@@ -204,33 +206,44 @@ class RestoreRun:
         self._wall_offset_ms = wall_of(Stamp(stamp)) - 1000 * self._runtime.clock()
         await fetch_ring(self._runtime, self._deadline, latest=True)
         requests = list(map(self._request_for, keyspaces))
-        if await self._check_existing():  # they are dropped next, so the backup must be usable
+        if used := await self._check_existing():  # they are dropped next, so the backup must be usable
             for info in await to_thread(verify_backups, location, manifest.name):
                 if info.problems:
                     raise BackupError(f"{info.problems[0]}; nothing was changed")
             await self._try_merge_functions(requests)
-        created: list[str] = []
         try:
-            for request in requests:
-                if request.name in self._runtime.cluster_map.names:
-                    await self._drop(request.name, self._deadline)
-                created.append(request.name)
-                made = await call_admin(self._runtime, request, self._deadline, repeatable=True)
-                self._runtime.cluster_map.add_keyspace(made)
-            await run_all(
-                self._fill, [(each, n) for each in keyspaces for n in range(len(each.partitions))], PARTITIONS_AT_ONCE
-            )
+            await self._create_and_fill(dict(zip(self._names, requests, strict=True)))
             for name, settings in self._last_settings.items():
                 if settings:
                     await self._alter(name, settings)
             users = await self._restore_users()
         except BaseException as error:
-            outcome = await self._clean_up(created)
+            outcome = await self._clean_up()
+            if replaced := [name for name in used if name in self._created]:
+                outcome += f". The earlier keys of {format_names(replaced)} are deleted: run the restore again"
             if isinstance(error, KvError):
                 raise type(error)(f"the restore failed: {error}; {outcome}", **error.facts) from error
             raise
-        names, warnings = tuple(self._names.values()), tuple(self._warnings)
-        return RestoreResult(manifest.name, time_of(instant), names, self._keys, self._done_bytes, warnings, users)
+        names, warnings = tuple(self._names.values()), tuple(dict.fromkeys(self._warnings))
+        keys, size = self._keys.total(), self._done_bytes.total()
+        return RestoreResult(manifest.name, time_of(instant), names, keys, size, warnings, users)
+
+    async def _create_and_fill(self, requests: dict[int, pb.CreateKeyspaceRequest]) -> None:
+        """Write all keyspaces. A multileader keyspace begins again if a leader is lost that it was written to."""
+        remaining = self._selection.keyspaces
+        while remaining:
+            self._attempts, self._lost = self._attempts + 1, set()
+            for keyspace in remaining:
+                request = requests[keyspace.id]
+                if request.name in self._runtime.cluster_map.names:
+                    await self._drop(request.name, self._deadline)
+                self._created[request.name] = None
+                made = await call_admin(self._runtime, request, self._deadline, repeatable=True)
+                self._runtime.cluster_map.add_keyspace(made)
+                self._keys[keyspace.id] = self._done_bytes[keyspace.id] = 0
+            partitions = [(each, number) for each in remaining for number in range(len(each.partitions))]
+            await run_all(self._fill, partitions, PARTITIONS_AT_ONCE)
+            remaining = [each for each in remaining if each.id in self._lost]
 
     async def _restore_users(self) -> tuple[str, ...]:
         """Restore users and roles, unless keyspaces were chosen. Return the new users."""
@@ -250,10 +263,8 @@ class RestoreRun:
 
     def _request_for(self, keyspace: KeyspaceCopy) -> pb.CreateKeyspaceRequest:
         """Raises BackupError or InvalidRequest."""
-        name, nodes = (
-            self._names[keyspace.id],
-            [node.id for node in self._runtime.cluster_map.nodes.values() if node.is_member],
-        )
+        name = self._names[keyspace.id]
+        nodes = [node.id for node in self._runtime.cluster_map.nodes.values() if node.may_hold_replicas]
         if self._options.replicas > len(nodes):
             raise InvalidRequest(f"{self._options.replicas} replicas: the cluster has only {len(nodes)} nodes")
         settings = fitted_settings(keyspace, nodes, self._options.replicas)
@@ -268,8 +279,8 @@ class RestoreRun:
         except ValueError as error:
             raise BackupError(f"{keyspace.name} has a setting of a newer version of kvstore: {error}") from error
 
-    async def _check_existing(self) -> bool:
-        """Return whether a keyspace of the same name has keys. Raises KeyspaceExists unless it may be replaced."""
+    async def _check_existing(self) -> list[str]:
+        """Return the keyspaces of the same names that have keys. Raises KeyspaceExists unless they may be replaced."""
         used = []
         for name in sorted(set(self._names.values()) & set(self._runtime.cluster_map.names)):
             space = AsyncSpace(self._runtime, name, b"", codecs.stored, Options(timeout_s=self._options.patience_s))
@@ -280,7 +291,7 @@ class RestoreRun:
                 f"the cluster has keys in {format_names(used)}; nothing was changed. Restore into a new cluster or "
                 "under another name, or replace them"
             )
-        return bool(used)
+        return used
 
     async def _try_merge_functions(self, requests: Sequence[pb.CreateKeyspaceRequest]) -> None:
         """Create and drop an empty keyspace for each merge function. Raises the error if the cluster lacks one."""
@@ -313,34 +324,46 @@ class RestoreRun:
         if route is not None:
             route.is_valid = False
 
-    async def _clean_up(self, created: list[str]) -> str:
+    async def _clean_up(self) -> str:
         """Drop the keyspaces of a failed restore, so that a part is not taken for the whole. Return the outcome."""
+        names = format_names(self._created)
         try:
-            for name in created:
+            for name in self._created:
                 await self._drop(name, self._runtime.clock() + CLEANUP_S)
         except KvError:
-            return f"these keyspaces may be incomplete, so replace or drop them: {format_names(created)}"
-        return f"its keyspaces were dropped again: {format_names(created)}" if created else "no keyspace was created"
+            return f"these keyspaces may be incomplete, so replace or drop them: {names}"
+        return f"its keyspaces were dropped again: {names}" if self._created else "no keyspace was created"
 
     async def _fill(self, partition: tuple[KeyspaceCopy, int]) -> None:
         keyspace, number = partition
+        try:
+            await self._write_partition(keyspace, number)
+        except Unavailable:
+            if keyspace.settings["mode"] != "multileader" or self._attempts == ATTEMPTS_MAX:
+                raise
+            self._lost.add(keyspace.id)
+
+    async def _write_partition(self, keyspace: KeyspaceCopy, number: int) -> None:
         route, layers = self._runtime.cluster_map.route(self._names[keyspace.id]), self._layers[keyspace.id, number]
-        loader = _LOADERS[route.info.mode](self._calls, route, route.groups[number], self._wall_offset_ms)
+        loader = LOADERS[route.info.mode](self._calls, route, route.groups[number], self._wall_offset_ms)
         chunks = rows_at(self._catalog.target, keyspace, layers, self._selection.instant)
         size, pages = _size_of(layers), next(len(each.copy.pages) for each in layers if each.copy.kind != "log")
-        while (chunk := await to_thread(next, chunks, None)) is not None:
+        while keyspace.id not in self._lost and (chunk := await to_thread(next, chunks, None)) is not None:
             rows, completes_page = chunk
             if rows and not route.is_causal and max([len(row[2]) for row in rows]) > route.info.value_bytes_max:
                 await self._lift_value_limit(route.info.name, keyspace.settings["value_bytes_max"])
             for part in _in_requests(rows, route.info.name, self._warnings) if route.is_causal else [rows]:
                 written = await loader.write(part) if part else 0
-                self._keys += written
+                self._keys[keyspace.id] += written
             if completes_page:
                 share, pages = size // pages, pages - 1
-                size, self._done_bytes = size - share, self._done_bytes + share
+                size -= share
+                self._done_bytes[keyspace.id] += share
             if self._options.progress is not None:
-                self._options.progress(BackupProgress(self._done_bytes, self._total_bytes, self._done_bytes))
-        await loader.finish()
+                done_bytes = self._done_bytes.total()
+                self._options.progress(BackupProgress(done_bytes, self._total_bytes, done_bytes))
+        if keyspace.id not in self._lost:
+            await loader.finish()
 
 
 def _in_requests(rows: list[Row], keyspace: str, warnings: list[str]) -> list[list[Row]]:
@@ -372,71 +395,3 @@ def _newest_that_fit(record: bytes) -> bytes:
 
 def _size_of(layers: Sequence[Layer]) -> int:
     return sum(block.size for layer in layers for block in layer.copy.pages + layer.copy.log)
-
-
-# ── writes, by mode ───────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-class Loader:
-    """Writes the rows of one partition in leader mode, as puts. They get new stamps, and keep their times of expiry."""
-
-    def __init__(self, calls: Calls, route: Route, group: int, wall_offset_ms: float) -> None:
-        self._calls, self._route, self._group, self._wall_offset_ms = calls, route, group, wall_offset_ms
-
-    async def write(self, rows: list[Row]) -> int:
-        """Write rows. Return their number, without those that have expired."""
-        runtime = self._calls.runtime
-        wall = int(self._wall_offset_ms + 1000 * runtime.clock())
-        rows = [row for row in rows if len(row) == 3 or not 0 < expiry_of(row) <= wall]
-        ttls = {
-            at: (int(Kind.PUT), 0, 0, b"", min(TTL_MS_MAX, row[3] - wall))
-            for at, row in enumerate(rows)
-            if len(row) > 3 and row[3]
-        }
-        columns = WriteColumns([row[0] for row in rows], [row[2] for row in rows], ttls, {})
-        bulk = Bulk(runtime, self._route, runtime.clock() + self._calls.patience_s)
-        for outcome in await bulk.write(columns, WriteMode(WRITE_ACKS[Acks.MAJORITY])) if rows else ():
-            if isinstance(outcome, KvError):
-                raise outcome
-        return len(rows)
-
-    async def finish(self) -> None:
-        """Wait until readers find all rows."""
-
-
-class LeaderlessLoader(Loader):
-    """Sends the records to all replicas. Those that are down get them by repair."""
-
-    async def write(self, rows: list[Row]) -> int:
-        replicas = self._calls.replicas_of(self._group)
-        call = pb.RestorePageRequest(group=self._group, rows=msgspec.msgpack.encode(rows))
-        await self._calls.at_each(call, replicas, max(majority_of(len(replicas)), self._route.info.write_quorum))
-        return len(rows)
-
-
-class MultileaderLoader(Loader):
-    """Sends all records to the same leader: a retry at another one would write them twice."""
-
-    _node, _position = "", b""
-
-    async def write(self, rows: list[Row]) -> int:
-        if not self._node:
-            leaders = sorted(await self._leaders())
-            self._node = leaders[self._group % len(leaders)]
-        call = pb.RestorePageRequest(group=self._group, rows=msgspec.msgpack.encode(rows), after=self._position)
-        self._position = (await self._calls.at_any(call, [self._node])).position
-        return len(rows)
-
-    async def _leaders(self) -> list[str]:
-        """Return the leaders that are up."""
-        call, needed = pb.BackupMarkRequest(group=self._group), self._route.info.write_quorum
-        return list(await self._calls.at_each(call, self._calls.replicas_of(self._group), needed))
-
-    async def finish(self) -> None:
-        if self._node:
-            leaders = await self._leaders()
-            call = pb.BackupPageRequest(group=self._group, end=b"\0", after=self._position)
-            await self._calls.at_each(call, leaders, len(leaders))
-
-
-_LOADERS: Final = {"leader": Loader, "leaderless": LeaderlessLoader, "multileader": MultileaderLoader}

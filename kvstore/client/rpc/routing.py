@@ -23,6 +23,7 @@ from kvstore.placement.hashing import HASH_BITS, key_hash, partition_of_hash, pa
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import KeyLocation
 from kvstore.v1 import ring_pb2
+from kvstore.wire.rings import decode_node
 
 VALUE_BYTES_DEFAULT: Final = 256 << 10
 """Assumed size of values in bytes until some were read, so that the first reads of a client are small."""
@@ -250,10 +251,7 @@ class ClusterMap:
         self.level = ring.level
         self._next_keyspace = ring.next_keyspace
         self.restriction = ring.restricted_to if ring.HasField("restricted_to") else None
-        self.nodes = {
-            node.id: NodeInfo(NodeId(node.id), node.zone, node.client_address, node.http_address, node.peer_address)
-            for node in ring.nodes
-        }
+        self.nodes = {node.id: decode_node(node) for node in ring.nodes}
         dropped = ring.dropped if ring.base_epoch else self._names.keys() - {each.id for each in ring.keyspaces}
         gone = [self.remove_keyspace(self._names[each]) for each in dropped if each in self._names]
         gone += map(self._put_keyspace, ring.keyspaces)

@@ -188,3 +188,49 @@ def test_a_keyspace_is_not_replaced_by_one_whose_merge_function_is_missing(tmp_p
         db.put("present", b"value")
         db.restore(tmp_path, replace=True)
         assert sorted(each.name for each in db.list_keyspaces()) == ["default", "words"]
+
+
+@pytest.fixture(scope="module")
+def counters(tmp_path_factory):
+    """A backup of a multileader keyspace, with several pages of counters."""
+    target = tmp_path_factory.mktemp("counters")
+    with SimCluster(3, mode="multileader", conflicts="crdt", partitions=1) as cluster:
+        db = cluster.client()
+        for number in range(20):
+            db.counter(f"c{number}").add(1)
+        db.backup(target, rate=2_000)
+    return target
+
+
+@pytest.mark.parametrize("node", ["n1", "n2", "n3"])
+def test_a_multileader_keyspace_is_restored_once_although_a_leader_fails(counters, node):
+    with SimCluster(3, partitions=1) as cluster:
+
+        def kill(progress):
+            if cluster.state(node) == "up":
+                cluster.kill(node)
+
+        assert cluster.client().restore(counters, progress=kill, timeout=5).keys == 20
+        cluster.start(node)
+        cluster.sleep(3)
+        db = cluster.client(near=node)
+        assert [db.counter(f"c{number}").value() for number in range(20)] == [1] * 20
+
+
+def test_a_node_that_leaves_gets_no_restored_replica(counters):
+    with SimCluster(3, partitions=1, replicas=2) as cluster:
+        db = cluster.client()
+        db.cluster.pause()
+        db.cluster.leave("n1")
+        db.cluster.commit()
+        assert "default: replicas is 2, not 3" in db.restore(counters).warnings
+
+
+def test_a_failed_restore_names_the_keyspaces_whose_keys_it_has_deleted(counters):
+    def fail(progress):
+        raise errors.BackupError("a file is gone")
+
+    with SimCluster(1, partitions=1) as cluster:
+        cluster.client().put("key", b"value")
+        with pytest.raises(errors.BackupError, match="The earlier keys of default are deleted"):
+            cluster.client().restore(counters, replace=True, progress=fail)

@@ -1,0 +1,92 @@
+"""Loaders: each writes the rows of one restored partition, in the way that its mode requires."""
+
+from typing import Final
+
+import msgspec
+
+from kvstore.client.backup.calls import GRACE_S, Calls
+from kvstore.client.backup.pages import Row
+from kvstore.client.backup.replay import expiry_of
+from kvstore.client.options import WRITE_ACKS, Acks, WriteMode
+from kvstore.client.rpc.bulk import Bulk, WriteColumns
+from kvstore.client.rpc.routing import Route
+from kvstore.core.commands import Kind
+from kvstore.core.errors import KvError, Unavailable
+from kvstore.core.limits import TTL_MS_MAX
+from kvstore.placement.keyspaces import majority_of
+from kvstore.v1 import admin_pb2 as pb
+
+
+class Loader:
+    """Writes the rows of one partition in leader mode, as puts. They get new stamps, and keep their times of expiry."""
+
+    def __init__(self, calls: Calls, route: Route, group: int, wall_offset_ms: float) -> None:
+        self._calls, self._route, self._group, self._wall_offset_ms = calls, route, group, wall_offset_ms
+
+    async def write(self, rows: list[Row]) -> int:
+        """Write rows. Return their number, without those that have expired."""
+        runtime = self._calls.runtime
+        wall = int(self._wall_offset_ms + 1000 * runtime.clock())
+        rows = [row for row in rows if len(row) == 3 or not 0 < expiry_of(row) <= wall]
+        ttls = {
+            at: (int(Kind.PUT), 0, 0, b"", min(TTL_MS_MAX, row[3] - wall))
+            for at, row in enumerate(rows)
+            if len(row) > 3 and row[3]
+        }
+        columns = WriteColumns([row[0] for row in rows], [row[2] for row in rows], ttls, {})
+        bulk = Bulk(runtime, self._route, runtime.clock() + self._calls.patience_s)
+        for outcome in await bulk.write(columns, WriteMode(WRITE_ACKS[Acks.MAJORITY])) if rows else ():
+            if isinstance(outcome, KvError):
+                raise outcome
+        return len(rows)
+
+    async def finish(self) -> None:
+        """Wait until readers find all rows."""
+
+
+class LeaderlessLoader(Loader):
+    """Sends the records to all replicas. Those that are down get them by repair."""
+
+    async def write(self, rows: list[Row]) -> int:
+        replicas = self._calls.replicas_of(self._group)
+        call = pb.RestorePageRequest(group=self._group, rows=msgspec.msgpack.encode(rows))
+        await self._calls.at_each(call, replicas, max(majority_of(len(replicas)), self._route.info.write_quorum))
+        return len(rows)
+
+
+class MultileaderLoader(Loader):
+    """Sends all records to the same leader: a retry at another one would write them twice.
+
+    Raises Unavailable if that leader is lost, or its replica has moved.
+    """
+
+    _node, _position = "", b""
+
+    async def write(self, rows: list[Row]) -> int:
+        if not self._node:
+            leaders = sorted(await self._leaders())
+            self._node = leaders[self._group % len(leaders)]
+        call = pb.RestorePageRequest(group=self._group, rows=msgspec.msgpack.encode(rows), after=self._position)
+        runtime = self._calls.runtime
+        deadline = runtime.clock() + self._calls.patience_s
+        while True:
+            try:
+                self._position = (await self._calls.at_any(call, [self._node], GRACE_S)).position
+                return len(rows)
+            except Unavailable:
+                if runtime.clock() >= deadline or self._node not in self._calls.replicas_of(self._group):
+                    raise
+
+    async def _leaders(self) -> list[str]:
+        """Return the leaders that are up."""
+        call, needed = pb.BackupMarkRequest(group=self._group), self._route.info.write_quorum
+        return list(await self._calls.at_each(call, self._calls.replicas_of(self._group), needed))
+
+    async def finish(self) -> None:
+        if self._node:
+            leaders = await self._leaders()
+            call = pb.BackupPageRequest(group=self._group, end=b"\0", after=self._position)
+            await self._calls.at_each(call, leaders, len(leaders))
+
+
+LOADERS: Final = {"leader": Loader, "leaderless": LeaderlessLoader, "multileader": MultileaderLoader}
