@@ -54,6 +54,10 @@ def _with_any_number(self: LeaderlessCopier, nodes: list[str], cause: object) ->
         self.positions.pop(node, None)
 
 
+def _at_the_latest_instant(manifest: Function) -> Function:
+    return lambda self, checkpoint: manifest(self, checkpoint._replace(instant=self._instant))
+
+
 def _without_deleted(encode: Function) -> Function:
     def broken(page: pages.EncodedPage, start: bytes, earlier: pages.EarlierRows) -> bytes:
         keys = {row[0] for row in pages._ROWS.decode(page.rows)}
@@ -133,6 +137,11 @@ RULES = (
         "backup-detects-restored-disks",
         "A backup continues a log only at a node that has run since the position was read.",
         replace_with(Calls, "has_run_since", lambda *_: True),
+    ),
+    Rule(
+        "backup-ends-at-a-checkpoint",
+        "A backup that ends early has the last instant that all its logs had reached.",
+        wrap_with(take.BackupRun, "_manifest", _at_the_latest_instant),
     ),
     Rule(
         "backup-differences-have-deletes",

@@ -201,7 +201,7 @@ class BackupSimulation:
         rng = self._rng
         for _ in range(3):
             await asyncio.sleep(rng.uniform(0.2, 1))
-            follow, rate = rng.choice((0, 1)), rng.choice((1_500, 3_000))
+            follow, rate = rng.choice((0, 1, 6)), rng.choice((1_500, 3_000))
             try:
                 info = await db.backup(self._target, incremental=True, follow=follow, rate=rate, timeout=PATIENCE_S)
             except Unavailable:  # the faults have ended too many attempts

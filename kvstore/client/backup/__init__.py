@@ -9,6 +9,9 @@ snapshot open for it. Instead the client
    get later stamps;
 4. copies the logs up to there, and writes the manifest, with which the backup exists.
 
+A backup that follows the logs repeats steps 3 and 4 every second, without the manifest. It ends at the last of these
+*checkpoints* when its time is over, or when something happens that would make the earlier instants unusable.
+
 A restore applies to each page the writes that come after its position and took effect up to the instant. It may stop at
 any earlier instant after the last page was read. An incremental backup continues the logs of the one before. Where a
 log does not reach back that far, it reads the pages again and stores the rows that differ.
@@ -18,5 +21,6 @@ log does not reach back that far, it reads the pages again and stores the rows t
     calls.py      retries, and the throttle      catalog.py    finds, lists and verifies backups
     manifest.py   the content of a backup        pages.py      pages and their differences
     blocks.py     data files                     targets.py    folders and fsspec URLs
-    results.py    what the methods return        access.py     users, roles and tokens
+    results.py    what the methods return        loaders.py    writes one partition, in each mode
+    access.py     users, roles and tokens
 """

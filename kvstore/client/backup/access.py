@@ -3,7 +3,6 @@
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.client.backup.manifest import Manifest
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.access.state import Access, User
@@ -12,17 +11,7 @@ from kvstore.core.text_format import format_names
 from kvstore.v1 import access_pb2 as pb
 
 
-async def with_access(runtime: ClientRuntime, manifest: Manifest, deadline: float) -> Manifest:
-    """Return a manifest with the present users and roles, or with a warning."""
-    try:
-        return replace(manifest, access=await _read_access(runtime, deadline))
-    except PermissionDenied:
-        return replace(
-            manifest, warnings=[*manifest.warnings, "users and roles are missing: they need admin on the cluster"]
-        )
-
-
-async def _read_access(runtime: ClientRuntime, deadline: float) -> Access | None:
+async def read_access(runtime: ClientRuntime, deadline: float) -> Access | None:
     """Return the users and roles of the cluster; None if it has never had any."""
     reply = await call_admin(runtime, pb.BackupAccessRequest(), deadline, repeatable=True)
     access = msgspec.msgpack.decode(reply.access, type=Access)
@@ -35,7 +24,7 @@ async def restore_access(runtime: ClientRuntime, saved: Access, deadline: float)
     Existing ones remain as they are, and so does whether the cluster is locked: the restoring user keeps access.
     """
     try:
-        present = await _read_access(runtime, deadline) or Access()
+        present = await read_access(runtime, deadline) or Access()
         request = pb.ChangeAccessRequest(restore=msgspec.msgpack.encode(saved))
         await call_admin(runtime, request, deadline, repeatable=True)
     except (PermissionDenied, InvalidRequest) as error:

@@ -56,6 +56,8 @@ class Copier(ABC):
 
     def resume(self, before: PartitionCopy) -> None:
         """Begin where the log of the parent ends."""
+        if not before.positions:
+            raise FeedCompacted("the backup before has lost the logs of all replicas")
         self.positions, self.earliest, self._read_at = dict(before.positions), before.earliest, -inf
 
     async def check_left_out(self, stamp: int) -> None:  # noqa: B027  # only one mode leaves replicas out

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from itertools import islice
 from typing import Final, Literal, NamedTuple
 
-from kvstore.client.backup.access import with_access
+from kvstore.client.backup.access import read_access
 from kvstore.client.backup.blocks import BlockWriter, check_file_sizes
 from kvstore.client.backup.calls import Calls, Throttle, cancel, run_all, until_first_error
 from kvstore.client.backup.catalog import Catalog, info_of, name_of
@@ -17,9 +17,12 @@ from kvstore.client.backup.results import BackupInfo, BackupProgress, Location, 
 from kvstore.client.backup.targets import open_target
 from kvstore.client.records import KeyspaceInfo
 from kvstore.client.rpc.connection_pool import fetch_ring
+from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.core.errors import BackupError, FeedCompacted, InvalidRequest, PermissionDenied, Unavailable
+from kvstore.core.access.state import Access
+from kvstore.core.errors import BackupError, FeedCompacted, InvalidRequest, KvError, PermissionDenied, Unavailable
 from kvstore.core.hybrid_clock import Stamp, last_stamp_at, wall_of
+from kvstore.core.ids import has_same_origin
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.v1 import admin_pb2 as pb
 
@@ -27,6 +30,9 @@ SCANS_AT_ONCE: Final = 3
 MARKS_AT_ONCE: Final = 32
 IDLE_POLLS_PER_S: Final = 100
 """Requests for the logs of all idle partitions together."""
+CHECKPOINT_S: Final = 1.0
+CHECKPOINT_PARTITIONS_PER_S: Final = 32
+"""Checkpoints of more partitions are rarer, because each partition takes several requests."""
 ATTEMPTS_MAX: Final = 8
 """How often a partition is begun before the backup fails."""
 DIFFERENCES_MAX: Final = 30
@@ -64,12 +70,21 @@ class PartitionJob:
     def __str__(self) -> str:
         return f"partition {self.number} of {self.info.name}"
 
-    def result(self) -> PartitionCopy:
-        copier = self.copier
-        assert copier is not None, "all partitions are complete"
+    def result(self, copier: Copier) -> PartitionCopy:
         differences = 0 if self.before is None or self.kind == "whole" else self.before.differences
         differences += self.kind == "difference"
         return PartitionCopy(self.kind, self.pages, copier.log, copier.positions, copier.earliest, differences)
+
+
+class Checkpoint(NamedTuple):
+    """An instant that all partitions have reached, and at which the backup can end. The logs may go beyond it."""
+
+    instant: int
+    timeline: int
+    copiers: dict[PartitionJob, Copier]
+    boots: list[int]
+    access: Access | None
+    warnings: list[str]
 
 
 async def take_backup(runtime: ClientRuntime, location: Location, options: BackupOptions) -> BackupInfo:
@@ -91,13 +106,10 @@ async def take_backup(runtime: ClientRuntime, location: Location, options: Backu
         )
     if newest is not None:
         began = max(began, newest.instant + 1)
-    is_foreign = newest is not None and newest.timeline != runtime.cluster_map.timeline
-    name, parent = (
-        name_of(began, runtime.rng.getrandbits(16)),
-        newest if options.incremental and not is_foreign else None,
-    )
+    name, timeline = name_of(began, runtime.rng.getrandbits(16)), runtime.cluster_map.timeline
+    parent = newest if options.incremental and newest is not None and newest.timeline == timeline else None
     run = BackupRun(calls, throttle, catalog, name, parent, options)
-    if is_foreign:
+    if newest is not None and not has_same_origin(newest.timeline, timeline):
         run.warnings.append(
             "the backup before this one is of another cluster with the same name. Unless this cluster has replaced "
             "that one, give each a target of its own: a restore takes the newest backup"
@@ -146,6 +158,7 @@ class BackupRun:
         self._jobs: list[PartitionJob] = []
         self._copied: set[PartitionJob] = set()
         """Those that have all their pages."""
+        self._checkpoint: Checkpoint | None = None
         self._failure: Exception | None = None
         """The error that has ended the task of a log."""
         self._has_ended = Event()
@@ -155,15 +168,18 @@ class BackupRun:
         self._instant = began
         try:
             await until_first_error([self._copy(), self._raise_failure()])
+        except KvError as error:
+            if self._checkpoint is None or isinstance(error, BackupError):
+                raise
+            self.warnings.append(f"the backup ends early: {error}")
         finally:
+            self._has_ended.set()
             await cancel([job.follower for job in self._jobs if job.follower is not None])
-        for job in self._jobs:
-            assert job.copier is not None, "all partitions are complete"
-            await job.copier.flush()
+        assert self._checkpoint is not None, "the copy ends with a checkpoint"
+        for copier in self._checkpoint.copiers.values():
+            await copier.flush()
         await self._writer.close()
-        manifest = self._manifest()
-        if not self._options.keyspaces:
-            manifest = await with_access(self._runtime, manifest, self._runtime.clock() + self._options.patience_s)
+        manifest = self._manifest(self._checkpoint)
         await to_thread(write_manifest, self._catalog.target, manifest)
         return info_of(manifest)
 
@@ -173,29 +189,59 @@ class BackupRun:
             raise self._failure
 
     async def _copy(self) -> None:
-        """Copy until one instant is closed in all partitions, and all logs reach it."""
+        """Copy until there is a checkpoint, and follow the logs from there."""
         follow_until = self._runtime.clock() + self._options.follow_s
         await self._update_keyspaces()
-        while True:
+        while self._checkpoint is None:
             await run_all(self._begin, [job for job in self._jobs if job.copier is None], SCANS_AT_ONCE)
-            if self._runtime.clock() < follow_until:
-                await sleep(min(1.0, follow_until - self._runtime.clock()))
-                self._report()
-            elif await self._close():
-                break
-            await self._update_keyspaces()
+            await self._close()
+            await self._update_keyspaces()  # a transaction before the instant may have written to a new keyspace
+            await self._add_checkpoint()
+        await self._follow_until(follow_until)
         self._has_ended.set()
 
-    async def _close(self) -> bool:
-        """Choose the instant and read the logs up to it. Return whether all partitions have reached it."""
+    async def _follow_until(self, end: float) -> None:
+        """Add checkpoints until a time.
+
+        End earlier if a keyspace is created or dropped, or a log has a gap. The backup could continue then, but could
+        no longer restore its instants so far.
+        """
+        interval_s = max(CHECKPOINT_S, len(self._jobs) / CHECKPOINT_PARTITIONS_PER_S)
+        while (left_s := end - self._runtime.clock()) > 0:
+            await sleep(min(interval_s, left_s))
+            await self._close()
+            routes = await self._routes()
+            if routes.keys() != self._keyspaces.keys():
+                return
+            self._update_settings(routes)
+            if not await self._add_checkpoint():
+                return
+            self._report()
+
+    async def _close(self) -> None:
+        """Choose a later instant, and read the logs up to it."""
         await self._for_all(lambda job, copier: self._mark(job, copier, 0))
         stamps = [mark.stamp for job in self._jobs for mark in job.marks.values()]
         stamps += [job.copier.earliest for job in self._jobs if job.copier is not None]
         self._instant = last_stamp_at(wall_of(Stamp(max(self._instant, *stamps, 0))))
         await self._for_all(lambda job, copier: self._mark(job, copier, self._instant))
         await self._for_all(lambda job, copier: copier.catch_up(job.marks))
-        await self._update_keyspaces()  # a transaction before the instant may have written to a new keyspace
-        return all(job.copier is not None for job in self._jobs)
+
+    async def _add_checkpoint(self) -> bool:
+        """Record the instant if all partitions have reached it. Return whether they have."""
+        copiers = {job: job.copier for job in self._jobs if job.copier is not None}
+        if len(copiers) < len(self._jobs):
+            return False
+        boots, warnings, access = sorted(self._calls.boots.values()), self._unread_replicas(copiers), None
+        if not self._options.keyspaces:
+            try:
+                access = await read_access(self._runtime, self._runtime.clock() + self._options.patience_s)
+            except PermissionDenied:
+                warnings.append("users and roles are missing: they need admin on the cluster")
+        self._checkpoint = Checkpoint(
+            self._instant, self._runtime.cluster_map.timeline, copiers, boots, access, warnings
+        )
+        return True
 
     @staticmethod
     async def _mark(job: PartitionJob, copier: Copier, closes: int) -> None:
@@ -219,22 +265,29 @@ class BackupRun:
                 job.copier, job.last_loss = None, str(error)
         except Unavailable as error:
             if job.copier is copier and not self._has_ended.is_set():
-                raise Unavailable(f"{job} cannot be read, and the backup is incomplete: {error}") from error
+                outcome = ", and the backup is incomplete" if self._checkpoint is None else ""
+                raise Unavailable(f"{job} cannot be read{outcome}: {error}") from error
 
-    async def _update_keyspaces(self) -> None:
-        """Add the keyspaces that were created, and leave out those that were dropped. Raises UnknownKeyspace."""
+    async def _routes(self) -> dict[int, Route]:
+        """Return the present keyspaces of the backup, by their ids. Raises UnknownKeyspace."""
         cluster_map = self._runtime.cluster_map
         await fetch_ring(self._runtime, self._runtime.clock() + self._options.patience_s, latest=True)
         if cluster_map.restriction is not None and not self._options.keyspaces:
             raise PermissionDenied("a backup of all keyspaces needs admin on the cluster: name the keyspaces")
         names = self._options.keyspaces or [name for name in cluster_map.names if name != WATCH_GROUPS]
-        routes = {route.info.id: route for route in map(cluster_map.route, names)}
+        return {route.info.id: route for route in map(cluster_map.route, names)}
+
+    def _update_settings(self, routes: dict[int, Route]) -> None:
+        for job in self._jobs:
+            job.info = routes[job.info.id].info
+
+    async def _update_keyspaces(self) -> None:
+        """Add the keyspaces that were created, and leave out those that were dropped. Raises UnknownKeyspace."""
+        routes = await self._routes()
         for dropped in self._keyspaces.keys() - routes.keys():
             await cancel([job.follower for job in self._keyspaces.pop(dropped) if job.follower is not None])
         for keyspace_id, route in routes.items():
             if keyspace_id in self._keyspaces:
-                for job in self._keyspaces[keyspace_id]:
-                    job.info = route.info
                 continue
             before = self._parent.keyspace(keyspace_id) if self._parent is not None else None
             if before and (before.settings["mode"], len(before.partitions)) != (route.info.mode, len(route.groups)):
@@ -245,6 +298,7 @@ class BackupRun:
             ]
         self._jobs = [job for jobs in self._keyspaces.values() for job in jobs]
         self._copied.intersection_update(self._jobs)
+        self._update_settings(routes)
         await run_all(self._continue, [job for job in self._jobs if not job.attempts], MARKS_AT_ONCE)
 
     async def _new_copier(self, job: PartitionJob) -> Copier:
@@ -265,8 +319,8 @@ class BackupRun:
         if job.before is None:
             return
         copier, job.kind = await self._new_copier(job), "log"
-        copier.resume(job.before)
         with self._handling_errors(job, copier):
+            copier.resume(job.before)
             if not self._options.follow_s:  # otherwise the instants until the rows are read again would be missing
                 await copier.check_left_out(self._instant)
             self._copied.add(job)
@@ -312,23 +366,31 @@ class BackupRun:
         if self._options.progress is not None:
             self._options.progress(BackupProgress(len(self._copied), len(self._jobs), self._writer.size_bytes))
 
-    def _manifest(self) -> Manifest:
-        keyspaces, warnings = [], self.warnings
+    def _unread_replicas(self, copiers: dict[PartitionJob, Copier]) -> list[str]:
+        """Return a warning for each keyspace with replicas that were not read."""
+        unread = {
+            jobs[0].info.name: sorted({node for job in jobs for node in copiers[job].unread})
+            for jobs in self._keyspaces.values()
+        }
+        return [
+            f"{name}: {' '.join(nodes)} could not be read; writes that no other node has are missing"
+            for name, nodes in sorted(unread.items())
+            if nodes
+        ]
+
+    def _manifest(self, checkpoint: Checkpoint) -> Manifest:
+        keyspaces = []
         for jobs in sorted(self._keyspaces.values(), key=lambda jobs: jobs[0].info.name):
-            info = jobs[0].info
-            keyspaces.append(KeyspaceCopy(info.id, info.name, _settings_of(info), [job.result() for job in jobs]))
-            unread = sorted({node for job in jobs if job.copier is not None for node in job.copier.unread})
-            if unread:
-                names = " ".join(unread)
-                warnings.append(f"{info.name}: {names} could not be read; writes that no other node has are missing")
+            info, copies = jobs[0].info, [job.result(checkpoint.copiers[job]) for job in jobs]
+            keyspaces.append(KeyspaceCopy(info.id, info.name, _settings_of(info), copies))
         needs_parent = any(job.kind != "whole" for job in self._jobs)
         parent = base = ""
         if self._parent is not None and needs_parent:
             parent, base = self._parent.name, self._parent.base or self._parent.name
-        cluster, timeline = self._runtime.cluster_map.cluster, self._runtime.cluster_map.timeline
         return Manifest(
-            self._name, cluster, timeline, self._instant, parent, self._writer.files, keyspaces, warnings,
-            base=base, is_partial=bool(self._options.keyspaces), boots=sorted(self._calls.boots.values()),
+            self._name, self._runtime.cluster_map.cluster, checkpoint.timeline, checkpoint.instant, parent,
+            self._writer.files, keyspaces, self.warnings + checkpoint.warnings, checkpoint.access,
+            base=base, is_partial=bool(self._options.keyspaces), boots=checkpoint.boots,
         )  # fmt: skip
 
 

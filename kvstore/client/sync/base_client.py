@@ -211,7 +211,8 @@ class BaseClient(Space[bytes]):
             print(info.name, info.instant)
 
         An `incremental` backup stores the changes since the newest one in the target; if there is none, it is a full
-        one. With `follow` it keeps copying writes for that long before it ends. Rows are read at `rate` bytes per
+        one. With `follow` it keeps copying writes for that long. It then ends earlier, and is complete, if a keyspace
+        is created or dropped, or a log cannot be read: begin the next one at once. Rows are read at `rate` bytes per
         second at most (0: no limit), and while clients are busy for that `share` of the time. `progress` is called on
         the client's event loop. `timeout` is how long a partition may be unavailable.
 

@@ -190,7 +190,7 @@ def test_a_leaderless_partition_is_begun_again_when_a_majority_has_restarted(tmp
         async def main():
             db = cluster.async_client(timeout=30)
             await db.put_many(ROWS)
-            backup = asyncio.create_task(db.backup(tmp_path, follow=6))
+            backup = asyncio.create_task(db.backup(tmp_path, rate=1_500))
             await asyncio.sleep(0.5)
             cluster.kill("n1", "n2")
             cluster.start("n1")
@@ -297,7 +297,8 @@ def test_keyspaces_that_are_created_and_dropped_meanwhile(tmp_path):
         async def main():
             db = cluster.async_client()
             await db.create_keyspace("dropped", mode="multileader")
-            backup = asyncio.create_task(cluster.async_client().backup(tmp_path, follow=1))
+            await db.put_many(ROWS)
+            backup = asyncio.create_task(cluster.async_client().backup(tmp_path, rate=5_000))
             await asyncio.sleep(0.3)
             await db.drop_keyspace("dropped")
             await db.create_keyspace("created")
