@@ -84,6 +84,7 @@ def test_the_writes_before_the_loss_of_the_cluster_are_restored(tmp_path, mode):
 def test_the_instant_of_an_early_end_is_before_the_writes_that_were_not_read(tmp_path):
     with SimCluster(1, partitions=1) as cluster:
         written = []
+        cluster.client().create_keyspace("other", partitions=1)  # its log goes on
 
         async def write_and_drop(db):
             written.append(await db.put("unread", b"3"))
