@@ -14,6 +14,7 @@ from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.leader.reads import LeaderPartitionReads
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leaderless.hint_stores import HintStores
+from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.replicas import Replicas
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft import commitment
@@ -142,6 +143,12 @@ RULES: Final = (
         "A node does not agree to the removal of tombstones while it has hints on disk that it has not opened.",
         wrap_with(HintStores, "on_first_message", _ignore_unopened),
         mode="leaderless",
+    ),
+    Rule(
+        "replicas-wait-for-deleted-hints",
+        "A new replica is opened only when the log of its node's hints is deleted on disk.",
+        replace_with(ReplicaLifecycle, "_has_hint_log", lambda self, group: group in self._replicas.hint_stores),
+        mode="merge",
     ),
     # errors of the checks themselves, which reported correct behaviour
     Rule(

@@ -139,10 +139,8 @@ class ReplicaFactory:
         Raises Corruption if its log is damaged and no other replica exists.
         """
         replicas = where.partition.replicas
-        if where.keyspace.settings.mode == "leaderless":
-            return self._create_leaderless_partition(batch, group, group_metadata, where, ring)
-        if where.keyspace.settings.mode == "multileader":
-            return self._create_multileader_partition(batch, group, group_metadata, where, ring, now)
+        if where.keyspace.settings.mode != "leader":
+            return self._create_causal_partition(batch, group, group_metadata, where, ring, now)
         raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
         settings = partition_settings(where.keyspace)
 
@@ -173,22 +171,29 @@ class ReplicaFactory:
         """Create what serves the requests for a partition of a Raft group."""
         return LeaderPartition(group, carrier, me=self._me, where=where, clock=self._clock, forward=self._forward)
 
-    def _create_leaderless_partition(
-        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring
-    ) -> LeaderlessPartition:
-        """Create a leaderless replica. With a damaged log it has lost acknowledged writes, and starts empty and
-        RECOVERING.
+    def _create_causal_partition(
+        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, now: Instant
+    ) -> CausalHost:
+        """Create a leaderless or multileader replica. With a damaged log it has lost acknowledged writes, and starts
+        empty and RECOVERING.
         """
+        replica_set, is_leaderless = ring.replica_set(group), where.keyspace.settings.mode == "leaderless"
+        assert replica_set is not None, "such a partition has replicas of its own"
+
+        def open_replica(row: GroupMetadata, damaged: GroupMetadata | None) -> CausalHost:
+            if is_leaderless:
+                return self._open_leaderless_partition(group, row, where, ring, damaged)
+            return self._open_multileader_partition(group, row, where, replica_set, now, damaged)
+
         try:
-            return self._open_leaderless_partition(group, group_metadata, where, ring)
+            return open_replica(group_metadata, None)
         except Corruption:
-            if where.partition.replicas == (self._me,):
+            if replica_set.replicas == (self._me,) and (is_leaderless or not Membership.of(replica_set).leaving):
                 raise
         self._snapshots.schedule_deletion(batch, group_metadata.data)
         entry_log.reset(batch, group)
-        return self._open_leaderless_partition(
-            group, self.create_metadata(batch, group, VoterStatus.RECOVERING, group_metadata.joined), where, ring
-        )
+        row = self.create_metadata(batch, group, VoterStatus.RECOVERING, group_metadata.joined)
+        return open_replica(row, group_metadata)
 
     def leaderless_settings(self, where: Place) -> LeaderlessSettings:
         """Return the settings for replicas and hint stores of a partition."""
@@ -205,7 +210,7 @@ class ReplicaFactory:
         )
 
     def _open_leaderless_partition(
-        self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring
+        self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, damaged: GroupMetadata | None
     ) -> LeaderlessPartition:
         return LeaderlessPartition(
             group,
@@ -224,33 +229,17 @@ class ReplicaFactory:
             slowness=self._liveness.slowness,
             hedging=self.hedging,
             functions=self.functions,
-        )
-
-    def _create_multileader_partition(
-        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, now: Instant
-    ) -> MultileaderPartition:
-        """Create a multileader replica. With a damaged log it has lost acknowledged writes, and starts empty and
-        RECOVERING.
-        """
-        replica_set = ring.replica_set(group)
-        assert replica_set is not None, "a multileader partition has replicas of its own"
-        try:
-            return self._open_multileader_partition(group, group_metadata, where, replica_set, now)
-        except Corruption:
-            if replica_set.replicas == (self._me,) and not Membership.of(replica_set).leaving:
-                raise
-        self._snapshots.schedule_deletion(batch, group_metadata.data)
-        entry_log.reset(batch, group)
-        return self._open_multileader_partition(
-            group,
-            self.create_metadata(batch, group, VoterStatus.RECOVERING, group_metadata.joined),
-            where,
-            replica_set,
-            now,
+            damaged=damaged,
         )
 
     def _open_multileader_partition(
-        self, group: GroupId, group_metadata: GroupMetadata, where: Place, replica_set: ReplicaSet, now: Instant
+        self,
+        group: GroupId,
+        group_metadata: GroupMetadata,
+        where: Place,
+        replica_set: ReplicaSet,
+        now: Instant,
+        damaged: GroupMetadata | None,
     ) -> MultileaderPartition:
         config = self._config.multileader
         return MultileaderPartition(
@@ -278,6 +267,7 @@ class ReplicaFactory:
             disk=self._liveness.identity.place,
             has_checked_disk=self._liveness.has_checked_disk,
             is_down=self._liveness.is_down,
+            damaged=damaged,
         )
 
     def create_metadata(

@@ -253,9 +253,9 @@ class ReplicaLifecycle:
         for group, replicas in self._groups_here(ring, keyspaces).items():
             if group in closed:
                 continue
-            if group in self._replicas.hint_stores:
+            if (known := self._replicas.host(group)) is None and self._has_hint_log(group):
                 self._deleted.add(group)
-            elif (known := self._replicas.host(group)) is None:
+            elif known is None:
                 group_metadata = load_metadata(self._engine, group)
                 if group_metadata is None or not self._is_current(group_metadata, replicas):
                     group_metadata = self._create_metadata(out.batch, group, replicas, notified_up_to)
@@ -412,6 +412,13 @@ class ReplicaLifecycle:
                 row = self._create_metadata(out.batch, group, replicas, None)
                 self._create(out.batch, group, row, replicas, out.now, ring)
                 self._notify_groups(self._replicas.metadata)
+
+    def _has_hint_log(self, group: GroupId) -> bool:
+        """Return whether the log of a group has hints, or had some whose deletion is not on disk yet."""
+        if group in self._replicas.hint_stores:
+            return True
+        row = load_metadata(self._engine, group)
+        return row is not None and row.voter_status == HINTS_ONLY
 
     def _has_closed_replica(self, group: GroupId) -> bool:
         """Return whether a replica of the group waits to be opened, or its rows wait to be deleted."""

@@ -7,7 +7,10 @@ from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.errors import InvalidRequest
 from kvstore.node.cluster_requests import RestorePageRequest
 from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk
-from kvstore.storage.group_metadata import load_metadata
+from kvstore.storage import entry_log
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.group_metadata import delete_metadata, load_metadata, put_metadata
+from kvstore.storage.keys import log_range
 from tests.node.leaderless.moving import Moving
 
 
@@ -85,6 +88,29 @@ def test_a_node_with_hints_returns_them_before_it_becomes_a_replica():
         moving.finish()
         assert moving.node(new).groups.hint_stores.budget.returned == 1
         assert moving.values_on(new, "k") == moving.values_on(away, "k") == [b"v"]
+
+
+def test_a_new_replica_does_not_read_the_log_of_hints_whose_deletion_is_not_on_disk():
+    with Moving(nodes=4, write_quorum=3, read_quorum=1, sloppy=True) as moving:
+        (new,), away = moving.spare, moving.old[1]
+        moving.cluster.kill(away)
+        moving.cluster.sleep(2)
+        moving.db.put("k", b"v")
+        engine, rows, deletion = moving.simulator.machines[new].disk.engine, DiskBatch(), DiskBatch()
+        put_metadata(rows, moving.group, load_metadata(engine, moving.group))
+        for key, row in engine.scan(*log_range(moving.group)):
+            rows.put(key, row)
+        moving.cluster.start(away)
+        moving.wait(lambda: load_metadata(engine, moving.group) is None)
+        engine.commit(rows)  # as if their deletion were still on its way to the disk
+        moving.begin(new, *moving.old[1:])
+        moving.cluster.sleep(1)
+        assert moving.host(new) is None
+        entry_log.reset(deletion, moving.group)
+        delete_metadata(deletion, moving.group)
+        engine.commit(deletion)
+        moving.finish()
+        assert moving.values_on(new, "k") == [b"v"]
 
 
 def test_hints_for_a_replica_that_has_left_go_to_the_present_ones():
