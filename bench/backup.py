@@ -26,7 +26,7 @@ from bench.etcd_load import EtcdLoad
 from bench.etcd_peer import EtcdCluster
 from bench.fill import wait_for_flushes
 from bench.kvstore_cluster import KvstoreCluster
-from bench.kvstore_load import KEYSPACE, PRELOAD_OUTSTANDING, Call, drive, put_all
+from bench.kvstore_load import KEYSPACE, PRELOAD_OUTSTANDING, Call, drive, put_all, put_or_get
 from bench.load import exit_on_failure, folder_option, nodes_option, output_option, print_figures
 from bench.report import print_progress_line
 from bench.store import StoreAbsent, StoreFailed
@@ -110,7 +110,7 @@ async def _puts_during(cluster: KvstoreCluster, data: Data, seconds: float, targ
         db, calls, numbers = client.keyspace(KEYSPACE), FailureCounter(), count()
         other = asyncio.create_task(meanwhile())
         puts: Iterator[Call] = (
-            put_all(db, {key_of(rng.randrange(data.key_count)): value})
+            put_or_get(db, key_of(rng.randrange(data.key_count)), value)
             for _ in takewhile(lambda _: not other.done(), numbers)
         )
         await drive(puts, OUTSTANDING, calls)
