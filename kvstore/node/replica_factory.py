@@ -27,12 +27,10 @@ from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import partition_settings
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.nodes import NodeInfo
-from kvstore.placement.replica_change import ReplicaSet
 from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.hedging import Hedging
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
 from kvstore.replication.multileader.conflict_policies import policy_of
-from kvstore.replication.multileader.membership import Membership
 from kvstore.replication.multileader.settings import MultileaderSettings
 from kvstore.replication.raft.effects import VoterStatus
 from kvstore.replication.raft.replica import RaftReplica, RaftSettings
@@ -136,11 +134,14 @@ class ReplicaFactory:
     ) -> DataHost:
         """Create the replica of a partition, by the mode of its keyspace. In leader mode that is its Raft group.
 
-        Raises Corruption if its log is damaged and no other replica exists.
+        Raises Corruption if its log is damaged, unless Raft can replace that. A replica of the other modes would have
+        to begin empty, and its rows may be the last copy.
         """
         replicas = where.partition.replicas
-        if where.keyspace.settings.mode != "leader":
-            return self._create_causal_partition(batch, group, group_metadata, where, ring, now)
+        if where.keyspace.settings.mode == "leaderless":
+            return self._open_leaderless_partition(group, group_metadata, where, ring)
+        if where.keyspace.settings.mode == "multileader":
+            return self._open_multileader_partition(group, group_metadata, where, ring, now)
         raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
         settings = partition_settings(where.keyspace)
 
@@ -171,30 +172,6 @@ class ReplicaFactory:
         """Create what serves the requests for a partition of a Raft group."""
         return LeaderPartition(group, carrier, me=self._me, where=where, clock=self._clock, forward=self._forward)
 
-    def _create_causal_partition(
-        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, now: Instant
-    ) -> CausalHost:
-        """Create a leaderless or multileader replica. With a damaged log it has lost acknowledged writes, and starts
-        empty and RECOVERING.
-        """
-        replica_set, is_leaderless = ring.replica_set(group), where.keyspace.settings.mode == "leaderless"
-        assert replica_set is not None, "such a partition has replicas of its own"
-
-        def open_replica(row: GroupMetadata, damaged: GroupMetadata | None) -> CausalHost:
-            if is_leaderless:
-                return self._open_leaderless_partition(group, row, where, ring, damaged)
-            return self._open_multileader_partition(group, row, where, replica_set, now, damaged)
-
-        try:
-            return open_replica(group_metadata, None)
-        except Corruption:
-            if replica_set.replicas == (self._me,) and (is_leaderless or not Membership.of(replica_set).leaving):
-                raise
-        self._snapshots.schedule_deletion(batch, group_metadata.data)
-        entry_log.reset(batch, group)
-        row = self.create_metadata(batch, group, VoterStatus.RECOVERING, group_metadata.joined)
-        return open_replica(row, group_metadata)
-
     def leaderless_settings(self, where: Place) -> LeaderlessSettings:
         """Return the settings for replicas and hint stores of a partition."""
         config, settings = self._config.leaderless, where.keyspace.settings
@@ -210,7 +187,7 @@ class ReplicaFactory:
         )
 
     def _open_leaderless_partition(
-        self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, damaged: GroupMetadata | None
+        self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring
     ) -> LeaderlessPartition:
         return LeaderlessPartition(
             group,
@@ -229,19 +206,13 @@ class ReplicaFactory:
             slowness=self._liveness.slowness,
             hedging=self.hedging,
             functions=self.functions,
-            damaged=damaged,
         )
 
     def _open_multileader_partition(
-        self,
-        group: GroupId,
-        group_metadata: GroupMetadata,
-        where: Place,
-        replica_set: ReplicaSet,
-        now: Instant,
-        damaged: GroupMetadata | None,
+        self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, now: Instant
     ) -> MultileaderPartition:
-        config = self._config.multileader
+        config, replica_set = self._config.multileader, ring.replica_set(group)
+        assert replica_set is not None, "a multileader partition has replicas of its own"
         return MultileaderPartition(
             group,
             group_metadata,
@@ -267,7 +238,6 @@ class ReplicaFactory:
             disk=self._liveness.identity.place,
             has_checked_disk=self._liveness.has_checked_disk,
             is_down=self._liveness.is_down,
-            damaged=damaged,
         )
 
     def create_metadata(

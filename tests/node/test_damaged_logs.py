@@ -1,4 +1,4 @@
-"""A leaderless or multileader replica whose log is damaged recovers from the others."""
+"""A leaderless or multileader replica whose log is damaged keeps its rows, which may be the last copy."""
 
 import pytest
 
@@ -23,27 +23,18 @@ def kill_and_damage(moving, node, row):
 
 @pytest.mark.parametrize("row", ["log", "meta"])
 @pytest.mark.parametrize("mode", MODES)
-def test_it_gets_all_writes_again_and_takes_new_ones(mode, row):
+def test_the_node_does_not_start_and_recovers_with_an_empty_disk(mode, row):
     with Moving(nodes=3, mode=mode, storage={"flush_interval_ms": 500}) as moving:
         near = moving.cluster.client(near="n1", write="all").keyspace("moving")
         near.put("flushed", b"1")
         moving.cluster.sleep(1)
         near.put("logged", b"2")
-        kill_and_damage(moving, "n1", row)
-        for _ in range(2):
-            moving.cluster.start("n1")
-            moving.wait(lambda: not moving.host("n1").group_metadata.voter_status)
-            near.put("logged", b"3", context=near.read("logged"))
-            for node in moving.cluster.nodes:
-                assert (moving.values_on(node, "flushed"), moving.values_on(node, "logged")) == ([b"1"], [b"3"])
-            moving.cluster.kill("n1")
-
-
-@pytest.mark.parametrize("mode", MODES)
-def test_the_only_replica_is_not_emptied(mode):
-    with Moving(nodes=1, replicas=1, mode=mode) as moving:
-        moving.db.put("key", b"value")
-        machine = kill_and_damage(moving, "n1", "log")
+        machine = kill_and_damage(moving, "n1", row)
+        before = list(machine.disk.engine.scan(b"v", b"w"))
         moving.cluster.start("n1", wait=False)
-        moving.cluster.sleep(3)
-        assert "fails its checksum" in machine.failure
+        moving.cluster.sleep(2)
+        assert "fails its checksum" in machine.failure and list(machine.disk.engine.scan(b"v", b"w")) == before
+        moving.cluster.wipe("n1")
+        moving.cluster.start("n1")
+        moving.wait(lambda: moving.host("n1") and not moving.host("n1").group_metadata.voter_status)
+        assert (moving.values_on("n1", "flushed"), moving.values_on("n1", "logged")) == ([b"1"], [b"2"])

@@ -110,12 +110,9 @@ class LeaderlessPartition(CausalPartition):
         slowness: Callable[[NodeId, Millis], float],
         hedging: Hedging,
         functions: MergeFunctionRegistry,
-        damaged: GroupMetadata | None,
     ) -> None:
         """Load the state and replay the log. Raises Corruption if the log is damaged: the rows are of no use then,
         either (see `state.py`).
-
-        `damaged` is the replica that this one replaces. The engine may still show its log.
         """
         super().__init__(me, where, functions)
         self.group, self.group_metadata, self._clock = group, group_metadata, clock
@@ -126,7 +123,7 @@ class LeaderlessPartition(CausalPartition):
         self.dirty_since: Millis | None = None
         self.state = CausalState(engine, group_metadata.data, lww=settings.lww)
         counted = StateTree(self.state, bits_for(len(where.keyspace.partitions)))
-        for entry in entry_log.load(engine, group, self.state.applied.index) if damaged is None else ():
+        for entry in entry_log.load(engine, group, self.state.applied.index):
             self.state.replay(entry)
         self.tail = LogTail(self.state.applied.index)
         if self.state.applied != self.state.flushed:

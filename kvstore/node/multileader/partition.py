@@ -110,15 +110,13 @@ class MultileaderPartition(CausalPartition):
         disk: str = "",
         has_checked_disk: Callable[[NodeId], bool] = lambda peer: True,
         is_down: Callable[[NodeId], bool] = lambda peer: False,
-        damaged: GroupMetadata | None = None,
     ) -> None:
         """Load the state and the log. Raises Corruption if the end of the log is damaged: it is unknown then what was
         acknowledged.
 
         `disk` is where the disk is now. If it is a copy, this leader may have written more, which the others have not
         sent back yet. It writes as another actor from now on, so that no number is used twice. `has_checked_disk`:
-        whether a node has sent, since the start, the last state of this node's disk that it knows. `damaged` is the
-        replica that this one replaces.
+        whether a node has sent, since the start, the last state of this node's disk that it knows.
         """
         super().__init__(me, where, functions)
         self.group, self.group_metadata, self._clock = group, group_metadata, clock
@@ -126,7 +124,7 @@ class MultileaderPartition(CausalPartition):
         self.wake_at: Millis | None = Millis(0)
         self.dirty_since: Millis | None = None
         self.state: MultileaderState = MultileaderState(engine, group_metadata.data, settings.policy)
-        log = open_log(engine, group, Index(group_metadata.log_start.index), self.state, damaged)
+        log = open_log(engine, group, Index(group_metadata.log_start.index), self.state)
         if self.state.applied != self.state.flushed:
             self.dirty_since = Millis(0)
         clock.observe(Stamp(self.state.stamp))

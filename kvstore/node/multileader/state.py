@@ -13,7 +13,6 @@ from kvstore.replication.multileader.log import EMPTY_STEP, Log, Numbered, decod
 from kvstore.replication.multileader.state_transfer import TREE_BITS
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Engine
-from kvstore.storage.group_metadata import GroupMetadata, load_metadata
 
 RECORDS_PER_COUNT = 1_000
 """Records that are counted at once, which takes some two milliseconds."""
@@ -55,15 +54,10 @@ class MultileaderState(CausalState):
         self.advance(LogPosition(entry.term, entry.index))
 
 
-def open_log(
-    engine: Engine, group: GroupId, starts_after: Index, state: MultileaderState, damaged: GroupMetadata | None
-) -> Log:
-    """Return the log on disk, after applying to the state what that lacks. Raises Corruption.
-
-    After a `damaged` replica the log is empty. The engine shows the old one as long as it has that metadata.
-    """
+def open_log(engine: Engine, group: GroupId, starts_after: Index, state: MultileaderState) -> Log:
+    """Return the log on disk, after applying to the state what that lacks. Raises Corruption."""
     flushed = state.applied.index
-    entries = entry_log.load(engine, group, max(starts_after, Index(flushed - 1))) if damaged is None else []
+    entries = entry_log.load(engine, group, max(starts_after, Index(flushed - 1)))
     for entry in entries:
         if entry.index > flushed:
             state.replay(entry)
@@ -73,8 +67,7 @@ def open_log(
         return [(entry.index, decode_step(entry.payload)) for entry in found]
 
     def last_stored() -> Index:
-        is_old = damaged is not None and load_metadata(engine, group) == damaged
-        return Index(0) if is_old else entry_log.last(engine, group)
+        return entry_log.last(engine, group)
 
     last = entries[-1] if entries else None
     begins = Index(starts_after + 1) if starts_after else Index(0)
