@@ -1,6 +1,7 @@
 """Rules of backups. tests/client/backup detects them; `python -m chaos backup --broken RULE` runs seeds."""
 
 from collections.abc import Callable
+from math import inf
 from typing import Any
 
 from msgspec.structs import replace
@@ -142,6 +143,13 @@ RULES = (
         "backup-ends-at-a-checkpoint",
         "A backup that ends early has the last instant that all its logs had reached.",
         wrap_with(take.BackupRun, "_manifest", _at_the_latest_instant),
+    ),
+    Rule(
+        "backup-trusts-only-earlier-boots",
+        "The next backup continues logs only at nodes that ran when these were last read.",
+        wrap_with(
+            take.BackupRun, "_add_checkpoint", lambda add: lambda self, _: add(self, self._calls.boots_before(inf))
+        ),
     ),
     Rule(
         "backup-differences-have-deletes",

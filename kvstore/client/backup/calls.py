@@ -98,10 +98,14 @@ class Calls:
     def __init__(self, runtime: ClientRuntime, patience_s: float, throttle: Throttle | None = None) -> None:
         self.runtime, self.patience_s, self._throttle = runtime, patience_s, throttle
         self._failing_since: dict[str, float] = {}
-        self.boots: dict[str, int] = {}
-        """The latest boot number of each node that has answered."""
+        self._boots: dict[str, tuple[int, float]] = {}
+        """The latest boot number of each node that has answered, and when that process started."""
         self.parent_boots: Collection[int] = ()
-        """The same of the backup that this one continues."""
+        """The boot numbers of the backup that this one continues."""
+
+    def boots_before(self, time: float) -> list[int]:
+        """Return the boot numbers of the nodes that have answered, and have run since this time."""
+        return sorted(boot for boot, started_at in self._boots.values() if started_at <= time)
 
     def is_failing(self, node: str) -> bool:
         return node in self._failing_since
@@ -139,7 +143,7 @@ class Calls:
                 self._failing_since.setdefault(node, began)
             return error
         self._failing_since.pop(node, None)
-        self.boots[node] = reply.boot
+        self._boots[node] = reply.boot, self.runtime.clock() - reply.uptime_ms / 1000
         if self._throttle is not None and reply.operations + reply.count:
             writes = reply.count if isinstance(call, pb.BackupLogRequest) else 0
             self._throttle.on_reply(node, reply.operations, writes)

@@ -80,7 +80,6 @@ class Checkpoint(NamedTuple):
     """An instant that all partitions have reached, and at which the backup can end. The logs may go beyond it."""
 
     instant: int
-    timeline: int
     copiers: dict[PartitionJob, Copier]
     boots: list[int]
     access: Access | None
@@ -151,6 +150,7 @@ class BackupRun:
     ) -> None:
         self._calls, self._throttle, self._catalog, self._runtime = calls, throttle, catalog, calls.runtime
         self._name, self._parent, self._options = name, parent, options
+        self._timeline = self._runtime.cluster_map.timeline
         self._writer = BlockWriter(catalog.target, name)
         self.warnings: list[str] = []
         calls.parent_boots = parent.boots if parent is not None else ()
@@ -194,9 +194,9 @@ class BackupRun:
         await self._update_keyspaces()
         while self._checkpoint is None:
             await run_all(self._begin, [job for job in self._jobs if job.copier is None], SCANS_AT_ONCE)
-            await self._close()
+            boots = await self._close()
             await self._update_keyspaces()  # a transaction before the instant may have written to a new keyspace
-            await self._add_checkpoint()
+            await self._add_checkpoint(boots)
         await self._follow_until(follow_until)
         self._has_ended.set()
 
@@ -209,38 +209,43 @@ class BackupRun:
         interval_s = max(CHECKPOINT_S, len(self._jobs) / CHECKPOINT_PARTITIONS_PER_S)
         while (left_s := end - self._runtime.clock()) > 0:
             await sleep(min(interval_s, left_s))
-            await self._close()
+            boots = await self._close()
             routes = await self._routes()
             if routes.keys() != self._keyspaces.keys():
                 return
-            self._update_settings(routes)
-            if not await self._add_checkpoint():
+            if not await self._add_checkpoint(boots):
+                lost = next(job for job in self._jobs if job.copier is None)
+                self.warnings.append(f"the backup ends early, at a gap in the log of {lost}: {lost.last_loss}")
                 return
+            self._update_settings(routes)
             self._report()
 
-    async def _close(self) -> None:
-        """Choose a later instant, and read the logs up to it."""
+    async def _close(self) -> list[int]:
+        """Choose a later instant, and read the logs up to it.
+
+        Return the boot numbers of the nodes that may continue the logs. Later boots may have older disks.
+        """
         await self._for_all(lambda job, copier: self._mark(job, copier, 0))
         stamps = [mark.stamp for job in self._jobs for mark in job.marks.values()]
         stamps += [job.copier.earliest for job in self._jobs if job.copier is not None]
         self._instant = last_stamp_at(wall_of(Stamp(max(self._instant, *stamps, 0))))
         await self._for_all(lambda job, copier: self._mark(job, copier, self._instant))
+        began = self._runtime.clock()
         await self._for_all(lambda job, copier: copier.catch_up(job.marks))
+        return self._calls.boots_before(began)
 
-    async def _add_checkpoint(self) -> bool:
+    async def _add_checkpoint(self, boots: list[int]) -> bool:
         """Record the instant if all partitions have reached it. Return whether they have."""
         copiers = {job: job.copier for job in self._jobs if job.copier is not None}
         if len(copiers) < len(self._jobs):
             return False
-        boots, warnings, access = sorted(self._calls.boots.values()), self._unread_replicas(copiers), None
+        warnings, access = self._unread_replicas(copiers), None
         if not self._options.keyspaces:
             try:
                 access = await read_access(self._runtime, self._runtime.clock() + self._options.patience_s)
             except PermissionDenied:
                 warnings.append("users and roles are missing: they need admin on the cluster")
-        self._checkpoint = Checkpoint(
-            self._instant, self._runtime.cluster_map.timeline, copiers, boots, access, warnings
-        )
+        self._checkpoint = Checkpoint(self._instant, copiers, boots, access, warnings)
         return True
 
     @staticmethod
@@ -388,7 +393,7 @@ class BackupRun:
         if self._parent is not None and needs_parent:
             parent, base = self._parent.name, self._parent.base or self._parent.name
         return Manifest(
-            self._name, self._runtime.cluster_map.cluster, checkpoint.timeline, checkpoint.instant, parent,
+            self._name, self._runtime.cluster_map.cluster, self._timeline, checkpoint.instant, parent,
             self._writer.files, keyspaces, self.warnings + checkpoint.warnings, checkpoint.access,
             base=base, is_partial=bool(self._options.keyspaces), boots=checkpoint.boots,
         )  # fmt: skip

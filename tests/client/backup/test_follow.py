@@ -5,16 +5,17 @@ import asyncio
 import pytest
 
 from kvstore import errors, list_backups
+from kvstore.sim.faults import CopyDisk, RestoreDisk
 from kvstore.testing import SimCluster
 from tests.client.backup.test_take import MODES, restored
 
 FOLLOW_S = 60
 
 
-async def follow_until(cluster, target, event, **options):
+async def follow_until(cluster, target, event, timeout=5, **options):
     """Write twice during a backup, and cause an event. Return the version of the first write."""
     db = cluster.async_client(timeout=30)
-    backup = asyncio.create_task(cluster.async_client().backup(target, follow=FOLLOW_S, timeout=5, **options))
+    backup = asyncio.create_task(cluster.async_client().backup(target, follow=FOLLOW_S, timeout=timeout, **options))
     await asyncio.sleep(1.5)
     first = await db.put("first", b"1")
     await asyncio.sleep(0.1)
@@ -60,6 +61,7 @@ def test_a_restart_of_all_nodes_ends_it_and_the_next_one_reads_the_rows_again(tm
 
         first = cluster.run(follow_until(cluster, tmp_path, restart))
         db = cluster.client()
+        assert "at a gap in the log of partition 0" in list_backups(tmp_path)[0].warnings[0]
         db.backup(tmp_path, incremental=True, follow=1)
         assert restored(db, tmp_path, at=first) == {b"first": b"1"}
         assert restored(db, tmp_path) == {b"first": b"1", b"second": b"2", b"third": b"3"}
@@ -95,3 +97,27 @@ def test_the_instant_of_an_early_end_is_before_the_writes_that_were_not_read(tmp
         assert b"unread" not in restored(db, tmp_path)
         with pytest.raises(errors.InvalidRequest, match="does not have the state"):
             restored(db, tmp_path, at=written[0])
+
+
+def test_nodes_that_start_on_older_disks_during_a_checkpoint_do_not_continue_its_logs(tmp_path):
+    with SimCluster(3, mode="multileader", partitions=4) as cluster:
+        db = cluster.client(timeout=60)
+        db.put("old", b"1")
+        cluster.sleep(1)
+        for node in cluster.nodes:
+            cluster.inject(CopyDisk(node))
+        db.delete("old")
+
+        async def go_back(db):
+            cluster.kill("n1", "n2")  # the checkpoint waits for the metadata
+            await asyncio.sleep(10)
+            for node in cluster.nodes:
+                cluster.inject(RestoreDisk(node))
+            for node in ("n1", "n2"):
+                cluster.start(node)
+
+        cluster.run(follow_until(cluster, tmp_path, go_back, timeout=60))
+        cluster.start("n3")
+        db.put_many({f"new{number}": b"1" for number in range(40)})
+        db.backup(tmp_path, incremental=True)
+        assert restored(db, tmp_path) == dict(db.scan())
