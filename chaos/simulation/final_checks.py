@@ -35,7 +35,9 @@ from kvstore.storage.keys import STATE_TABLES
 RETRY_INTERVAL_S = 0.05
 EXPIRING_KEY = "brief"
 CHANGE_TIMEOUTS = 2
-"""All remaining changes of members may take this many times as long as another step."""
+"""All remaining changes of members may take this many times as long as another step …"""
+COPIED_KEYS = 4_000
+"""… and as long as the throttle of leaderless replicas needs for this many keys."""
 
 
 class FinalChecks:
@@ -121,7 +123,8 @@ class FinalChecks:
     def _await_changes(self) -> None:
         """Replace a lost machine, and wait until all changes of members and replicas have ended. Raises Violation."""
         cluster, placement = self._cluster, self._invariants.placement
-        deadline = cluster.now + CHANGE_TIMEOUTS * self.timeout
+        copying = COPIED_KEYS * SECOND // self._config.cluster.leaderless.exchange_keys_per_s
+        deadline = cluster.now + CHANGE_TIMEOUTS * self.timeout + copying
         while self._config.moves_replicas and (open_changes := self._open_changes()):
             if cluster.now > deadline:
                 raise Violation("every change ends", f"{'; '.join(open_changes)}; {self._describe_cluster()}")
