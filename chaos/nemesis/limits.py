@@ -37,7 +37,7 @@ class FaultLimits:
         """Return whether this machine may lose its disk now."""
         if self.node_with_bit_rot not in (None, node) or self._another_is_recovering(node):
             return False
-        if not (others_have_all(self._cluster, node) and others_have_applied_all(self._cluster, node)):
+        if not self._others_have_all(node):
             return False
         self._wiped = node
         return True
@@ -73,7 +73,10 @@ class FaultLimits:
         """Return whether a bit of this machine's disk may flip now."""
         if self.node_with_bit_rot is None and not self._another_is_recovering(node):
             self.node_with_bit_rot = node
-        return self.node_with_bit_rot == node and others_have_all(self._cluster, node)
+        return self.node_with_bit_rot == node and self._others_have_all(node)
+
+    def _others_have_all(self, node: NodeId) -> bool:
+        return others_have_all(self._cluster, node) and others_have_applied_all(self._cluster, node)
 
     def _another_is_recovering(self, node: NodeId) -> bool:
         wiped = self._wiped

@@ -8,10 +8,8 @@ from chaos.simulation.run_config import KEYSPACE, RunConfig
 from kvstore.node.config import KIB, MIB, MultileaderConfig
 from kvstore.placement.keyspaces import STAR, TOPOLOGIES, Settings
 
-EXCLUDED_FAULT_KINDS = ("scenario", "bitflip")
-"""Faults that are not injected in this mode. The scenarios are written for leaderless replicas; the repair of
-damaged rows is covered by other tests only.
-"""
+EXCLUDED_FAULT_KINDS = ("scenario",)
+"""Faults that are not injected in this mode: the scenarios are written for leaderless replicas."""
 
 LEADERS_MIN = 3
 """Smallest number of replicas for an offline leader. With fewer, a read from one leader would have to return what

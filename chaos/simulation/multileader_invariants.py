@@ -163,7 +163,7 @@ class MultileaderInvariants(Invariants):
                     f"which {machine.name} lost in a crash",
                 )
         leader = self._open_leaders[machine.name, group] = Leader(host, group, commits.covered(vector))
-        if not replica.is_recovering and replica.persisted == replica.log.last:
+        if not replica.is_recovering and replica.persisted == replica.log.last and not machine.has_bit_rot:
             self._check_rows(machine, leader)
         return leader
 
