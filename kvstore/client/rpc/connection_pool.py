@@ -184,10 +184,14 @@ class ConnectionPool:
             best.open()
 
     def unreachable_error(self) -> KvError:
-        """Return the error for "no node reachable": the only node's own, a refusal if all nodes refused, else
-        NotConnected.
+        """Return the error for "no node reachable": WrongTimeline of any member, the only node's own, a refusal if all
+        nodes refused, else NotConnected.
         """
         down = [one for one in self._by_address.values() if one.error is not None]
+        members = {node.client_address for node in self._cluster_map.nodes.values()}
+        for one in down:
+            if isinstance(one.error, WrongTimeline) and one.address in members:  # lost nodes never answer
+                return one.error
         local = self._cluster_map.local
         if local is not None:
             for one in down:

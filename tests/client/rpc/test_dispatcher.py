@@ -796,13 +796,14 @@ def test_a_refusal_by_one_node_is_not_final() -> None:
     play(scenario)
 
 
-def test_a_restored_cluster_refuses_its_old_clients() -> None:
+@pytest.mark.parametrize("lost", [(), ("n2", "n3")])
+def test_a_restored_cluster_refuses_its_old_clients(lost: tuple[str, ...]) -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         await db.put("a", b"1")
         cluster.timeline += 1
         for name in cluster.nodes:
             cluster.kill(name)
-            cluster.nodes[name].up = True
+            cluster.nodes[name].up = name not in lost
         with pytest.raises(WrongTimeline, match="new client"):
             await db.get("a", timeout=2)
         assert cluster.nodes["n1"].hellos[-1].timeline == cluster.timeline - 1
