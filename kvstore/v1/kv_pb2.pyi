@@ -762,26 +762,30 @@ class History(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., limit: _Optional[int] = ..., before: _Optional[int] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., after: _Optional[bytes] = ...) -> None: ...
 
 class OutcomeQuery(_message.Message):
-    __slots__ = ("client", "sequence")
+    __slots__ = ("client", "sequence", "node")
     CLIENT_FIELD_NUMBER: _ClassVar[int]
     SEQUENCE_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
     client: int
     sequence: int
-    def __init__(self, client: _Optional[int] = ..., sequence: _Optional[int] = ...) -> None: ...
+    node: str
+    def __init__(self, client: _Optional[int] = ..., sequence: _Optional[int] = ..., node: _Optional[str] = ...) -> None: ...
 
 class Feed(_message.Message):
-    __slots__ = ("after", "prefix", "is_key", "wait_ms", "expirations")
+    __slots__ = ("after", "prefix", "is_key", "wait_ms", "expirations", "node")
     AFTER_FIELD_NUMBER: _ClassVar[int]
     PREFIX_FIELD_NUMBER: _ClassVar[int]
     IS_KEY_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
     EXPIRATIONS_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
     after: bytes
     prefix: bytes
     is_key: bool
     wait_ms: int
     expirations: bool
-    def __init__(self, after: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., is_key: _Optional[bool] = ..., wait_ms: _Optional[int] = ..., expirations: _Optional[bool] = ...) -> None: ...
+    node: str
+    def __init__(self, after: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., is_key: _Optional[bool] = ..., wait_ms: _Optional[int] = ..., expirations: _Optional[bool] = ..., node: _Optional[str] = ...) -> None: ...
 
 class FeedReply(_message.Message):
     __slots__ = ("feed", "position", "behind_ms")

@@ -86,10 +86,10 @@ def decode_request(call: pb.Call) -> DataRequest:
                 history.after,
             )
         case "outcome":
-            return OutcomeRequest(group, call.outcome.client, call.outcome.sequence)
+            return OutcomeRequest(group, call.outcome.client, call.outcome.sequence, node=call.outcome.node)
         case "feed":
             feed = call.feed
-            return FeedRequest(group, feed.after, feed.prefix, feed.is_key, feed.wait_ms, expirations=feed.expirations)
+            return FeedRequest(group, feed.after, feed.prefix, feed.is_key, feed.wait_ms, feed.node, feed.expirations)
     raise MalformedFrame(f"call {call.id} has no request")
 
 

@@ -2,6 +2,10 @@
 
 import asyncio
 
+import pytest
+
+from kvstore.core.errors import KvError
+from kvstore.core.ids import OperationId
 from tests.server.real_nodes import running_cluster
 
 
@@ -26,3 +30,23 @@ async def test_a_client_inside_a_follower_writes_reads_and_watches_in_every_mode
         await cluster.stop(leader)
         await db.put("k", b"after", timeout=30)
         assert await db.get("k") == b"after"
+
+
+async def test_requests_for_one_replica_reach_that_replica(tmp_path):
+    async with running_cluster(tmp_path, 3) as cluster:
+        first, second, _ = [
+            await cluster.listeners[name].frontend.clients.of(runtime.gate.anonymous)
+            for name, runtime in cluster.runtimes.items()
+        ]
+        await first.create_keyspace("carts", mode="leaderless")
+        await first.keyspace("carts").put("before", b"1", write="all")
+        await second.list_keyspaces()
+        async with asyncio.timeout(30):
+            async with first.keyspace("carts").watch() as events:
+                await first.keyspace("carts").put("after", b"2")
+                cursor = events.cursor
+            async with second.keyspace("carts").watch(since=cursor) as events:
+                assert (await anext(events)).key == b"after"
+        await cluster.stop(list(cluster.runtimes)[2])
+        with pytest.raises(KvError, match="may have"):
+            await first.keyspace("carts").outcome(OperationId(7, 1), key="after", timeout=0.5)

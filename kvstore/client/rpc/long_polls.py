@@ -124,8 +124,8 @@ class LongPolls:
 
     def _send_request(self, source: Source, position: bytes, wait_s: float) -> "asyncio.Future[FeedPage]":
         feed = pb.Feed(after=position, prefix=self._prefix, is_key=self._is_key, wait_ms=int(wait_s * 1_000))
-        feed.expirations = self._expirations
         group, node = source
+        feed.expirations, feed.node = self._expirations, node
         batch = FeedCall(self._route, group, self._runtime.clock() + wait_s + TRANSFER_S_MAX, feed, node)
         self._last_requests[source] = self._runtime.clock(), batch
         future = batch.create_future(self._runtime.loop)

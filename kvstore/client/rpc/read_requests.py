@@ -286,6 +286,7 @@ class OutcomeCall(RequestBatch):
 
     def fill(self, call: pb.Call) -> None:
         call.outcome.client, call.outcome.sequence = self.operation
+        call.outcome.node = self.only_node
 
     def settle(self, reply: pb.Reply) -> None:
         try:

@@ -10,7 +10,7 @@ from msgspec import Meta
 
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.results import Event, EventKind
-from kvstore.core.errors import KvError
+from kvstore.core.errors import ClientClosed, KvError, NotReady
 from kvstore.core.rights import Right
 from kvstore.gateway.http.routing import Call, Content, Route
 from kvstore.gateway.http.schema import (
@@ -74,6 +74,9 @@ async def _events(call: Call, keyspace: str, prefix: bytes, watch: AsyncWatch[by
                 yield _piece(watch, event)
                 sent_at = monotonic()
             is_lagging = event.kind == EventKind.LAGGING
+    except ClientClosed:
+        stopping = NotReady("the node is stopping: continue at another one, after the last id")
+        yield _format("problem", ApiProblem.of(stopping, writes=False))
     except KvError as error:
         yield _format("problem", ApiProblem.of(error, writes=False))
     finally:
