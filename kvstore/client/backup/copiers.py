@@ -228,7 +228,7 @@ class LeaderlessCopier(Copier):
     ) -> dict[str, pb.BackupReply]:
         replies = await self._calls.at_each(call, nodes, 0)
         silent = [node for node in nodes if node not in replies]
-        self._leave_out(silent, f"{' '.join(silent)} did not answer")
+        self._leave_out(silent, f"{' '.join(silent)} did not answer" if silent else "they have moved, or were left out")
         return replies
 
     async def page(self, start: bytes, bytes_max: int) -> EncodedPage:
