@@ -124,6 +124,7 @@ def describe_home(ring: Ring, keyspace: Keyspace, options: JoinOptions, place: s
         place=place,
         epoch=ring.epoch,
         tls=options.tls_paths,
+        keyspace_id=keyspace.id,
     )
 
 

@@ -117,12 +117,15 @@ class HomeTable(msgspec.Struct, frozen=True):
     epoch: int
     nodes: tuple[NodeInfo, ...]
     replicas: tuple[tuple[NodeId, ...], ...]
+    keyspace_id: int = 0
 
     @staticmethod
-    def of(epoch: int, nodes: Iterable[NodeInfo], replicas: tuple[tuple[NodeId, ...], ...]) -> "HomeTable":
+    def of(
+        epoch: int, nodes: Iterable[NodeInfo], replicas: tuple[tuple[NodeId, ...], ...], keyspace_id: int = 0
+    ) -> "HomeTable":
         """Return the table with the members among these nodes."""
         members = tuple(NodeInfo(node.id, client_address=node.client_address) for node in nodes if node.is_member)
-        return HomeTable(epoch, members, replicas)
+        return HomeTable(epoch, members, replicas, keyspace_id)
 
     def has_same_content(self, other: "HomeTable") -> bool:
         return (self.nodes, self.replicas) == (other.nodes, other.replicas)
@@ -150,12 +153,15 @@ class HomeCluster(msgspec.Struct, frozen=True, array_like=True):
     """The cluster's epoch at which `nodes` and `replicas` were read."""
     tls: tuple[str, str, str] | None = None
     """Paths of the CA, the certificate and the key, if the connections use TLS."""
+    keyspace_id: int = 0
+    """The id of the keyspace in the cluster. A folder of an earlier version has 0 until it gets a table."""
 
     def with_table(self, table: HomeTable) -> "HomeCluster":
         """Return the record with the nodes and replicas of a table, if that is newer."""
+        home = self if self.keyspace_id else msgspec.structs.replace(self, keyspace_id=table.keyspace_id)
         if table.epoch <= self.epoch:
-            return self
-        return msgspec.structs.replace(self, epoch=table.epoch, nodes=table.nodes, replicas=table.replicas)
+            return home
+        return msgspec.structs.replace(home, epoch=table.epoch, nodes=table.nodes, replicas=table.replicas)
 
     @property
     def replica_nodes(self) -> set[NodeId]:
@@ -189,7 +195,10 @@ def with_session(
         return leaders
     if known.session not in before:
         if not before:
-            raise InvalidRequest(f"there is an offline leader {new.name} already: choose another name")
+            raise InvalidRequest(
+                f"there is an offline leader {new.name} already: choose another name, or if that one will not return, "
+                f"run `kvstore cluster forget {new.name}`"
+            )
         raise ClonedLeader(f"another copy of the offline leader {new.name} was here since: {advice}", node=new.name)
     renewed = msgspec.structs.replace(known, session=new.session, seen_ms=new.seen_ms)
     return tuple(renewed if leader is known else leader for leader in leaders)

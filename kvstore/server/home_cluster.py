@@ -307,6 +307,7 @@ class HomeClusterClient:
             cluster=home.cluster,
             timeline=home.timeline,
             keyspace=home.keyspace,
+            keyspace_id=home.keyspace_id,
             name=home.name,
             prefix=home.prefix,
             session=home.session,

@@ -97,6 +97,7 @@ class SyncService(sync_pb2_grpc.SyncServicer):
                 f"the cluster is on timeline {ring.timeline:08x}, {hello.name} comes from {hello.timeline:08x}: it was "
                 "recreated or restored since. Join it from an empty folder, and write the missing data again"
             )
+        _check_keyspace(ring, hello)
         now = runtime.now().wall
         runtime.node.clock.check(now, Stamp(hello.stamp))
         known = _known_leader(ring, hello)
@@ -139,7 +140,9 @@ class SyncService(sync_pb2_grpc.SyncServicer):
 
     def _table(self, hello: pb.SyncHello) -> HomeTable:
         ring = self._ring()
-        return HomeTable.of(ring.epoch, ring.nodes.values(), ring.keyspace(hello.keyspace).rows())
+        _check_keyspace(ring, hello)
+        keyspace = ring.keyspace(hello.keyspace)
+        return HomeTable.of(ring.epoch, ring.nodes.values(), keyspace.rows(), keyspace.id)
 
     def _ring(self) -> Ring:
         ring = self._runtime.node.ring
@@ -152,6 +155,21 @@ class SyncService(sync_pb2_grpc.SyncServicer):
         """Return whether the session is the last one that the cluster accepted for this leader, with this prefix."""
         known = _known_leader(ring, hello)
         return known is not None and (known.session, known.prefix) == (hello.session, hello.prefix)
+
+
+def _check_keyspace(ring: Ring, hello: pb.SyncHello) -> None:
+    """Refuse a leader of an earlier keyspace of the same name: its counters would count twice, and deleted keys would
+    return. Raises WrongTimeline, or NotReady if this node has the earlier one.
+    """
+    keyspace = ring.keyspaces.get(hello.keyspace)
+    if keyspace is None or hello.keyspace_id in (0, keyspace.id):
+        return
+    if hello.keyspace_id > keyspace.id:
+        raise NotReady(f"the node does not know the present keyspace {hello.keyspace!r} yet")
+    raise WrongTimeline(
+        f"the keyspace {hello.keyspace!r} was created anew or restored since this database joined it. Join it from an "
+        "empty folder, and write the missing data again"
+    )
 
 
 def _known_leader(ring: Ring, hello: pb.SyncHello) -> OfflineLeader | None:

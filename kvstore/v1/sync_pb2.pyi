@@ -23,7 +23,7 @@ class SyncMessage(_message.Message):
     def __init__(self, hello: _Optional[_Union[SyncHello, _Mapping]] = ..., welcome: _Optional[bool] = ..., messages: _Optional[_Iterable[_Union[_peer_pb2.Addressed, _Mapping]]] = ..., refused: _Optional[_Union[_kv_pb2.Failure, _Mapping]] = ..., table: _Optional[_Union[SyncTable, _Mapping]] = ...) -> None: ...
 
 class SyncTable(_message.Message):
-    __slots__ = ("epoch", "addresses", "partitions")
+    __slots__ = ("epoch", "addresses", "partitions", "keyspace_id")
     class AddressesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -34,10 +34,12 @@ class SyncTable(_message.Message):
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     ADDRESSES_FIELD_NUMBER: _ClassVar[int]
     PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
     epoch: int
     addresses: _containers.ScalarMap[str, str]
     partitions: _containers.RepeatedCompositeFieldContainer[SyncReplicas]
-    def __init__(self, epoch: _Optional[int] = ..., addresses: _Optional[_Mapping[str, str]] = ..., partitions: _Optional[_Iterable[_Union[SyncReplicas, _Mapping]]] = ...) -> None: ...
+    keyspace_id: int
+    def __init__(self, epoch: _Optional[int] = ..., addresses: _Optional[_Mapping[str, str]] = ..., partitions: _Optional[_Iterable[_Union[SyncReplicas, _Mapping]]] = ..., keyspace_id: _Optional[int] = ...) -> None: ...
 
 class SyncReplicas(_message.Message):
     __slots__ = ("nodes",)
@@ -46,7 +48,7 @@ class SyncReplicas(_message.Message):
     def __init__(self, nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SyncHello(_message.Message):
-    __slots__ = ("cluster", "timeline", "keyspace", "name", "prefix", "session", "before", "stamp")
+    __slots__ = ("cluster", "timeline", "keyspace", "name", "prefix", "session", "before", "stamp", "keyspace_id")
     CLUSTER_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
@@ -55,6 +57,7 @@ class SyncHello(_message.Message):
     SESSION_FIELD_NUMBER: _ClassVar[int]
     BEFORE_FIELD_NUMBER: _ClassVar[int]
     STAMP_FIELD_NUMBER: _ClassVar[int]
+    KEYSPACE_ID_FIELD_NUMBER: _ClassVar[int]
     cluster: str
     timeline: int
     keyspace: str
@@ -63,4 +66,5 @@ class SyncHello(_message.Message):
     session: int
     before: _containers.RepeatedScalarFieldContainer[int]
     stamp: int
-    def __init__(self, cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., keyspace: _Optional[str] = ..., name: _Optional[str] = ..., prefix: _Optional[bytes] = ..., session: _Optional[int] = ..., before: _Optional[_Iterable[int]] = ..., stamp: _Optional[int] = ...) -> None: ...
+    keyspace_id: int
+    def __init__(self, cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., keyspace: _Optional[str] = ..., name: _Optional[str] = ..., prefix: _Optional[bytes] = ..., session: _Optional[int] = ..., before: _Optional[_Iterable[int]] = ..., stamp: _Optional[int] = ..., keyspace_id: _Optional[int] = ...) -> None: ...

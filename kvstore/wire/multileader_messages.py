@@ -159,6 +159,7 @@ def encode_table(table: HomeTable) -> sync_pb2.SyncTable:
         epoch=table.epoch,
         addresses={node.id: node.client_address for node in table.nodes},
         partitions=[sync_pb2.SyncReplicas(nodes=replicas) for replicas in table.replicas],
+        keyspace_id=table.keyspace_id,
     )
 
 
@@ -168,7 +169,7 @@ def decode_table(keyspace: Keyspace, table: sync_pb2.SyncTable) -> HomeTable:
     if len(replicas) != len(keyspace.partitions) or not all(replicas):
         raise MalformedFrame(f"the table must name the replicas of {len(keyspace.partitions)} partitions")
     nodes = tuple(NodeInfo(NodeId(name), client_address=address) for name, address in sorted(table.addresses.items()))
-    return HomeTable(table.epoch, nodes, replicas)
+    return HomeTable(table.epoch, nodes, replicas, table.keyspace_id)
 
 
 def _check(message: Message) -> None:

@@ -20,6 +20,7 @@ from kvstore.core.errors import (
     InvalidRequest,
     NotConnected,
     OutsidePrefix,
+    WrongTimeline,
 )
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
@@ -97,6 +98,22 @@ def test_a_leader_with_a_prefix_has_only_its_keys(cluster: ProcessCluster, notes
             with pytest.raises(OutsidePrefix, match="ada:"):
                 refused()
         assert notes.get("bob:1") == b"before"
+
+
+def test_a_leader_cannot_rejoin_its_keyspace_after_a_restore(
+    cluster: ProcessCluster, notes: Client, tmp_path: Path
+) -> None:
+    with kvstore.open(tmp_path / "laptop", join=cluster.url, keyspace="notes") as laptop:
+        laptop.put("1", b"sent")
+        laptop.sync(timeout=TIMEOUT_S)
+    notes.backup(tmp_path / "backups", keyspaces=["notes"])
+    notes.restore(tmp_path / "backups", replace=True)
+    with (
+        pytest.raises(WrongTimeline, match="restored since this database joined it"),
+        kvstore.open(tmp_path / "laptop", join=cluster.url, keyspace="notes", rejoin=True) as laptop,
+    ):
+        laptop.sync(timeout=TIMEOUT_S)
+    assert outside(notes) == {}
 
 
 def test_a_forgotten_leader_is_refused_and_rejoins_under_another_name(
