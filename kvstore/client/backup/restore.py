@@ -40,6 +40,7 @@ from kvstore.v1 import admin_pb2 as pb
 
 PARTITIONS_AT_ONCE: Final = 4
 ATTEMPTS_MAX: Final = 4
+CREATIONS_MAX: Final = 10
 CLEANUP_S: Final = 10.0
 SET_LAST: Final = ("ttl_ms", "quota_bytes")
 """Settings that would change or refuse the restored rows. They are set after the rows."""
@@ -234,16 +235,22 @@ class RestoreRun:
         while remaining:
             self._attempts, self._lost = self._attempts + 1, set()
             for keyspace in remaining:
-                request = requests[keyspace.id]
-                if request.name in self._runtime.cluster_map.names:
-                    await self._drop(request.name, self._deadline)
-                self._created[request.name] = None
-                made = await call_admin(self._runtime, request, self._deadline, repeatable=True)
-                self._runtime.cluster_map.add_keyspace(made)
+                await self._create(requests[keyspace.id])
                 self._keys[keyspace.id] = self._done_bytes[keyspace.id] = 0
             partitions = [(each, number) for each in remaining for number in range(len(each.partitions))]
             await run_all(self._fill, partitions, PARTITIONS_AT_ONCE)
             remaining = [each for each in remaining if each.id in self._lost]
+
+    async def _create(self, request: pb.CreateKeyspaceRequest) -> None:
+        """Create a keyspace in place of any of that name. A client may create one in between, with other settings."""
+        cluster_map, self._created[request.name] = self._runtime.cluster_map, None
+        for attempt in range(CREATIONS_MAX):
+            if attempt or request.name in cluster_map.names:
+                await self._drop(request.name, self._deadline)
+            with suppress(KeyspaceExists):
+                cluster_map.add_keyspace(await call_admin(self._runtime, request, self._deadline, repeatable=True))
+                return
+        raise KeyspaceExists(f"another client keeps creating the keyspace {request.name}: stop the clients first")
 
     async def _restore_users(self) -> tuple[str, ...]:
         """Restore users and roles, unless keyspaces were chosen. Return the new users."""
@@ -275,7 +282,7 @@ class RestoreRun:
                 self._warnings.append(f"{name}: {setting} is {settings[setting]!r}, not {keyspace.settings[setting]!r}")
         self._last_settings[name] = {each: value for each in SET_LAST if (value := settings.pop(each, 0))}
         try:
-            return pb.CreateKeyspaceRequest(name=name, if_absent=True, **settings)  # type: ignore[arg-type]
+            return pb.CreateKeyspaceRequest(name=name, **settings)  # type: ignore[arg-type]
         except ValueError as error:
             raise BackupError(f"{keyspace.name} has a setting of a newer version of kvstore: {error}") from error
 

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore import codecs, errors, list_backups
 from kvstore.client.backup.manifest import KeyspaceCopy
-from kvstore.client.backup.restore import _in_requests, fitted_settings
+from kvstore.client.backup.restore import RestoreRun, _in_requests, fitted_settings
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.merge_functions.functions import BUILT_IN, merge_function
 from kvstore.testing import SimCluster
@@ -234,3 +234,19 @@ def test_a_failed_restore_names_the_keyspaces_whose_keys_it_has_deleted(counters
         cluster.client().put("key", b"value")
         with pytest.raises(errors.BackupError, match="The earlier keys of default are deleted"):
             cluster.client().restore(counters, replace=True, progress=fail)
+
+
+def test_a_keyspace_that_another_client_creates_meanwhile_is_not_taken_over(counters, monkeypatch):
+    with SimCluster(1, partitions=1) as cluster:
+        drop, rivals = RestoreRun._drop, [cluster.async_client]
+
+        async def drop_and_create(self, name, deadline):
+            await drop(self, name, deadline)
+            if rivals:
+                await rivals.pop()().create_keyspace(name, ttl=5)
+
+        monkeypatch.setattr(RestoreRun, "_drop", drop_and_create)
+        db = cluster.client()
+        db.restore(counters)
+        info = db.describe_keyspace("default")
+        assert (info.mode, info.ttl_ms, rivals) == ("multileader", 0, [])
