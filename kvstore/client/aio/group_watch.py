@@ -254,6 +254,10 @@ class AsyncGroupWatch(AsyncWatch[V]):
                 await claims.renew(self._add_partition, self._remove_partition)
             except ClientClosed:
                 return
+            except InvalidRequest as error:  # the keyspace with the positions was dropped
+                assert self._polls is not None, "it has begun"
+                self._polls.fail(type(error)(f"the group {self._group_name} has lost its positions: {error}"))
+                return
             except KvError as error:
                 log.debug("the leases of group %s could not be renewed: %s", self._group_name, error)
             for group in claims.overdue():

@@ -198,14 +198,21 @@ class AsyncLock:
             raise LockLost(f"{self._name!r} is not held: acquire it first", key=self._name)
         if not self._is_held:
             raise LockLost(f"{self._name!r} is held by the process that this one was forked from", key=self._name)
+        version = self._version
         try:
-            return await change(self._version)
+            return await change(version)
         except PreconditionFailed as refused:
             current: Record[bytes] = refused.current
             if current.value == self._owner:  # an earlier renewal was executed, but its response was lost
                 return await change(current)
             self._version, self._expires_at = None, -inf
             raise lost_error(self._name) from None
+        except InvalidRequest as error:
+            route = self._runtime.cluster_map.used_routes.get(self._keys._keyspace)
+            if route is not None and route.group_of(self._keys._stored_key(self._name)) == version.group:
+                raise
+            self._version, self._expires_at = None, -inf
+            raise LockLost(f"the keyspace of {self._name!r} was dropped or restored", key=self._name) from error
 
     async def __aenter__(self) -> Self:
         await self.acquire()

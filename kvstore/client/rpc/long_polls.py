@@ -63,6 +63,7 @@ class LongPolls:
         self._unread = 0
         """Size in bytes of the buffered responses."""
         self._changed = asyncio.Event()
+        self._error: KvError | None = None
         self._epoch: int | None = None
         """The epoch of the ring whose replicas the sources are."""
 
@@ -177,6 +178,8 @@ class LongPolls:
 
         Raises the error that ends the watch. An outage does so only after `outage_s`.
         """
+        if self._error is not None:
+            raise self._error
         while self._ready:
             source = self._ready.popleft()
             answered = self._pending.pop(source, None)
@@ -202,7 +205,7 @@ class LongPolls:
         time has passed.
         """
         self._changed.clear()
-        if self._ready or len(self._pending) + len(self._sources.lost) < len(self.sources):
+        if self._ready or self._error or len(self._pending) + len(self._sources.lost) < len(self.sources):
             return True
         checks_ring = self._route.info.mode == "leaderless" and (wait_s is None or wait_s > RING_CHECK_S)
         try:
@@ -210,6 +213,11 @@ class LongPolls:
                 return await self._changed.wait()
         except TimeoutError:
             return checks_ring
+
+    def fail(self, error: KvError) -> None:
+        """End the watch with an error."""
+        self._error = error
+        self._changed.set()
 
     def close(self) -> None:
         """Cancel all requests."""

@@ -107,6 +107,7 @@ class Attempt:
         """The pending commit, once it may have been sent."""
         self._operation: OpenOperation | None = None
         self._locked: dict[GroupId, Route] = {}
+        self._keyspace_ids: dict[str, int] = {}
         self._timer: TimerHandle | None = None
 
     @property
@@ -132,13 +133,18 @@ class Attempt:
             raise InvalidRequest(f"this transaction {self.end_state}: begin another one")
         if self.runtime.clock() >= self.expires_at:
             raise self._fail(self._expired_error())
-        if route is not None and route.info.mode != "leader":
+        if route is None:
+            return
+        info = route.info
+        if self._keyspace_ids.setdefault(info.name, info.id) != info.id:  # the new one is empty at the snapshot
+            raise self._fail(TransactionConflict(f"keyspace {info.name!r} was replaced meanwhile; nothing was written"))
+        if info.mode != "leader":
             raise WrongMode(
-                f"keyspace {route.info.name!r} is {route.info.mode}: its writes have no single order, which "
+                f"keyspace {info.name!r} is {info.mode}: its writes have no single order, which "
                 "transactions need; batch(atomic=True) writes keys of one partition there together"
             )
-        if route is not None and self.strategy is None:
-            self.strategy = STRATEGIES[route.info.transactions]
+        if self.strategy is None:
+            self.strategy = STRATEGIES[info.transactions]
 
     @staticmethod
     def _expired_error() -> KvError:
