@@ -156,6 +156,11 @@ RULES = (
         replace_with(StateTransfer, "is_complete", _finish_early),
     ),
     _multileader_rule(
+        "transfer-rejects-damaged-pages",
+        "A leader takes no page with damaged rows while another leader may have these rows.",
+        replace_with(StateTransfer, "_rejects_damage", return_false),
+    ),
+    _multileader_rule(
         "goal-survives-restart",
         "A state transfer after a restart also waits for the writes that the records of the interrupted one depend on.",
         wrap_with(MultileaderReplica, "__init__", _reset_merged_vector),

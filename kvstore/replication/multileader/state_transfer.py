@@ -25,6 +25,7 @@ under load it always does. A commit that *arrives before* something it depends o
 (`CausalBuffer`).
 """
 
+from collections import Counter
 from collections.abc import Iterable
 from itertools import islice
 from typing import TYPE_CHECKING, Final
@@ -47,6 +48,8 @@ _LEAVES_MAX: Final = 1_024
 """If more leaves differ, all keys are fetched: nearly all would have to be inspected anyway."""
 RECORD_COST_BYTES: Final = 512
 """A smaller record counts with this size for the throttle: it costs the clients CPU time rather than bandwidth."""
+DAMAGED_PAGES_MAX: Final = 10
+"""Damaged pages that are requested again from the only source, while all leaders are up and could repair it."""
 
 
 class StateTransfer:
@@ -77,6 +80,7 @@ class StateTransfer:
         self._source_vector: Context = {}
         """The part of the goal that the source had applied. The rest comes from the sources of earlier transfers."""
         self._lost_since: Millis | None = None
+        self._damaged_pages: Counter[NodeId] = Counter()
         self.throttled_until: Millis | None = None
         """When an arriving leader requests the next page, if it has to wait."""
 
@@ -90,7 +94,9 @@ class StateTransfer:
         if self.goal is not None:
             away = f"; not connected: {', '.join(sorted(replica.down))}" if replica.down else ""
             return f"it applies the writes that were made during the copy{away}"
-        return f"it copies from {self._peer}" if self._peer in replica.sources else "no complete replica is up"
+        if self._peer not in replica.sources:
+            return "no complete replica is up"
+        return f"it copies from {self._peer}{', which has damaged rows' * (self._peer in self._damaged_pages)}"
 
     def tick(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
         """Repeat the request for the next page if it was not answered in time."""
@@ -128,9 +134,9 @@ class StateTransfer:
         request = FetchState(self._number, self._start, settings.page_records, settings.page_bytes, leaves)
         out.send.append((self._peer, request))
 
-    def _rank(self, link: Link, replica: "MultileaderReplica") -> tuple[bool, int]:
+    def _rank(self, link: Link, replica: "MultileaderReplica") -> tuple[bool, bool, int]:
         """Rank a leader as a source, by the writes that can be fetched from it."""
-        return descends(link.vector, self._floor), link.lead(replica)
+        return descends(link.vector, self._floor), link.peer not in self._damaged_pages, link.lead(replica)
 
     def on_tree(
         self, replica: "MultileaderReplica", now: Instant, sender: NodeId, reply: TreeFetched, out: Effects
@@ -165,7 +171,7 @@ class StateTransfer:
         self, replica: "MultileaderReplica", now: Instant, sender: NodeId, page: StateFetched, out: Effects
     ) -> None:
         """Handle the next page."""
-        if not self._is_awaited(replica, sender, page):
+        if not self._is_awaited(replica, sender, page) or (page.damaged and self._rejects_damage(replica, sender)):
             return
         vector = decode_context(page.vector)
         if self._base is None:
@@ -183,6 +189,25 @@ class StateTransfer:
             self._send_request(replica, now, out)
             return
         self._finish(replica, vector, out)
+
+    def _rejects_damage(self, replica: "MultileaderReplica", source: NodeId) -> bool:
+        """Handle a page that lacks damaged rows. Return whether to request it again, here or from another source.
+
+        This leader would count the writes of these keys as applied, without their records. Only its memory would show
+        that, and it would pass the gap on. So it takes the page only if the rows seem to be lost everywhere.
+        """
+        self._damaged_pages[source] += 1
+        others = [link for link in replica.links.values() if link.is_source and link.peer != source]
+        if any(link.peer in replica.down for link in others):
+            self._damaged_pages[source] = min(self._damaged_pages[source], DAMAGED_PAGES_MAX)
+        if self._damaged_pages[source] > 1 and any(self._is_intact(replica, link) for link in others):
+            self._peer = None
+        return self._peer is None or self._damaged_pages[source] <= DAMAGED_PAGES_MAX
+
+    def _is_intact(self, replica: "MultileaderReplica", link: Link) -> bool:
+        """Return whether a leader has the missing writes, and has sent no damaged page."""
+        is_usable = link.peer in replica.sources and not link.catching_up
+        return is_usable and link.peer not in self._damaged_pages and descends(link.vector, self._floor)
 
     def _finish(self, replica: "MultileaderReplica", vector: Context, out: Effects) -> None:
         """Merge the remaining pages and set the goal."""

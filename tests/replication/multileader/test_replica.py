@@ -375,3 +375,22 @@ def test_of_two_leaders_one_recovers_although_the_other_has_a_damaged_row() -> N
     cluster.run(20_000)
     assert not cluster.replicas[N2].is_recovering and values(cluster, N2, b"a") == [b"v"]
     assert isinstance(refusal(cluster, cluster.read(N2, b"b")), Corruption), "no leader has it, but it was written"
+
+
+def test_a_row_that_is_damaged_at_the_source_comes_from_another_leader_also_after_a_restart() -> None:
+    cluster = MultileaderCluster(3)
+    for key in (b"a", b"b"):
+        cluster.write(N1, key, b"v")
+    cluster.run(500)
+    cluster.wipe(N2)
+    cluster.tables[N1].damaged.add(b"b")
+    cluster.cut_off(N3)
+    cluster.start(N2)
+    cluster.run(5_000)
+    assert cluster.replicas[N2].is_recovering
+    cluster.crash(N2)
+    cluster.start(N2)
+    cluster.run(1_000)
+    cluster.heal()
+    cluster.run(5_000)
+    assert values(cluster, N2, b"b") == values(cluster, N1, b"b") == [b"v"]
