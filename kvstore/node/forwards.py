@@ -1,13 +1,19 @@
 """Requests that this node has sent on to peers, and those that peers have sent on to it."""
 
 from collections import OrderedDict, deque
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from kvstore.core.errors import (
+    ClockTooFarAhead,
+    Corruption,
+    MergeFunctionMissing,
     NoLeader,
     OutcomeUnknown,
+    QuorumNotMet,
+    QuorumUnreachable,
+    StorageFull,
 )
 from kvstore.core.ids import Millis, NodeId
 from kvstore.node.effects import NODE_LEVEL, Forward, ForwardReply, FrameArrived
@@ -19,9 +25,6 @@ from kvstore.node.requests import (
     Request,
 )
 from kvstore.node.step_output import StepOutput
-
-if TYPE_CHECKING:
-    pass
 
 DEADLINE_MS_MIN = 1
 NOTIFY_DEADLINE_MS = 1_000
@@ -36,6 +39,13 @@ FEED_ANSWER_MS_MAX = FEED_WAIT_MS_MAX + 3_000
 """How long a peer may hold a forwarded long poll, and when it counts as lost. Frames can be dropped without notice, as
 around a restart, and a watch would get no events until its deadline.
 """
+REPLICA_ERRORS = frozenset(
+    error.__name__
+    for error in (ClockTooFarAhead, Corruption, MergeFunctionMissing, QuorumNotMet, QuorumUnreachable, StorageFull)
+)
+"""Errors that another replica may not have."""
+AVOID_MS = 5_000
+"""How long other replicas are preferred to a peer that has answered with one of them."""
 
 
 class Forwarded(NamedTuple):
@@ -61,6 +71,7 @@ class Forwards:
         self._for_peers: dict[int, tuple[NodeId, int]] = {}
         self._recent: dict[NodeId, OrderedDict[int, None]] = {}
         self._number = first_number
+        self._avoided_until: dict[NodeId, Millis] = {}
         self.held: deque[tuple[Millis, NodeId, int, Forward | ForwardReply]] = deque(maxlen=RECENT_MAX)
         """Messages that wait for a heartbeat, with the time of their arrival, their sender and its start."""
 
@@ -92,6 +103,15 @@ class Forwards:
     def pop_request(self, number: int) -> Forwarded | None:
         """Remove and return the request with this number; None if it is closed already."""
         return self._open.pop(number, None)
+
+    def on_failure(self, now: Millis, peer: NodeId, failure: Failure) -> None:
+        """Handle that a peer has answered with an error. The retry of a client then reaches another replica."""
+        if failure.code in REPLICA_ERRORS:
+            self._avoided_until[peer] = Millis(now + AVOID_MS)
+
+    def avoided_ms(self, peer: NodeId, now: Millis) -> int:
+        """Return for how much longer other replicas are preferred to a peer."""
+        return max(0, self._avoided_until.get(peer, now) - now)
 
     def fail_requests_to(self, out: StepOutput, to: NodeId) -> None:
         """Answer all requests that were forwarded to a node that is down. It is unknown whether they were executed."""

@@ -408,7 +408,10 @@ class Node:
 
     def _on_forward_reply(self, out: StepOutput, forwarded: Forwarded, answer: Answer) -> None:
         """Handle the answer of another node. If it names another leader, it did nothing: forward the request there."""
-        leader = answer.leader if isinstance(answer, Failure) else None
+        leader = None
+        if isinstance(answer, Failure):
+            leader = answer.leader
+            self.forwards.on_failure(out.now.monotonic, forwarded.to, answer)
         if leader is None or forwarded.hops == HOPS_MAX or not self.open_requests.is_open(forwarded.handle):
             out.reply(forwarded.handle, answer)
         elif leader != self.me:

@@ -358,11 +358,15 @@ def _leaderless_partition(node: "Node", group: GroupId) -> LeaderlessPartition:
 
 
 def _preferred_replica(node: "Node", out: StepOutput, replicas: tuple[NodeId, ...]) -> NodeId | None:
-    """Return a replica that is up, preferably a fast one, then one in this zone. It leads, or knows the leader."""
+    """Return a replica that is up, preferably one without recent errors, then a fast one, then one in this zone.
+
+    It leads, or knows the leader.
+    """
     nodes, zone = node.ring.nodes if node.ring is not None else {}, node.config.node.zone
 
-    def distance(peer: NodeId) -> tuple[float, bool]:
-        return node.liveness.slowness(peer, out.now.monotonic), peer not in nodes or nodes[peer].zone != zone
+    def distance(peer: NodeId) -> tuple[int, float, bool]:
+        now, is_far = out.now.monotonic, peer not in nodes or nodes[peer].zone != zone
+        return node.forwards.avoided_ms(peer, now), node.liveness.slowness(peer, now), is_far
 
     return min((peer for peer in replicas if node.liveness.is_up(peer)), key=distance, default=None)
 

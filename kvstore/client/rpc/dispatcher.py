@@ -25,6 +25,7 @@ from kvstore.client.rpc.retry_policy import (
 from kvstore.client.rpc.transport import decode_error, with_address
 from kvstore.core.errors import (
     ClientClosed,
+    ClockTooFarAhead,
     Corruption,
     DeadlineExceeded,
     HistoryGone,
@@ -42,6 +43,7 @@ from kvstore.core.errors import (
     QuorumNotMet,
     QuorumUnreachable,
     RequestTooLarge,
+    StorageFull,
     UnknownKeyspace,
     WrongPartition,
 )
@@ -223,7 +225,8 @@ class RequestDispatcher:
 
     def _apply_error(self, batch: RequestBatch, error: KvError) -> None:
         others = batch.avoid if isinstance(error, MergeFunctionMissing) else ()
-        batch.avoid = (*others, batch.node) if isinstance(error, TRY_OTHER_NODE) else ()
+        is_of_replica = batch.route.is_causal and isinstance(error, StorageFull | ClockTooFarAhead)
+        batch.avoid = (*others, batch.node) if is_of_replica or isinstance(error, TRY_OTHER_NODE) else ()
         if isinstance(error, NotLeader):
             if error.leader:
                 self._cluster_map.set_leader(batch.group, error.leader)

@@ -1,0 +1,28 @@
+"""A retry reaches another replica if one cannot take writes."""
+
+import pytest
+
+from kvstore.core.commands import PutBatch, encode
+from kvstore.node.requests import Failure, WriteRequest
+from kvstore.sim.faults import ClockJump
+from tests.node.leaderless.moving import Moving
+from tests.node.multileader.test_moves import answer
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_a_client_leaves_its_preferred_replica(mode):
+    with Moving(nodes=3, mode=mode) as moving:
+        moving.cluster.inject(ClockJump("n1", 60_000))
+        moving.cluster.sleep(1)
+        assert moving.cluster.client(near="n1").keyspace("moving").write("key", b"value").receipt.node != "n1"
+
+
+def test_a_node_without_a_replica_forwards_to_another_one():
+    with Moving(nodes=4, mode="multileader") as moving:
+        (outside,), first = moving.spare, moving.old[0]
+        moving.cluster.inject(ClockJump(first, 60_000))
+        moving.cluster.sleep(1)
+        request = WriteRequest(moving.group, encode(PutBatch(7, 1, 1, [b"key"], [b"value"])))
+        refused, written = (answer(moving, outside, request) for _ in range(2))
+        assert isinstance(refused, Failure) and refused.code == "ClockTooFarAhead"
+        assert written.receipt.node in moving.old[1:]
