@@ -16,7 +16,16 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 from kvstore.client.keys import Key, Token, encode_key
 from kvstore.client.options import Acks, Options, Ttl, ttl_ms_of
 from kvstore.client.records import KeyspaceInfo, Record
-from kvstore.core.errors import ClientClosed, InvalidRequest, KvError, LockHeld, LockLost, PreconditionFailed, WrongMode
+from kvstore.core.errors import (
+    ClientClosed,
+    DeadlineExceeded,
+    InvalidRequest,
+    KvError,
+    LockHeld,
+    LockLost,
+    PreconditionFailed,
+    WrongMode,
+)
 from kvstore.core.versions import Version
 
 if TYPE_CHECKING:
@@ -171,7 +180,10 @@ class AsyncLock:
             if left_s <= 0:
                 raise held_error(holder)
             await sleep(wait_s)
-            holder = await self._keys.read(self._name, timeout=left_s)
+            try:
+                holder = await self._keys.read(self._name, timeout=left_s)
+            except DeadlineExceeded:  # the last read may have less time than it needs
+                raise held_error(holder) from None
             bound_s = min(2 * bound_s, POLL_DELAY_S_MAX)
 
     async def renew(self, *, timeout: float | str | None = None) -> None:

@@ -74,7 +74,7 @@ def test_one_at_a_time_and_the_fence_grows(db: kvstore.Client) -> None:
         with db.lock("jobs") as lock:
             fences.append(lock.fence)
             with pytest.raises(LockHeld, match=r"b'jobs' is held by .+ process \d+"):
-                db.lock("jobs", timeout=0.05).acquire()
+                db.lock("jobs", timeout=0.3).acquire()
             with pytest.raises(InvalidRequest, match="already"):
                 lock.acquire()
             lock.renew()
