@@ -109,7 +109,7 @@ class MultileaderReplica:
         """Commits of other leaders that were applied, and those that arrived again."""
         self._rng = rng
         self.step_log = StepLog()
-        if self._is_offline_leader:
+        if self.is_offline_leader:
             log.load_former_actors()
         if is_new_actor or not self.actor:
             self.write_as_another()
@@ -158,7 +158,7 @@ class MultileaderReplica:
         )
 
     @property
-    def _is_offline_leader(self) -> bool:
+    def is_offline_leader(self) -> bool:
         return any(link.offline_relation is not None and link.is_source for link in self.links.values())
 
     @property
@@ -353,7 +353,7 @@ class MultileaderReplica:
 
     def write_as_another(self) -> None:
         """From now on our writes have the numbers of a new actor."""
-        if self.counter and self._is_offline_leader:
+        if self.counter and self.is_offline_leader:
             self.log.former_actors[self.actor] = FormerActor(self.counter, self.proof)
         self.actor, self.proof = draw_actor(self._rng, with_proof=self.is_partial)
         self.counter = 0

@@ -49,7 +49,7 @@ _LEAVES_MAX: Final = 1_024
 RECORD_COST_BYTES: Final = 512
 """A smaller record counts with this size for the throttle: it costs the clients CPU time rather than bandwidth."""
 DAMAGED_PAGES_MAX: Final = 10
-"""Damaged pages that are requested again from the only source, while all leaders are up and could repair it."""
+"""Damaged pages that are requested again from the only source, so that the other leaders can repair it."""
 
 
 class StateTransfer:
@@ -194,12 +194,14 @@ class StateTransfer:
         """Handle a page that lacks damaged rows. Return whether to request it again, here or from another source.
 
         This leader would count the writes of these keys as applied, without their records. Only its memory would show
-        that, and it would pass the gap on. So it takes the page only if the rows seem to be lost everywhere.
+        that, and it would pass the gap on. So it takes the page only if the rows seem to be lost everywhere. A
+        replica that serves no client anyway also waits for the leaders that are down.
         """
         self._damaged_pages[source] += 1
         others = [link for link in replica.links.values() if link.is_source and link.peer != source]
-        if any(link.peer in replica.down for link in others):
-            self._damaged_pages[source] = min(self._damaged_pages[source], DAMAGED_PAGES_MAX)
+        may_wait = replica.is_recovering and not replica.is_offline_leader
+        if may_wait and any(link.peer in replica.down for link in others):
+            self._damaged_pages[source] = min(self._damaged_pages[source], 2)
         if self._damaged_pages[source] > 1 and any(self._is_intact(replica, link) for link in others):
             self._peer = None
         return self._peer is None or self._damaged_pages[source] <= DAMAGED_PAGES_MAX

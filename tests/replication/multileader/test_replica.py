@@ -394,3 +394,19 @@ def test_a_row_that_is_damaged_at_the_source_comes_from_another_leader_also_afte
     cluster.heal()
     cluster.run(5_000)
     assert values(cluster, N2, b"b") == values(cluster, N1, b"b") == [b"v"]
+
+
+def test_a_leader_that_is_only_behind_takes_a_damaged_page_although_another_one_is_down() -> None:
+    cluster = MultileaderCluster(3, log_bytes_max=1)
+    cluster.write(N1, b"b", b"v")
+    cluster.run(500)
+    cluster.cut_off(N2)
+    for number in range(20):
+        cluster.write(N1, b"new%d" % number, b"v")
+        cluster.run(100)
+        cluster.flush(N1)
+    cluster.cut_off_pair(N1, N3)
+    cluster.tables[N1].damaged.add(b"b")
+    cluster.heal_between(N1, N2)
+    cluster.run(30_000)
+    assert cluster.replicas[N2].fetched_bytes and values(cluster, N2, b"new0") == [b"v"]
