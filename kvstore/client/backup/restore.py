@@ -243,14 +243,24 @@ class RestoreRun:
 
     async def _create(self, request: pb.CreateKeyspaceRequest) -> None:
         """Create a keyspace in place of any of that name. A client may create one in between, with other settings."""
-        cluster_map, self._created[request.name] = self._runtime.cluster_map, None
-        for attempt in range(CREATIONS_MAX):
-            if attempt or request.name in cluster_map.names:
-                await self._drop(request.name, self._deadline)
+        cluster_map, name = self._runtime.cluster_map, request.name
+        for _ in range(CREATIONS_MAX):
+            exists = name in cluster_map.names
+            if exists and not (self._options.replace or name in self._created) and await self._has_keys(name):
+                break
+            self._created[name] = None
+            if exists:
+                await self._drop(name, self._deadline)
             with suppress(KeyspaceExists):
                 cluster_map.add_keyspace(await call_admin(self._runtime, request, self._deadline, repeatable=True))
                 return
-        raise KeyspaceExists(f"another client keeps creating the keyspace {request.name}: stop the clients first")
+            del self._created[name]
+            await fetch_ring(self._runtime, self._deadline, latest=True)
+        raise KeyspaceExists(f"another client has created the keyspace {name} meanwhile: stop the clients first")
+
+    async def _has_keys(self, name: str) -> bool:
+        space = AsyncSpace(self._runtime, name, b"", codecs.stored, Options(timeout_s=self._options.patience_s))
+        return bool([record async for record in space.scan_records(limit=1)])
 
     async def _restore_users(self) -> tuple[str, ...]:
         """Restore users and roles, unless keyspaces were chosen. Return the new users."""
@@ -288,11 +298,8 @@ class RestoreRun:
 
     async def _check_existing(self) -> list[str]:
         """Return the keyspaces of the same names that have keys. Raises KeyspaceExists unless they may be replaced."""
-        used = []
-        for name in sorted(set(self._names.values()) & set(self._runtime.cluster_map.names)):
-            space = AsyncSpace(self._runtime, name, b"", codecs.stored, Options(timeout_s=self._options.patience_s))
-            if [record async for record in space.scan_records(limit=1)]:
-                used.append(name)
+        existing = sorted(set(self._names.values()) & set(self._runtime.cluster_map.names))
+        used = [name for name in existing if await self._has_keys(name)]
         if used and not self._options.replace:
             raise KeyspaceExists(
                 f"the cluster has keys in {format_names(used)}; nothing was changed. Restore into a new cluster or "

@@ -236,17 +236,24 @@ def test_a_failed_restore_names_the_keyspaces_whose_keys_it_has_deleted(counters
             cluster.client().restore(counters, replace=True, progress=fail)
 
 
-def test_a_keyspace_that_another_client_creates_meanwhile_is_not_taken_over(counters, monkeypatch):
+@pytest.mark.parametrize("writes", [False, True])
+def test_a_keyspace_that_another_client_creates_meanwhile_is_replaced_only_if_empty(counters, monkeypatch, writes):
     with SimCluster(1, partitions=1) as cluster:
         drop, rivals = RestoreRun._drop, [cluster.async_client]
 
         async def drop_and_create(self, name, deadline):
             await drop(self, name, deadline)
             if rivals:
-                await rivals.pop()().create_keyspace(name, ttl=5)
+                await (rival := rivals.pop()()).create_keyspace(name, ttl=500)
+                await rival.put_many({"theirs": b"1"} if writes else {})
 
         monkeypatch.setattr(RestoreRun, "_drop", drop_and_create)
         db = cluster.client()
-        db.restore(counters)
-        info = db.describe_keyspace("default")
-        assert (info.mode, info.ttl_ms, rivals) == ("multileader", 0, [])
+        if writes:
+            with pytest.raises(errors.KeyspaceExists, match="another client"):
+                db.restore(counters)
+            assert db.get("theirs") == b"1"
+        else:
+            db.restore(counters)
+            info = db.describe_keyspace("default")
+            assert (info.mode, info.ttl_ms, rivals) == ("multileader", 0, [])
