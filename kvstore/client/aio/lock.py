@@ -24,6 +24,7 @@ from kvstore.core.errors import (
     LockHeld,
     LockLost,
     PreconditionFailed,
+    UnknownKeyspace,
     WrongMode,
 )
 from kvstore.core.versions import Version
@@ -33,6 +34,8 @@ if TYPE_CHECKING:
 
 V = TypeVar("V")
 T = TypeVar("T")
+LAST_READ_S = 0.5
+"""A poll that fails within this time had too little left; it does not show an outage."""
 POLL_DELAY_S_FIRST: Final = 0.02
 POLL_DELAY_S_MAX: Final = 0.5
 """While another holder has the lock, it is checked after a random delay in seconds. The bound of the delay doubles
@@ -182,7 +185,9 @@ class AsyncLock:
             await sleep(wait_s)
             try:
                 holder = await self._keys.read(self._name, timeout=left_s)
-            except DeadlineExceeded:  # the last read may have less time than it needs
+            except DeadlineExceeded:
+                if left_s > LAST_READ_S:
+                    raise
                 raise held_error(holder) from None
             bound_s = min(2 * bound_s, POLL_DELAY_S_MAX)
 
@@ -221,7 +226,8 @@ class AsyncLock:
             raise lost_error(self._name) from None
         except InvalidRequest as error:
             route = self._runtime.cluster_map.used_routes.get(self._keys._keyspace)
-            if route is not None and route.group_of(self._keys._stored_key(self._name)) == version.group:
+            is_same = route is not None and route.group_of(self._keys._stored_key(self._name)) == version.group
+            if is_same and not isinstance(error, UnknownKeyspace):
                 raise
             self._version, self._expires_at = None, -inf
             raise LockLost(f"the keyspace of {self._name!r} was dropped or restored", key=self._name) from error
