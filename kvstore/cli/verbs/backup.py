@@ -200,7 +200,7 @@ COMMANDS = (
             Option(
                 "follow",
                 kind=ArgumentType.DURATION,
-                help="keep copying all writes, and complete an incremental backup at this interval",
+                help="keep copying all writes, and complete an incremental backup at least this often",
             ),
             Option("rate", kind=ArgumentType.SIZE, help="read at most this many bytes of rows per second"),
             Option(
@@ -214,7 +214,7 @@ COMMANDS = (
         examples=(
             Example("cluster backup /var/backups/kv"),
             Example("cluster backup s3://backups/kv --incremental --rate 20MiB"),
-            Example("cluster backup /var/backups/kv --follow 1m", "any instant can be restored"),
+            Example("cluster backup /var/backups/kv --follow 1m", "also restores instants in between"),
         ),
         about="A target holds the backups of one cluster. A backup exists when its last file is written; an\n"
         "interrupted one is listed as incomplete and never restored. It waits for 60 s, or --timeout, for a\n"
@@ -239,7 +239,7 @@ COMMANDS = (
             Example('cluster restore /var/backups/kv users --as users-before --at "2027-01-31 08:00"'),
         ),
         about="The cluster may have any number of nodes. Start its clients when the restore has ended. If it fails,\n"
-        "the keyspaces that it has created are dropped again.",
+        "the keyspaces that it has created are dropped again; those that --replace has dropped do not come back.",
         advice={"KeyspaceExists": "--as NAME restores one keyspace beside the present one; --replace deletes its keys"},
     ),
     CliCommand(
