@@ -1,7 +1,7 @@
 """Metadata of a group on this node: the data id of its state, the start of its log, and a snapshot being received.
 
     row g(group) := record(msgpack [data, [term, index], voter_status, staging, [term, index], cursor, disk, joined,
-                                    configuration])
+                                    configuration, missing_keys])
 
 A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the group
 at it; the former state is marked in the `d` table and deleted in slices. After a restart, an incomplete snapshot
@@ -19,7 +19,7 @@ entry that dropped the partition. Around a hand-over, two groups have a row for 
 The seal is part of the partition's state. The last slice of a flush writes it, so it proves that the rows are complete.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
@@ -147,6 +147,8 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     """The change that brought the replica (`placement/replica_change.py`); 0: the group had it from its creation."""
     configuration: bytes = b""
     """The members of a Raft group at `log_start` (`replication/raft/configuration_log.py`); empty: its first ones."""
+    missing_keys: tuple[bytes, ...] = ()
+    """Multileader mode: keys that are refused until they are repaired (`replication/multileader/row_repair.py`)."""
 
     def with_voter_status(self, voter_status: int) -> "GroupMetadata":
         return msgspec.structs.replace(self, voter_status=int(voter_status))
@@ -157,6 +159,9 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
 
     def with_disk(self, disk: str) -> "GroupMetadata":
         return msgspec.structs.replace(self, disk=disk)
+
+    def with_missing_keys(self, keys: Iterable[bytes]) -> "GroupMetadata":
+        return msgspec.structs.replace(self, missing_keys=tuple(sorted(keys)))
 
     def with_log_start(self, log_start: LogPosition) -> "GroupMetadata":
         return msgspec.structs.replace(self, log_start=log_start)

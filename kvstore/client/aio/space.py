@@ -6,8 +6,8 @@ CRDT, lock or watch.
 """
 
 from asyncio import sleep
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import wraps
 from itertools import count
@@ -75,6 +75,7 @@ from kvstore.client.siblings import is_present
 from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Kind, StoredValue
 from kvstore.core.errors import (
+    Corruption,
     DeadlineExceeded,
     InvalidRequest,
     KvError,
@@ -99,6 +100,18 @@ K = TypeVar("K", str, bytes)
 D = TypeVar("D")
 P = ParamSpec("P")
 _PUT, _DELETE = int(Kind.PUT), int(Kind.DELETE)
+
+
+@contextmanager
+def _unless_unreadable() -> Iterator[None]:
+    """Skip the read before a delete if the key has too many siblings, or no replica has an intact row. The delete
+    has no context then.
+    """
+    try:
+        yield
+    except (RequestTooLarge, Corruption) as error:
+        if isinstance(error, Corruption) and not error.facts.get("is_lost"):
+            raise
 
 
 @with_method_hints
@@ -227,11 +240,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
             batcher = await self._write_batcher(deadline, options)
         terms = delete_condition_of(batcher.route, data, if_version, context)
         if batcher.route.is_causal and context is None:
-            try:
+            with _unless_unreadable():
                 known, _ = await self._read_siblings(data, deadline)
-            except RequestTooLarge:
-                terms = WriteCondition()  # too many siblings to be read: delete without a context
-            else:
                 if known.is_deleted:
                     return False
                 terms = WriteCondition(context=encode_context(known.context))
@@ -265,11 +275,12 @@ class AsyncSpace(AsyncEditableSpace[V]):
         terms = delete_condition_of(route, data, if_version, context)
         if route.is_causal and context is None:
             options.write_mode(route.info)
-            known, receipt = await self._read_siblings(data, deadline)
-            if known.is_deleted:
-                operation = OperationId(self._runtime.operation_ids.client, self._runtime.operation_ids.allocate(1))
-                return Written(data[len(self._prefix) :], None, operation, receipt)
-            terms = WriteCondition(context=encode_context(known.context))
+            with _unless_unreadable():
+                known, receipt = await self._read_siblings(data, deadline)
+                if known.is_deleted:
+                    ids = self._runtime.operation_ids
+                    return Written(data[len(self._prefix) :], None, OperationId(ids.client, ids.allocate(1)), receipt)
+                terms = WriteCondition(context=encode_context(known.context))
         return await self._write_with_receipt(_DELETE, key, b"", terms, deadline, options)
 
     async def resolve(

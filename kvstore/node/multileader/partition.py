@@ -140,6 +140,7 @@ class MultileaderPartition(CausalPartition):
             recovering=int(group_metadata.voter_status) == RECOVERING,
             offline_relations=offline_relations_of(where),
             is_new_actor=group_metadata.disk not in ("", disk),
+            missing_keys=group_metadata.missing_keys,
         )
         self.replica.down.update(filter(is_down, self.replica.links))
         self._disk, self._has_checked_disk, self._is_down = disk, has_checked_disk, is_down
@@ -225,6 +226,9 @@ class MultileaderPartition(CausalPartition):
             group_metadata = group_metadata.with_voter_status(voter_status)
         if effects.append and group_metadata.disk != self._disk:  # the log has the new actor from now on
             group_metadata = group_metadata.with_disk(self._disk)
+        missing_keys = self.replica.row_repair.missing_keys
+        if (missing_keys or group_metadata.missing_keys) and missing_keys != {*group_metadata.missing_keys}:
+            group_metadata = group_metadata.with_missing_keys(missing_keys)
         if group_metadata is not self.group_metadata:
             self.group_metadata = group_metadata
             put_metadata(out.batch, self.group, group_metadata)

@@ -5,7 +5,7 @@ writes elsewhere. So a read never returns what a crash could still undo: it wait
 keys. Mostly there are none.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from random import Random
 from typing import assert_never
 
@@ -16,6 +16,7 @@ from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.multileader.actors import draw_actor
+from kvstore.replication.multileader.causal_buffer import COMMITS_PER_STEP, CausalBuffer
 from kvstore.replication.multileader.change_sets import RecordTable, decode_commit, is_ready
 from kvstore.replication.multileader.effects import (
     Effects,
@@ -41,15 +42,9 @@ from kvstore.replication.multileader.messages import (
     TreeFetched,
     Truncated,
 )
+from kvstore.replication.multileader.row_repair import RowRepair
 from kvstore.replication.multileader.settings import MultileaderSettings
-from kvstore.replication.multileader.state_transfer import (
-    COMMITS_PER_STEP,
-    CausalBuffer,
-    HashTreeBuild,
-    RowRepair,
-    StateTransfer,
-    in_leaves,
-)
+from kvstore.replication.multileader.state_transfer import HashTreeBuild, StateTransfer, in_leaves
 from kvstore.replication.multileader.step_log import StepLog
 from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
 from kvstore.replication.multileader.writes import OpenWrites
@@ -74,12 +69,13 @@ class MultileaderReplica:
         recovering: bool = False,
         offline_relations: Mapping[NodeId, OfflineRelation] | None = None,
         is_new_actor: bool = False,
+        missing_keys: Iterable[bytes] = (),
     ) -> None:
         """Create a leader whose table contains everything in its log. `recovering`: its disk was lost, or it stopped
         during a state transfer.
 
         `offline_relations`: the offline leaders, or the home cluster. `is_new_actor`: the disk is a copy, so another
-        leader may write as the actor in its log.
+        leader may write as the actor in its log. `missing_keys`: see `RowRepair`.
         """
         self.me, self.membership, self.settings, self.table, self.clock = me, membership, settings, table, clock
         self.log = log
@@ -118,6 +114,8 @@ class MultileaderReplica:
         self.tree_build = HashTreeBuild()
         self._damage: list[bytes] = []
         self._replace_unproven_actor()
+        for key in missing_keys:
+            self.on_missing(key)
 
     # ── status ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -324,7 +322,7 @@ class MultileaderReplica:
             case FetchState():
                 self._on_fetch_state(sender, message, out)
             case StateFetched():
-                if not self.row_repair.on_fetched(self, message) and self.state_transfer is not None:
+                if not self.row_repair.on_fetched(self, sender, message) and self.state_transfer is not None:
                     self.state_transfer.on_fetched(self, now, sender, message, out)
             case _:
                 assert_never(message)
@@ -427,7 +425,6 @@ class MultileaderReplica:
             self.check_serving()
             records = []
             for key in request.keys:
-                self.row_repair.check(key)
                 records.append(self._record(key))
         except KvError as error:
             out.replies.append((request.handle, Refused(error)))
@@ -438,8 +435,7 @@ class MultileaderReplica:
         try:
             self.check_serving()
             records, upto = self.table.page(request.start, request.end, request.limit, request.bytes_max)
-            for key, _ in records if len(self.row_repair) else ():
-                self.row_repair.check(key)
+            self.row_repair.check_range(self, request.start, upto or request.end)
         except KvError as error:
             self._note_damage(error)
             out.replies.append((request.handle, Refused(error)))
@@ -447,7 +443,8 @@ class MultileaderReplica:
         self.reads.answer_after(self.log.last, request.handle, PageDone(records, upto), out)
 
     def _record(self, key: bytes) -> bytes:
-        """Return the record of a key. Start its repair and raise Corruption if the row is damaged."""
+        """Return the record of a key for a client. Start its repair and raise Corruption if the row is damaged."""
+        self.row_repair.check(self, key)
         try:
             return self.table.record(key)
         except Corruption:
@@ -543,6 +540,11 @@ class MultileaderReplica:
         """Start the repair of a damaged row with the record of another leader."""
         if self.row_repair.add(key, joined(self.vector, {self.actor: self.counter})):
             self._damage.append(key)
+
+    def on_missing(self, key: bytes) -> None:
+        """Do the same for a key whose row was damaged at the source of a state transfer."""
+        self.on_damage(key)
+        self.row_repair.missing_keys.add(key)
 
     # ── log truncation ────────────────────────────────────────────────────────────────────────────────────────────────
 

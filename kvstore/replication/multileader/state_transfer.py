@@ -17,26 +17,16 @@ applied less than the first one, so the log also has the vectors of all merged p
 Both sides build their tree of hashes on request, a few records at a time, and keep it for a while; so writes pay
 nothing for it otherwise. One message contains all leaves. Leaderless replicas use the same tree
 (`replication/merkle.py`).
-
-Two smaller cases need no transfer. A *damaged row* is repaired with the record of another leader (`RowRepair`). That
-leader must have applied every change that this one has applied to the key. The record may contain writes that this
-leader has not applied yet; the key is served again when it has. The source may lack the latest writes to other keys:
-under load it always does. A commit that *arrives before* something it depends on waits until that is applied
-(`CausalBuffer`).
 """
 
 from collections import Counter
-from collections.abc import Iterable
-from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from kvstore.core.causality import Context, decode_context, descends, encode_context, joined
-from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis, NodeId
-from kvstore.core.ranges import is_within
 from kvstore.placement.hashing import key_hash
 from kvstore.replication.merkle import Tree
-from kvstore.replication.multileader.change_sets import Commit, Record, is_ready
+from kvstore.replication.multileader.change_sets import Record
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.messages import FetchState, FetchTree, StateFetched, TreeFetched
@@ -193,9 +183,9 @@ class StateTransfer:
     def _rejects_damage(self, replica: "MultileaderReplica", source: NodeId) -> bool:
         """Handle a page that lacks damaged rows. Return whether to request it again, here or from another source.
 
-        This leader would count the writes of these keys as applied, without their records. Only its memory would show
-        that, and it would pass the gap on. So it takes the page only if the rows seem to be lost everywhere. A
-        replica that serves no client anyway also waits for the leaders that are down.
+        This leader would count as a complete copy without these records, and a move could remove the last intact one.
+        So it takes the page only if the rows seem to be lost everywhere. A replica that serves no client anyway also
+        waits for the leaders that are down.
         """
         self._damaged_pages[source] += 1
         others = [link for link in replica.links.values() if link.is_source and link.peer != source]
@@ -226,7 +216,7 @@ class StateTransfer:
         """Collect the records that differ from this leader's, including keys that only this leader has."""
         theirs, start = dict(page.records), self._start
         for key in page.damaged:  # unknown here as well, unless another leader has the record
-            replica.on_damage(key)
+            replica.on_missing(key)
         ours: dict[bytes, bytes] = {}
         while True:
             records, start, damaged = readable_page(
@@ -351,151 +341,3 @@ def _differing_leaves(tree: Tree, hashes: list[int]) -> frozenset[int]:
 def in_leaves(records: list[Record], leaves: frozenset[int]) -> list[Record]:
     """Return the records in these leaves; all records if `leaves` is empty."""
     return [record for record in records if key_hash(record[0]) & LEAVES[-1] in leaves] if leaves else records
-
-
-# ── damaged rows ──────────────────────────────────────────────────────────────────────────────────────────────────────
-
-_REQUESTS_PER_TICK = 100
-_OPEN_REQUESTS_MAX = 10 * _REQUESTS_PER_TICK
-"""Number of open requests, the latest ones; older ones are dropped. Leaders may be far away, so responses take time."""
-
-
-class RowRepair:
-    """The damaged rows of one leader."""
-
-    def __init__(self) -> None:
-        self._keys: dict[bytes, Context | None] = {}
-        """What must be applied before the key is served; None: its row is still damaged."""
-        self._required_vectors: dict[bytes, Context] = {}
-        """For each damaged row: a leader that has applied this has every change that was applied to the key here."""
-        self._requests: dict[int, bytes] = {}
-        self._next_at = Millis(0)
-        self.found = 0
-        """Number of damaged rows since the start."""
-
-    def __len__(self) -> int:
-        return len(self._keys)
-
-    def add(self, key: bytes, vector: Context) -> bool:
-        """Record a damaged row, and what is applied now. Return False if it is recorded already."""
-        if key in self._keys:
-            return False
-        self._keys[key], self._required_vectors[key] = None, vector
-        self.found += 1
-        return True
-
-    def on_changed(self, keys: Iterable[bytes], vector: Context) -> None:
-        """Record that changes of these keys were applied, and what is applied now."""
-        self._required_vectors.update({key: vector for key in keys if key in self._required_vectors})
-
-    def on_jump(self, vector: Context) -> None:
-        """Record that the state of another leader was merged, which may have changed all keys."""
-        self._required_vectors = dict.fromkeys(self._required_vectors, vector)
-
-    def check(self, key: bytes) -> None:
-        """Raise Corruption if the key cannot be served."""
-        if self._keys and key in self._keys:
-            raise Corruption("the row of this key is damaged, and is being repaired from another leader", key=key)
-
-    def damaged_keys(self, start: bytes, end: bytes) -> list[bytes]:
-        """Return the damaged keys from `start` to before `end` (b"": no end)."""
-        return [key for key in self._required_vectors if is_within(key, start, end)] if self._required_vectors else []
-
-    def tick(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
-        """Request the rows that are still damaged, from another leader each time."""
-        if replica.state_transfer is not None or now.monotonic < self._next_at:
-            return  # the state transfer is about to change what is applied
-        self._next_at = Millis(now.monotonic + replica.settings.retry_ms)
-        peers = [peer for peer in replica.sources if not replica.links[peer].catching_up]
-        if not peers:
-            return
-        for key in islice(self._required_vectors, _REQUESTS_PER_TICK):
-            number = replica.next_number()
-            self._requests[number] = key
-            out.send.append((peers[number % len(peers)], FetchState(number, key, 1, 1)))
-        for number in list(self._requests)[:-_OPEN_REQUESTS_MAX]:
-            del self._requests[number]
-
-    def on_fetched(self, replica: "MultileaderReplica", page: StateFetched) -> bool:
-        """Restore a damaged row from a response. Return False if the response belongs to no such request."""
-        key = self._requests.pop(page.id, None)
-        if key is None:
-            return False
-        vector, needs = decode_context(page.vector), self._required_vectors.get(key)
-        if needs is None or page.catching_up or key in page.damaged or replica.state_transfer is not None:
-            return True
-        if descends(vector, needs):
-            replica.step_log.replace(replica, key, dict(page.records).get(key, b""))
-            self._keys[key] = vector
-            del self._required_vectors[key]
-            self.on_applied(replica.vector)
-        return True
-
-    def on_applied(self, vector: Context) -> None:
-        """Serve repaired keys again if everything in their records is applied now."""
-        for key in [key for key, goal in self._keys.items() if goal is not None and descends(vector, goal)]:
-            del self._keys[key]
-
-
-# ── commits that arrive too early ─────────────────────────────────────────────────────────────────────────────────────
-
-COMMITS_PER_STEP: Final = 1_000
-"""Commits applied in one step. After a state transfer 100,000 may be waiting, which would take seconds."""
-
-_Arrived = tuple[Commit, bytes]
-"""A commit and its encoded bytes."""
-
-
-class CausalBuffer:
-    """Commits that cannot be applied yet, up to a size limit. Commits beyond it are dropped, and sent again by
-    leaders that notice that they are missing.
-    """
-
-    def __init__(self, bytes_max: int) -> None:
-        self._bytes_max = bytes_max
-        self._waiting: dict[int, dict[int, _Arrived]] = {}
-        """By actor and first number."""
-        self._bytes = 0
-        self._dropped_up_to: Context = {}
-        self.dropped = 0
-
-    def __len__(self) -> int:
-        return sum(map(len, self._waiting.values()))
-
-    def put(self, commit: Commit, data: bytes) -> None:
-        """Add a commit that cannot be applied yet."""
-        waiting = self._waiting.setdefault(commit.origin, {})
-        if commit.first in waiting:
-            return
-        if self._bytes + len(data) > self._bytes_max:
-            self.dropped += 1
-            return
-        waiting[commit.first] = (commit, data)
-        self._bytes += len(data)
-
-    def clear(self) -> None:
-        self._waiting, self._bytes = {}, 0
-
-    def pop_ready(self, vector: Context) -> _Arrived | None:
-        """Remove and return a commit that can be applied now; None if there is none."""
-        for origin, waiting in self._waiting.items():
-            found = waiting.get(vector.get(origin, 0) + 1)
-            if found is not None and is_ready(found[0], vector):
-                del waiting[found[0].first]
-                self._bytes -= len(found[1])
-                return found
-        return None
-
-    def drop_applied(self, vector: Context) -> None:
-        """Drop commits that were applied meanwhile because they also arrived another way. Only changed actors are
-        checked.
-        """
-        before, self._dropped_up_to = self._dropped_up_to, vector
-        for origin, waiting in list(self._waiting.items()):
-            done = vector.get(origin, 0)
-            if done == before.get(origin, 0):
-                continue
-            for first in [first for first in waiting if first <= done]:
-                self._bytes -= len(waiting.pop(first)[1])
-            if not waiting:
-                del self._waiting[origin]

@@ -197,18 +197,12 @@ class OpenWrites:
             replica.check_reachable(request.needed)
             contexts = [_context_of(replica, command) for command in request.rows]
             if all(includes(replica.vector, context) for context in contexts):
-                for command in request.rows:  # before anything is changed, because a row may be damaged
-                    replica.row_repair.check(command.key)
-                    replica.table.known(command.key)
-                    replica.table.outcome(request.client, command.sequence)
+                _check_rows(replica, request)
                 self._execute(replica, now, request, contexts, out)
             else:
                 times_out_at = Millis(now.monotonic + replica.settings.context_timeout_ms)
                 self._early.append(DeferredWrite(request, min(times_out_at, request.deadline)))
         except KvError as error:
-            if isinstance(error, Corruption):
-                for command in request.rows:
-                    replica.on_damage(command.key)
             out.replies.append((request.handle, Refused(error)))
 
     def _execute(
@@ -309,6 +303,29 @@ def _context_of(replica: "MultileaderReplica", command: Command) -> Context:
     if ours > replica.counter or any(counter <= 0 for counter in context.values()):
         raise InvalidRequest("the context contains writes that never happened; read the key again", key=command.key)
     return context
+
+
+def _check_rows(replica: "MultileaderReplica", request: WriteRequested) -> None:
+    """Raise Corruption, before anything is changed, if a request needs damaged rows, and start their repair.
+
+    A delete without a context does not need a row that no leader has: it removes that row.
+    """
+    repair, errors, lost_keys = replica.row_repair, [], set()
+    for command in request.rows:
+        replica.table.outcome(request.client, command.sequence)
+        try:
+            repair.check(replica, command.key)
+            replica.table.known(command.key)
+        except Corruption as error:
+            replica.on_damage(command.key)
+            if command.kind == _DELETE and not command.context and repair.is_lost(replica, command.key):
+                lost_keys.add(command.key)
+            else:
+                errors.append(error)
+    if errors:
+        raise errors[0]
+    for key in sorted(lost_keys):
+        repair.restore(replica, key, b"", {})
 
 
 def _decide_all(

@@ -1,0 +1,67 @@
+"""Commits of other leaders that arrive before something they depend on, and wait until that is applied."""
+
+from typing import Final
+
+from kvstore.core.causality import Context
+from kvstore.replication.multileader.change_sets import Commit, is_ready
+
+COMMITS_PER_STEP: Final = 1_000
+"""Commits applied in one step. After a state transfer 100,000 may be waiting, which would take seconds."""
+
+_Arrived = tuple[Commit, bytes]
+"""A commit and its encoded bytes."""
+
+
+class CausalBuffer:
+    """Commits that cannot be applied yet, up to a size limit. Commits beyond it are dropped, and sent again by
+    leaders that notice that they are missing.
+    """
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._waiting: dict[int, dict[int, _Arrived]] = {}
+        """By actor and first number."""
+        self._bytes = 0
+        self._dropped_up_to: Context = {}
+        self.dropped = 0
+
+    def __len__(self) -> int:
+        return sum(map(len, self._waiting.values()))
+
+    def put(self, commit: Commit, data: bytes) -> None:
+        """Add a commit that cannot be applied yet."""
+        waiting = self._waiting.setdefault(commit.origin, {})
+        if commit.first in waiting:
+            return
+        if self._bytes + len(data) > self._bytes_max:
+            self.dropped += 1
+            return
+        waiting[commit.first] = (commit, data)
+        self._bytes += len(data)
+
+    def clear(self) -> None:
+        self._waiting, self._bytes = {}, 0
+
+    def pop_ready(self, vector: Context) -> _Arrived | None:
+        """Remove and return a commit that can be applied now; None if there is none."""
+        for origin, waiting in self._waiting.items():
+            found = waiting.get(vector.get(origin, 0) + 1)
+            if found is not None and is_ready(found[0], vector):
+                del waiting[found[0].first]
+                self._bytes -= len(found[1])
+                return found
+        return None
+
+    def drop_applied(self, vector: Context) -> None:
+        """Drop commits that were applied meanwhile because they also arrived another way. Only changed actors are
+        checked.
+        """
+        before, self._dropped_up_to = self._dropped_up_to, vector
+        for origin, waiting in list(self._waiting.items()):
+            done = vector.get(origin, 0)
+            if done == before.get(origin, 0):
+                continue
+            for first in [first for first in waiting if first <= done]:
+                self._bytes -= len(waiting.pop(first)[1])
+            if not waiting:
+                del self._waiting[origin]

@@ -1,0 +1,130 @@
+"""Repair of damaged rows, each with the record of another leader.
+
+That leader must have applied every change that this one has applied to the key. The record may contain writes that
+this leader has not applied yet; the key is served again when it has. The source may lack the latest writes to other
+keys: under load it always does.
+
+A key whose row is damaged at all leaders is *lost*. It is refused until a client deletes it.
+"""
+
+from collections.abc import Iterable
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from kvstore.core.causality import Context, decode_context, descends
+from kvstore.core.errors import Corruption
+from kvstore.core.ids import Instant, Millis, NodeId
+from kvstore.core.ranges import is_within
+from kvstore.replication.multileader.effects import Effects
+from kvstore.replication.multileader.messages import FetchState, StateFetched
+
+if TYPE_CHECKING:
+    from kvstore.replication.multileader.replica import MultileaderReplica
+
+_REQUESTS_PER_TICK = 100
+_OPEN_REQUESTS_MAX = 10 * _REQUESTS_PER_TICK
+"""Number of open requests, the latest ones; older ones are dropped. Leaders may be far away, so responses take time."""
+
+
+class RowRepair:
+    """The damaged rows of one leader."""
+
+    def __init__(self) -> None:
+        self._keys: dict[bytes, Context | None] = {}
+        """What must be applied before the key is served; None: its row is still damaged."""
+        self._required_vectors: dict[bytes, Context] = {}
+        """For each damaged row: a leader that has applied this has every change that was applied to the key here."""
+        self._also_damaged_at: dict[bytes, set[NodeId]] = {}
+        self.missing_keys: set[bytes] = set()
+        """Those that were damaged at the source of a state transfer. No row shows that, so the caller stores them."""
+        self._requests: dict[int, bytes] = {}
+        self._next_at = Millis(0)
+        self.found = 0
+        """Number of damaged rows since the start."""
+
+    def __len__(self) -> int:
+        return len(self._keys)
+
+    def add(self, key: bytes, vector: Context) -> bool:
+        """Record a damaged row, and what is applied now. Return False if it is recorded already."""
+        if key in self._keys:
+            return False
+        self._keys[key], self._required_vectors[key] = None, vector
+        self.found += 1
+        return True
+
+    def on_changed(self, keys: Iterable[bytes], vector: Context) -> None:
+        """Record that changes of these keys were applied, and what is applied now."""
+        self._required_vectors.update({key: vector for key in keys if key in self._required_vectors})
+
+    def on_jump(self, vector: Context) -> None:
+        """Record that the state of another leader was merged, which may have changed all keys."""
+        self._required_vectors = dict.fromkeys(self._required_vectors, vector)
+
+    def check(self, replica: "MultileaderReplica", key: bytes) -> None:
+        """Raise Corruption if the key cannot be served."""
+        if self._keys and key in self._keys:
+            if self.is_lost(replica, key):
+                message = "the row of this key is damaged, and no leader has a copy: delete the key"
+                raise Corruption(message, key=key, is_lost=1)
+            raise Corruption("the row of this key is damaged, and is being repaired from another leader", key=key)
+
+    def check_range(self, replica: "MultileaderReplica", start: bytes, end: bytes) -> None:
+        """Raise Corruption if a key from `start` to before `end` (b"": no end) cannot be served."""
+        for key in self._keys:
+            if is_within(key, start, end):
+                self.check(replica, key)
+
+    def is_lost(self, replica: "MultileaderReplica", key: bytes) -> bool:
+        """Return whether the row of a key is damaged here and at all other leaders."""
+        sources = {peer for peer, link in replica.links.items() if link.is_source}
+        return key in self._required_vectors and sources.issubset(self._also_damaged_at.get(key, ()))
+
+    def damaged_keys(self, start: bytes, end: bytes) -> list[bytes]:
+        """Return the damaged keys from `start` to before `end` (b"": no end)."""
+        return [key for key in self._required_vectors if is_within(key, start, end)] if self._required_vectors else []
+
+    def tick(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
+        """Request the rows that are still damaged, from another leader each time."""
+        if replica.state_transfer is not None or now.monotonic < self._next_at:
+            return  # the state transfer is about to change what is applied
+        self._next_at = Millis(now.monotonic + replica.settings.retry_ms)
+        peers = [peer for peer in replica.sources if not replica.links[peer].catching_up]
+        if not peers:
+            return
+        for key in islice(self._required_vectors, _REQUESTS_PER_TICK):
+            number = replica.next_number()
+            self._requests[number] = key
+            out.send.append((peers[number % len(peers)], FetchState(number, key, 1, 1)))
+        for number in list(self._requests)[:-_OPEN_REQUESTS_MAX]:
+            del self._requests[number]
+
+    def on_fetched(self, replica: "MultileaderReplica", sender: NodeId, page: StateFetched) -> bool:
+        """Restore a damaged row from a response. Return False if the response belongs to no such request."""
+        key = self._requests.pop(page.id, None)
+        if key is None:
+            return False
+        vector, needs = decode_context(page.vector), self._required_vectors.get(key)
+        if needs is None or page.catching_up or replica.state_transfer is not None:
+            return True
+        if key in page.damaged:
+            self._also_damaged_at.setdefault(key, set()).add(sender)
+        elif descends(vector, needs):
+            self.restore(replica, key, dict(page.records).get(key, b""), vector)
+        else:
+            self._also_damaged_at.pop(key, None)
+        return True
+
+    def restore(self, replica: "MultileaderReplica", key: bytes, record: bytes, vector: Context) -> None:
+        """Replace a damaged row. The key is served again when `vector` is applied."""
+        replica.step_log.replace(replica, key, record)
+        self._keys[key] = vector
+        del self._required_vectors[key]
+        self._also_damaged_at.pop(key, None)
+        self.on_applied(replica.vector)
+
+    def on_applied(self, vector: Context) -> None:
+        """Serve repaired keys again if everything in their records is applied now."""
+        for key in [key for key, goal in self._keys.items() if goal is not None and descends(vector, goal)]:
+            del self._keys[key]
+            self.missing_keys.discard(key)
