@@ -81,7 +81,7 @@ class TombstoneCollector:
     def _collect(self, replica: "MultileaderReplica", key: bytes, wall: Millis) -> bool:
         """Remove the deleted and expired values of a key that are stable. Return False if some are not stable yet."""
         try:
-            replica.row_repair.check(key)
+            replica.row_repair.check(replica, key)
             siblings = replica.table.known(key).siblings
         except Corruption:
             self.tombstones.retry_at([key], Millis(wall + RETRY_DELAY_MS))
