@@ -25,8 +25,10 @@ from kvstore.replication.leaderless.range_reads import merged_pages
 from kvstore.v1 import admin_pb2 as pb
 
 POLL_S: Final = 0.1
-"""Time between two requests for a log."""
+"""Time between two requests for a log that grows quickly."""
 IDLE_POLL_S: Final = 0.4
+LARGE_REPLY_BYTES: Final = 128 << 10
+"""After smaller replies the time grows: a request costs as much CPU time as hundreds of writes in its reply."""
 RECENT_RECORDS_MAX: Final = 20_000
 _RECORDS: Final = msgspec.msgpack.Decoder(list[Record])
 
@@ -76,14 +78,14 @@ class Copier(ABC):
         """Read the log at least up to these positions."""
 
     async def follow(self, idle_s: float) -> None:
-        """Read the log until this is cancelled. Without writes, the time between requests grows up to `idle_s`."""
+        """Read the log until this is cancelled. With few writes, the time between requests grows up to `idle_s`."""
         await until_first_error([self._follow(source, max(IDLE_POLL_S, idle_s)) for source in self.positions])
 
     async def _follow(self, source: str, idle_s: float) -> None:
         pause_s = POLL_S
         while source in self.positions:
             reply = await self._read_next(source)
-            pause_s = POLL_S if reply.count else min(idle_s, 2 * pause_s)
+            pause_s = POLL_S if reply.more or len(reply.data) >= LARGE_REPLY_BYTES else min(idle_s, 2 * pause_s)
             if not reply.more:
                 await sleep(pause_s)
 
