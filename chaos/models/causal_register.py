@@ -36,6 +36,8 @@ from kvstore.core.hybrid_clock import Stamp, wall_of
 
 Version = tuple[str, int, bool]
 """(name of its write, stamp, whether it is a tombstone)."""
+LATE_TRY_S = 5.0
+"""How long after the answer to a retry a replica with a stalled disk may still execute the first try."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,8 +147,9 @@ class KeyHistory:
         self.repeated = sum(1 << index for index, write in enumerate(self.writes) if write.was_repeated)
         swept = 0
         for index in members(self.repeated):
-            if self.writes[index].operation.kind == "sweep":
-                swept |= self.may[index]
+            sweep = self.writes[index].operation
+            if sweep.kind == "sweep":
+                swept |= self._begun_before(sweep.returned_at and sweep.returned_at + LATE_TRY_S) & ~(1 << index)
         self.swept = self.covered_by(swept)
         """The writes that a retried sweep may have replaced without a trace: it ran twice, and one of its tombstones
         was replaced itself.

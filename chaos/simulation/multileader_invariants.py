@@ -222,7 +222,7 @@ class MultileaderInvariants(Invariants):
         if isinstance(answer, Written) and isinstance(request, WriteRequest):
             self._check_stored(request, answer, request.write_quorum or place.keyspace.settings.w, asked_at)
         elif isinstance(answer, Found):
-            self._check_returned(request.group, answer)
+            self._check_returned(request.group, answer, asked_at)
 
     def _check_stored(self, request: WriteRequest, answer: Written, needed: int, asked_at: Micros) -> None:
         receipt, group = answer.receipt, request.group
@@ -281,11 +281,12 @@ class MultileaderInvariants(Invariants):
                             f"group {group}: {sibling.dot} of {key!r} was dropped without an entry in a ledger",
                         )
 
-    def _check_returned(self, group: GroupId, answer: Found) -> None:
+    def _check_returned(self, group: GroupId, answer: Found, asked_at: Micros) -> None:
         """Check that a read returns only versions on the leader's disk, which a crash cannot take back."""
         node = self.machines[NodeId(answer.receipt.node)]
-        if node.wipes:
-            return
+        has_left = any(node.name not in each.nodes for each in self.placement.sets_since(group, asked_at))
+        if has_left or node.wipes:
+            return  # another node may pass an answer on after the replica is deleted
         vector = applied_on_disk(node, group)
         for record in _FOUND.decode(answer.versions):
             siblings: tuple[Sibling, ...] = decode(record).siblings if record else ()

@@ -61,8 +61,8 @@ def test_the_versions_replaced_by_a_blind_delete_are_unknown() -> None:
 def test_versions_replaced_by_a_retried_blind_delete_may_vanish() -> None:
     for repeated in (False, True):
         sweep = write("s", 3, 6, kind="sweep", repeated=repeated)
-        history = KeyHistory("k", (write("a", 1), sweep, write("b", 5), write("c", 7)))
-        assert history.find_missing(0b1101, (seen("c", 7),), lww=False) == (0 if repeated else 0b101)
+        history = KeyHistory("k", (write("a", 1), sweep, write("b", 8), write("c", 12), write("d", 13)))
+        assert history.find_missing(0b11101, (seen("d", 13),), lww=False) == (0b1000 if repeated else 0b1101)
 
 
 def test_a_blind_delete_and_its_successor_may_replace_each_other() -> None:
