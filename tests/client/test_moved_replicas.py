@@ -260,3 +260,17 @@ def test_a_cursor_continues_on_a_voter_that_was_filled_from_a_snapshot(has_lost_
         assert db.write("last", b"1").receipt.node == behind
         with db.watch(since=cursor, progress=5) as resumed:
             assert keys_until(resumed, b"missed", b"last") == {b"missed", b"last"}
+
+
+def test_a_leaderless_watch_opens_without_waiting_for_a_replica_that_is_down():
+    with SimCluster(3) as cluster:
+        client = cluster.client()
+        client.create_keyspace("carts", mode="leaderless")
+        db = client.keyspace("carts")
+        cluster.kill("n3")
+        cluster.sleep(2)
+        began = cluster.now
+        with db.watch() as events:
+            assert cluster.now - began < 1
+            db.put("k", b"v")
+            assert next(events).value == b"v"

@@ -9,10 +9,11 @@ responses exceed UNREAD_BYTES_MAX, its pending requests are cancelled: there may
 
 import asyncio
 from collections import deque
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Final
 
+from kvstore.client.rpc.bulk import cancel_all
 from kvstore.client.rpc.read_requests import FeedCall, FeedPage
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
@@ -30,6 +31,8 @@ TRANSFER_S_MAX: Final = 5.0
 """Seconds allowed for transferring a request and its response."""
 RING_CHECK_S: Final = 1.0
 """Leaderless: seconds after which a waiting watch checks whether replicas have moved."""
+FAILURE_CHECK_S: Final = 0.2
+"""Seconds after which a new watch checks whether it only waits for replicas that fail."""
 UNREAD_BYTES_MAX: Final = 16 << 20
 
 
@@ -138,11 +141,25 @@ class LongPolls:
         self._follow_replicas([each for each in self.sources if group not in (None, each[0])])
         self._epoch = None  # the cursor may have positions of other former replicas
         sources = self.sources if group is None else self.sources_of(group)
-        futures = [self._send_request(source, b"", 0) for source in sources]
-        responses = dict(zip(sources, await asyncio.gather(*futures, return_exceptions=True), strict=True))
+        futures = {source: self._send_request(source, b"", 0) for source in sources}
+        try:
+            while not self._has_enough(futures):
+                await asyncio.wait(futures.values(), timeout=FAILURE_CHECK_S)
+            responses = {source: each.exception() or each.result() for source, each in futures.items() if each.done()}
+        finally:
+            cancel_all(futures.values())
         found = {source: each.position for source, each in successful_responses(responses).items()}
         self._sources.begin(found)
         return found
+
+    def _has_enough(self, futures: Mapping[Source, "asyncio.Future[FeedPage]"]) -> bool:
+        """Return whether only retries are left, to leaderless replicas of partitions that have another position."""
+        answered = {group for (group, _), each in futures.items() if each.done() and each.exception() is None}
+        return all(
+            source[0] in answered and self._last_requests[source][1].last_error is not None
+            for source, each in futures.items()
+            if not each.done()
+        )
 
     def request_all(self, cursor: Cursor) -> None:
         """Send requests to all sources that have none in flight, unless too much is unread."""
