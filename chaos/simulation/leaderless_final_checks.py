@@ -206,8 +206,7 @@ class MultileaderFinalChecks(LeaderlessFinalChecks):
 
     def _check_values(self) -> None:
         super()._check_values()
-        # a full disk takes no entry of a ledger
-        if self._config.keyspace.conflicts == "lww" and "full-disk" not in self._config.fault_kinds:
+        if self._config.keyspace.conflicts == "lww":
             assert isinstance(self._invariants, MultileaderInvariants), "this mode has its own invariants"
             self._invariants.check_ledgers()
 

@@ -110,6 +110,8 @@ class MultileaderInvariants(Invariants):
         self.cluster: Simulator
         self._commits: dict[GroupId, CommitIndex] = {}
         self._open_leaders: dict[tuple[NodeId, GroupId], Leader] = {}
+        self._unrecorded: dict[tuple[NodeId, int], int] = {}
+        """By process: dropped values that its ledger could not take, because its disk was full."""
 
     def set_cluster(self, cluster: Simulator) -> None:
         super().set_cluster(cluster)
@@ -123,6 +125,8 @@ class MultileaderInvariants(Invariants):
 
     def stepped(self, machine: Machine, effects: Effects) -> None:
         self.check_leaders(machine)
+        if (node := machine.node) is not None and node.ledger.dropped.evicted:
+            self._unrecorded[node.me, node.identity.boot] = node.ledger.dropped.evicted
         super().stepped(machine, effects)
 
     def check_leaders(self, machine: Machine, in_cluster: Callable[[GroupId], GroupId] | None = None) -> None:
@@ -257,6 +261,7 @@ class MultileaderInvariants(Invariants):
         ledgers = [machine.node.ledger for machine in self.machines.values() if machine.node is not None]
         if any(machine.wipes for machine in self.machines.values()):
             return  # entries that were only on lost disks are lost with them
+        excused = sum(self._unrecorded.values())
         for group, commits in self._commits.items():
             changes = list(commits.changes_in(-1))
             writes = Counter(operation_id_of(change.sibling) for change in changes)
@@ -275,6 +280,7 @@ class MultileaderInvariants(Invariants):
                         writes[name] == 1
                         and not is_recorded_elsewhere
                         and not any(ledger.dropped.get(name) for ledger in ledgers)
+                        and (excused := excused - 1) < 0
                     ):
                         raise Violation(
                             "dropped values are in the ledger",
