@@ -35,6 +35,8 @@ EXAMINED_MAX = 2_000
 WAIT_MS_MAX = 300_000
 EXPIRY_WAIT_MS_MAX = 10_000
 """A cursor with expirations is valid only as long as the history, so its client gets a new one more often."""
+BEHIND_MS_MAX: Final = (1 << 32) - 1
+"""The largest delay that a reply can state: 49 days."""
 CUT_OFF_NOTICE_MS = 10_000
 """While this node reaches no majority of the partition's replicas, waiting clients are notified at this interval."""
 IDLE_MS = 10_000
@@ -251,7 +253,10 @@ class Feeds:
             self._notify_if_cut_off(out, watched)
             if not watched.waiting and now - watched.requested_at > IDLE_MS:
                 del self._watched[feed_id]
-                self._watched_by_log[_log_of(watched.feed.partition)].discard(feed_id)
+                log = _log_of(watched.feed.partition)
+                self._watched_by_log[log].discard(feed_id)
+                if not self._watched_by_log[log]:
+                    del self._watched_by_log[log]
 
     def _notify_if_cut_off(self, out: StepOutput, watched: WatchedPartition) -> None:
         """Without a majority: answer all requests with the time for which this node may have missed changes."""
@@ -260,7 +265,8 @@ class Feeds:
             watched.majority_at = watched.cut_off_notified_at = now
         elif now - watched.cut_off_notified_at >= CUT_OFF_NOTICE_MS:
             watched.cut_off_notified_at = now
-            self._answer_all(out, watched, self._empty_answer(watched, behind_ms=now - watched.majority_at))
+            behind_ms = min(now - watched.majority_at, BEHIND_MS_MAX)
+            self._answer_all(out, watched, self._empty_answer(watched, behind_ms))
 
     def _end_wait(self, out: StepOutput, handle: int) -> None:
         """Answer a request whose wait is over, with changes if there are any by now."""
@@ -311,7 +317,7 @@ class Feeds:
                 if isinstance(feed, ExpiryFeed):
                     upto = without_foreign_key(upto, prefix, is_key=is_key)
                 break
-        behind_ms = max(1, wall_of(Stamp(feed.stamp)) - wall_of(Stamp(last))) if upto else 0
+        behind_ms = min(max(1, wall_of(Stamp(feed.stamp)) - wall_of(Stamp(last))), BEHIND_MS_MAX) if upto else 0
         return FeedFound(encode_feed(batches), upto or encode_context(feed.end_position), behind_ms, feed.receipt())
 
     def _empty_answer(self, watched: WatchedPartition, behind_ms: int = 0) -> FeedFound:

@@ -11,6 +11,7 @@ whether the write happened.
 The handshake (`check_hello`) checks that the client expects this cluster. Simulated nodes use it, too.
 """
 
+import logging
 from asyncio import TimerHandle
 from collections import deque
 from functools import partial
@@ -24,6 +25,7 @@ from kvstore.core.errors import (
     MalformedFrame,
     Overloaded,
     RequestTooLarge,
+    UnknownError,
     WrongCluster,
     WrongTimeline,
 )
@@ -40,6 +42,8 @@ from kvstore.wire.rings import RingFeed
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime, Reply
+
+log = logging.getLogger("kvstore.server")
 
 REPLY_BYTES_MAX = 4 << 20
 """Approximate size of a message with several replies."""
@@ -306,7 +310,13 @@ class ServerSession:
         replies, add, size = self._replies, message.replies.add, 0
         while replies and (not size or size + replies[0][0] <= REPLY_BYTES_MAX):
             more, number, answer = replies.popleft()
-            put_reply(add(), number, answer)
+            reply = add()
+            try:
+                put_reply(reply, number, answer)
+            except ValueError as error:  # the retries of the call would otherwise end one node after the other
+                log.exception("a reply could not be encoded")
+                reply.Clear()
+                put_reply(reply, number, Failure.of(UnknownError(f"internal error in the reply: {error}")))
             size += more
         self._writing_bytes += size
         return message

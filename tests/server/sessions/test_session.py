@@ -142,6 +142,22 @@ async def test_bad_calls_fail_alone_and_the_session_continues(
     await raw_session.end()
 
 
+async def test_a_reply_that_cannot_be_encoded_fails_alone(cluster, raw_session, monkeypatch):
+    def put_reply(to, number, answer, original=session.put_reply):
+        if number == 1 and not isinstance(answer, session.Failure):
+            to.feed.behind_ms = 1 << 32
+        original(to, number, answer)
+
+    monkeypatch.setattr(session, "put_reply", put_reply)
+    group = cluster.group_of(b"key")
+    await raw_session.send(pb.SessionHello(client=77), [put(1, group, b"key", b"v", 1)])
+    [reply] = await raw_session.answers(1)
+    assert (reply.failure.code, reply.failure.definite) == ("UnknownError", False)
+    await raw_session.send(calls=[get(2, group, b"key")])
+    assert values_of((await raw_session.answers(2))[0]) == [b"v"]
+    await raw_session.end()
+
+
 async def test_a_client_that_names_no_cluster_is_accepted(cluster: InProcessCluster) -> None:
     raw_session = RawSession(cluster.kv())
     await raw_session.send(pb.SessionHello(client=1))
