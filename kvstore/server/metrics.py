@@ -120,7 +120,11 @@ _MULTILEADER_COUNTERS: Final[_Rows[MultileaderPartition]] = (
 _MULTILEADER_GAUGES: Final[_Rows[MultileaderPartition]] = (
     ("recovering", "1 while the replica has no consistent state.", lambda host: host.replica.is_recovering),
     ("waiting_commits", "Commits that wait for earlier ones.", lambda host: len(host.replica.causal_buffer)),
-    ("log_bytes", "Commits kept for other leaders.", lambda host: host.replica.log.bytes_kept),
+    (
+        "log_bytes",
+        "Log kept for other leaders and for watches.",
+        lambda host: host.replica.log.bytes_kept,
+    ),
     ("unflushed_rows", "Records in memory and log only.", lambda host: host.state.dirty_rows),
 )
 

@@ -27,6 +27,8 @@ NEEDED_LOG_FACTOR = 4
 """For followers that are catching up, a log may exceed its limit of bytes by this factor."""
 LOG_SHARES_MAX = 8
 """A group with several partitions keeps as many bytes of log as that many groups, but not of more than this."""
+CUTS_PER_LOG = 16
+"""Places where a log of the largest size may be cut after a start."""
 ENTRIES_AT_ONCE = 256
 BYTES_AT_ONCE = 1 << 20
 """Limits for the entries that one step archives, which takes a few milliseconds."""
@@ -51,6 +53,16 @@ class LogCompaction:
         self.appended_bytes = 0
         self._sizes: list[tuple[Index, int]] = []
         """(flushed index, bytes appended until then): where the log may be cut, and how much would remain."""
+        self._count_loaded_entries()
+
+    def _count_loaded_entries(self) -> None:
+        """Count the log of earlier processes. Some of its entries may not be flushed yet."""
+        counted = 0
+        for entry in self._raft.log.entries:
+            self.appended_bytes += len(entry.payload)
+            if self.appended_bytes - counted >= self.limits.bytes_max // CUTS_PER_LOG:
+                counted = self.appended_bytes
+                self._sizes.append((entry.index, counted))
 
     def on_flushed(self, out: StepOutput, flushed: Index) -> None:
         self._sizes.append((flushed, self.appended_bytes))
@@ -88,7 +100,7 @@ class LogCompaction:
         while self._sizes:
             index, appended = self._sizes[0]
             factor = NEEDED_LOG_FACTOR if needed is not None and index > needed else 1
-            if index > cut and self.appended_bytes - appended <= factor * self._log_bytes_max:
+            if index > flushed or (index > cut and self.appended_bytes - appended <= factor * self._log_bytes_max):
                 break
             cut = max(cut, self._sizes.pop(0)[0])
         self.cut(out, Index(cut), whole=whole)

@@ -9,6 +9,7 @@ At a start the entries are replayed into the table, which may contain some of th
 
 from collections import deque
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 import msgspec
@@ -28,8 +29,8 @@ CHECK_INTERVAL_BYTES: Final = 1 << 18
 class LoggedStep(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """One entry: what a leader applied in one step, first commits, then records merged from other leaders.
 
-    `actor`: the actor as which the leader writes. `vector`: what it has applied after the step. `position`: the bytes
-    of all commits so far. `whole_from`: the last entry with merged records, whose writes are not in the log
+    `actor`: the actor as which the leader writes. `vector`: what it has applied after the step. `position`: the size
+    of all entries so far. `whole_from`: the last entry with merged records, whose writes are not in the log
     individually; only after it the log has every write of other leaders. `merged_vector`: the merged records may depend
     on all these writes, and `vector` lacks some of them; empty: it lacks none. `proof`: that of the actor
     (`actors.py`); 0 is not stored.
@@ -99,10 +100,13 @@ class Log:
         self._read, self._last_stored, self._tail_bytes_max = read, last_stored, tail_bytes
         self._stored, self._next_check_at = last, step.position
         """The last entry known to be readable from disk, and the position from which on to check again."""
-        self._start_position = step.position if begins else 0
-        """The position of the entry `begins`, as far as known."""
         self._tail: deque[Numbered] = deque()
-        self._tail_bytes = 0
+        self._tail_position = step.position
+        """That of the entry before the tail."""
+        self._start_position = 0
+        """That of the entry `begins`, unless it is damaged."""
+        with suppress(Corruption):
+            self._start_position = self.at(begins).position
         self.former_actors: dict[int, FormerActor] = {}
         """Only of an offline leader: no other leader may have their writes, so it sends them like its present ones."""
         self.may_lack_former_actors = False
@@ -125,12 +129,11 @@ class Log:
 
     def append(self, step: LoggedStep) -> Index:
         """Append an entry and return its index."""
-        self._tail_bytes += step.position - self.step.position
         self.last, self.step = Index(self.last + 1), step
         self._tail.append((self.last, step))
-        while self._tail_bytes > self._tail_bytes_max and len(self._tail) > 1 and self._is_stored(self._tail[0][0]):
-            _, gone = self._tail.popleft()
-            self._tail_bytes -= sum(len(commit.data) for commit in gone.commits)
+        kept_after = step.position - self._tail_bytes_max
+        while self._tail_position < kept_after and len(self._tail) > 1 and self._is_stored(self._tail[0][0]):
+            self._tail_position = self._tail.popleft()[1].position
         return self.last
 
     def _is_stored(self, index: Index) -> bool:
@@ -145,7 +148,7 @@ class Log:
 
     @property
     def bytes_kept(self) -> int:
-        """Bytes of the commits in the log; after a start, only of those since then."""
+        """The size of the log."""
         return self.step.position - self._start_position
 
     def after(self, index: Index, count: int) -> list[Numbered]:

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 LOG_TERM: Final = Term(1)
 """Constant: every leader has its own log, whose entries are never replaced."""
 RECORDS_PER_ENTRY_BYTES: Final = 1 << 20
+ACTOR_BYTES: Final = 12
+"""Size of one actor in the vector of an entry."""
 
 
 class StepLog:
@@ -214,7 +216,8 @@ def _log(
     out: Effects,
 ) -> None:
     log = replica.log
-    position = log.step.position + sum(len(commit.data) for commit in commits)
+    position = log.step.position + sum(len(commit.data) for commit in commits) + _size(records)
+    position += ACTOR_BYTES * len(vector)
     whole_from = log.last + 1 if lacks else log.step.whole_from
     step = LoggedStep(
         replica.actor, vector, position, whole_from, commits, records, replica.merged_vector, replica.proof
