@@ -141,6 +141,8 @@ class ClusterConfig(Section):
     nodes: tuple[MemberConfig, ...] = ()
     join: Addresses = ()
     """Client addresses of members. With an empty disk the node joins their cluster, and never founds one."""
+    hold_level: bool = False
+    """Hold the format level back from the start, as `kvstore cluster level hold` does later."""
 
     def check_section(self) -> None:
         object.__setattr__(self, "join", tuple(self.join))  # TOML has lists

@@ -148,7 +148,7 @@ class Node:
                 check_founders(config, identity.members)
             self.lifecycle.open(now, wiped=identity.wiped, batch=self._initial_batch)
             self._set_alarms()
-        self.level_raise = LevelRaise(engine, self.liveness, self.groups, is_embedded=config.is_embedded)
+        self.level_raise = LevelRaise(engine, self.liveness, self.groups, config)
 
     # ── the step ─────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -201,7 +201,7 @@ class Node:
         groups.gathering.finish(out, groups.touched, disk_is_busy=bool(self._pending_writes.batches))
         if METADATA_GROUP in groups.touched:
             self.lifecycle.finish(out)
-            if groups.metadata_group.has_unstored_access or groups.metadata_group.has_unstored_founding:
+            if groups.metadata_group.is_flush_urgent:
                 self.flush_scheduler.flush_now(groups.metadata_group)
         if self.feeds.polls:
             self.feeds.finish(out, groups)

@@ -261,6 +261,8 @@ def level(context: Context, parsed: Parsed) -> CliResult:
         ]
     if hand_over:
         blocks.append(StyledLine(f"handing over {hand_over}"))
+    if action == HOLD and known and all(each["level"] >= each["newest"] for each in known):
+        blocks += [StyledLine(), StyledLine("the level has risen already: the hold affects only later ones", "warn")]
     if silent:
         effect = "the hold of the other nodes is enough" if action == HOLD else "they may still hold the level back"
         blocks += [StyledLine(), StyledLine(f"no answer from {', '.join(silent)}: {effect}", "warn")]

@@ -263,13 +263,25 @@ class MetadataGroup(RaftGroup):
         return self._latest
 
     @property
+    def is_flush_urgent(self) -> bool:
+        """Whether the rows lack a change that a start needs before it has applied the log."""
+        return self.has_unstored_access or self.has_unstored_founding or self._has_unstored_session
+
+    @property
+    def _has_unstored_session(self) -> bool:
+        """An offline leader of commit 2c0d979 takes its session from the rows. With an older one it counts as a copy."""
+        state = self._state
+        is_alone_at_level_1 = self._latest.level < GROUPS_LEVEL and self.raft.is_only_voter
+        return is_alone_at_level_1 and state is not None and state.on_disk.keyspaces is not state.now.keyspaces
+
+    @property
     def has_unstored_access(self) -> bool:
-        """Whether the rows have older users and roles. Their flush is due at once: the command waits for it."""
+        """Whether the rows have older users and roles. The command waits for their flush."""
         return self._state is not None and self._state.on_disk.access is not self._state.now.access
 
     @property
     def has_unstored_founding(self) -> bool:
-        """Whether the rows lack the timeline, the level or the first keyspace. Their flush is due at once.
+        """Whether the rows lack the timeline, the level or the first keyspace.
 
         The timeline tells two foundings apart. Without the other two, a restarted node would refuse valid requests.
         """

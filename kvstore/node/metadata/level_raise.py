@@ -16,6 +16,7 @@ from kvstore.core import format_levels
 from kvstore.core.checksummed import seal
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.config import NodeConfig
 from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.replicas import Replicas
@@ -47,12 +48,13 @@ class LevelStatus(msgspec.Struct, frozen=True):
 class LevelRaise:
     """Checks whether the level rises, and stores the hold of this node."""
 
-    def __init__(self, engine: Engine, liveness: Liveness, groups: Replicas, *, is_embedded: bool) -> None:
-        self._liveness, self._groups = liveness, groups
+    def __init__(self, engine: Engine, liveness: Liveness, groups: Replicas, config: NodeConfig) -> None:
+        self._liveness, self._groups, is_embedded = liveness, groups, config.is_embedded
         metadata = groups.raft_group(METADATA_GROUP)
         is_old = is_embedded and metadata is not None and metadata.raft.last.index > 0
         self._is_embedded, row = is_embedded, engine.get(LEVEL_HOLD)
         liveness.holds_level = row != _RELEASED if row is not None else is_old and self._is_behind
+        liveness.holds_level |= config.cluster.hold_level
         self._is_starting = True
 
     def hold(self, out: StepOutput, handle: int, *, held: bool) -> None:

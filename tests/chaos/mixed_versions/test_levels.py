@@ -4,6 +4,7 @@ import json
 import sys
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
 
@@ -51,6 +52,24 @@ class Releases:
 def restart(cluster: SimCluster, node: str) -> None:
     cluster.kill(node)
     cluster.start(node)
+
+
+def test_a_single_node_can_go_back_if_its_configuration_holds_the_level(tree, monkeypatch):
+    releases = Releases(Package(tree), {"n1"})
+
+    def make_node(config, *more):
+        return releases.make_node(replace(config, cluster=replace(config.cluster, hold_level=not releases.old)), *more)
+
+    monkeypatch.setattr("kvstore.testing.sim_cluster._with_functions", lambda functions: make_node)
+    with SimCluster(nodes=1) as cluster:
+        db = cluster.client()
+        releases.old.clear()
+        restart(cluster, "n1")
+        db.put("k", b"new")
+        cluster.sleep(5)
+        releases.old.add("n1")
+        restart(cluster, "n1")
+        assert db.get("k") == b"new"
 
 
 def test_the_level_rises_after_the_last_old_node(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
