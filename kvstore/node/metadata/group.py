@@ -269,7 +269,7 @@ class MetadataGroup(RaftGroup):
 
     @property
     def _has_unstored_session(self) -> bool:
-        """An offline leader of commit 2c0d979 takes its session from the rows. With an older one it counts as a copy."""
+        """An offline leader of commit 2c0d979 reads its session from the rows. An older one marks it as a copy."""
         state = self._state
         is_alone_at_level_1 = self._latest.level < GROUPS_LEVEL and self.raft.is_only_voter
         return is_alone_at_level_1 and state is not None and state.on_disk.keyspaces is not state.now.keyspaces
