@@ -8,11 +8,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
-from math import inf, isfinite
+from math import inf
 from typing import NamedTuple
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.text_format import seconds_from
+
+SECONDS_MAX = 4e9
+"""Longer durations count as this one, 126 years: gRPC takes no longer timeout."""
 
 
 class Clocks(NamedTuple):
@@ -48,9 +51,9 @@ def seconds_of(duration: float | str, what: str = "timeout") -> float:
         except ValueError:
             hint = "write 2s, 500ms, 1h30m or a number of seconds"
             raise InvalidRequest(f"{what} {duration!r} is not a duration: {hint}") from None
-    if isinstance(duration, bool) or not isinstance(duration, int | float) or not isfinite(duration) or duration <= 0:
+    if isinstance(duration, bool) or not isinstance(duration, int | float) or not 0 < duration < inf:
         raise InvalidRequest(f"{what} must be a positive number of seconds, got {duration!r}")
-    return float(duration)
+    return float(min(duration, SECONDS_MAX))
 
 
 @contextmanager

@@ -42,7 +42,7 @@ METADATA_GROUP = GroupId(0)
 CLIENT_ID_MAX = (1 << 64) - 2
 """The largest client id. Nodes of version 0.1.0 end if they apply or look up the next one, which 64 bits could hold."""
 
-_HEX = "(0|[1-9a-f][0-9a-f]*)"
+_HEX = "(0|[1-9a-f][0-9a-f]{0,15})"
 _OPERATION_ID = re.compile(f"{_HEX}-{_HEX}")
 
 NEVER = Millis(1 << 62)

@@ -136,7 +136,9 @@ class OpenRequests:
             check_client(request.client)
         if size > self._limits.request_bytes_max:
             raise RequestTooLarge(f"the request has {size} bytes, at most {self._limits.request_bytes_max} are allowed")
-        if len(self._open) >= self._limits.queue_requests_max or self.bytes_open + size > self._limits.queue_bytes_max:
+        if self._open and (
+            len(self._open) >= self._limits.queue_requests_max or self.bytes_open + size > self._limits.queue_bytes_max
+        ):
             raise Overloaded(f"{len(self._open)} requests are waiting", retry_after_ms=50)
         if not forwarded and isinstance(request, WriteRequest):
             check_client_batch(request.commands)
@@ -191,9 +193,13 @@ class OpenRequests:
             self._check_space(size_bytes, batch.frees_space, place.keyspace)
         return batch
 
+    @property
+    def is_clock_ahead(self) -> bool:
+        return self.clock_ahead_ms > self._limits.clock_ahead_ms_max
+
     def check_clock(self) -> None:
         """Check whether this node's clock may stamp a write. Raises ClockTooFarAhead."""
-        if self.clock_ahead_ms > self._limits.clock_ahead_ms_max:
+        if self.is_clock_ahead:
             raise ClockTooFarAhead(ahead_ms=self.clock_ahead_ms, ahead_ms_max=self._limits.clock_ahead_ms_max)
 
     def allocate_for(self, size_bytes: int) -> None:

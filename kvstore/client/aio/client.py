@@ -490,7 +490,9 @@ class AsyncClient(AsyncSpace[bytes]):
 
         All partitions that share the Raft group move along, until its preferred leader takes over again.
         """
-        await self._request(admin_pb2.TransferLeaderRequest(group=group, to=to), timeout, repeatable=True)
+        await self._request(
+            admin_pb2.TransferLeaderRequest(group=check_count("group", group), to=to), timeout, repeatable=True
+        )
 
     async def hand_over(self, group: int, to: str, *, timeout: float | str | None = None) -> None:
         """Move one partition to the Raft group on the same nodes that `to` leads. No data is copied.
@@ -499,7 +501,7 @@ class AsyncClient(AsyncSpace[bytes]):
         call takes seconds; the default `timeout` is 60 s. Raises Unavailable if a replica is down, InvalidRequest if
         `to` leads no such group.
         """
-        request = admin_pb2.TransferLeaderRequest(group=group, to=to, hand_over=True)
+        request = admin_pb2.TransferLeaderRequest(group=check_count("group", group), to=to, hand_over=True)
         await self._request(request, MAINTENANCE_TIMEOUT_S if timeout is None else timeout, repeatable=True)
 
     async def forget_leader(self, name: str, *, timeout: float | str | None = None) -> None:

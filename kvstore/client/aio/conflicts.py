@@ -87,7 +87,8 @@ class AsyncConflicts(KeyspaceView[V]):
         check_limit(limit)
         deadline = self._deadline(timeout)
         request = pb.ListConflictsRequest(keyspace=self._keyspace, prefix=self._prefix + encode_key_part(prefix))
-        request.limit = 0 if limit is None else limit + 1  # one more, to find out whether there are more
+        # one more, to find out whether there are more
+        request.limit = 0 if limit is None or limit >= 1 << 31 else limit + 1
         found: dict[str, pb.LostValue] = {}
         silent: set[str] = set()
         while True:

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, RequestBatch
 from kvstore.client.rpc.transport import DirectNode, Transport, decode_error
-from kvstore.core.errors import KvError, WrongCluster, WrongTimeline
+from kvstore.core.errors import InvalidRequest, KvError, WrongCluster, WrongTimeline
 from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:
@@ -184,7 +184,12 @@ class NodeConnection:
             call = calls.add()
             call.id, call.group = number, batch.group
             call.deadline_ms = left_ms if 0 < left_ms < _DEADLINE_MS_MAX else 1 if left_ms <= 0 else _DEADLINE_MS_MAX
-            batch.fill(call)
+            try:
+                batch.fill(call)
+            except (ValueError, OverflowError) as error:  # it would block all later batches
+                del calls[-1]
+                self._runtime.dispatcher.fail(batch, InvalidRequest(f"the call cannot be encoded: {error}"))
+                continue
             batch.state, batch.call_id, batch.node = SENT, number, self.node
             batch.first_sent, batch.last_sent = batch.first_sent or now, now
             self.in_flight[number] = batch

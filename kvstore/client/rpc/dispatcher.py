@@ -106,10 +106,10 @@ class RequestDispatcher:
         if not batch.route.is_valid:
             name = batch.route.info.name
             error = self._cluster_map.denial(name) or UnknownKeyspace(f"keyspace {name!r} was dropped")
-            self._loop.call_soon(self._fail, batch, as_unknown_outcome(error, batch.maybe_applied))
+            self._loop.call_soon(self.fail, batch, as_unknown_outcome(error, batch.maybe_applied))
             return
         if batch.maybe_applied and self._clock() - batch.first_sent > OPERATION_ID_S:
-            self._loop.call_soon(self._fail, batch, OperationExpired(TOO_OLD))
+            self._loop.call_soon(self.fail, batch, OperationExpired(TOO_OLD))
             return
         connection = self._pool.find(batch)
         if connection is None:
@@ -188,7 +188,7 @@ class RequestDispatcher:
         batch.maybe_applied = batch.maybe_applied or (batch.is_write and not error.definite)
         self._apply_error(batch, error)
         if batch.is_unretriable and batch.maybe_applied:
-            self._fail(batch, as_unknown_outcome(error, True))
+            self.fail(batch, as_unknown_outcome(error, True))
             return
         if not batch.prune() or (_concerns_a_part(error) and self._split(batch)):
             self.finish(batch)
@@ -203,7 +203,7 @@ class RequestDispatcher:
             rng=self._rng,
         )
         if isinstance(decision, Fail):
-            self._fail(batch, as_unknown_outcome(batch.last_error, batch.maybe_applied))
+            self.fail(batch, as_unknown_outcome(batch.last_error, batch.maybe_applied))
         else:
             batch.state = WAITING
             batch.retry_timer = self._loop.call_later(decision.wait_s, self._retry, batch)
@@ -244,7 +244,7 @@ class RequestDispatcher:
         else:
             self.finish(batch)
 
-    def _fail(self, batch: RequestBatch, error: KvError) -> None:
+    def fail(self, batch: RequestBatch, error: KvError) -> None:
         batch.fail(error)
         self.finish(batch)
 
@@ -330,7 +330,7 @@ class RequestDispatcher:
     def close(self) -> None:
         """Fail the pending batches."""
         for batch in list(self.pending):
-            self._fail(batch, _closed_error(batch.is_write and (batch.state is SENT or batch.maybe_applied)))
+            self.fail(batch, _closed_error(batch.is_write and (batch.state is SENT or batch.maybe_applied)))
         self.deadline_timer.stop()
 
 

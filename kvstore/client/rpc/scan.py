@@ -118,7 +118,7 @@ class ScanCursor:
         return pb.Page(
             start=start,
             end=what.end,
-            limit=self._left,
+            limit=min(self._left, (1 << 32) - 1),
             bytes_max=self._page_bytes,
             keys_only=what.keys_only,
             level=self._mode.level,  # type: ignore[arg-type]  # the number of an enum; the stub expects the enum

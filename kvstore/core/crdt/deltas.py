@@ -17,7 +17,7 @@ from kvstore.core.causality import Context
 from kvstore.core.crdt.data_types import EMPTY_STORE, Dot, Leaf, Store, counter_value, largest, smallest
 from kvstore.core.crdt.maps import Fields, merged_fields, pack_fields, unpack_fields
 from kvstore.core.crdt.updates import Type
-from kvstore.core.errors import Corruption, InvalidRequest
+from kvstore.core.errors import Corruption, InvalidRequest, NumberOutOfRange
 
 EMPTY_CONTEXT: Final[Context] = {}
 """The context that covers nothing, and so removes nothing in a merge."""
@@ -114,7 +114,10 @@ def _store_with_dot(kind: int, store: Store, dot: Dot) -> Store:
         case Type.SET:
             return {element: {dot: True} for element in store}
         case Type.COUNTER:
-            return {dot: counter_value(store)}
+            total = counter_value(store)
+            if not -(1 << 63) <= total < 1 << 64:
+                raise NumberOutOfRange(f"the value has a counter that exceeds 64 bits: {total}")
+            return {dot: total}
         case Type.MAXIMUM:
             return {dot: largest(store)}
         case Type.MINIMUM:

@@ -147,7 +147,7 @@ def _check_argument(kind: Type, argument: Scalar) -> None:
                 raise InvalidRequest(f"an element of a set is text, bytes or a whole number, got {argument!r}")
             _check_scalar(argument, "an element")
         case Type.MAXIMUM | Type.MINIMUM:
-            if isinstance(argument, bool | str | bytes) or not isfinite(argument):
+            if isinstance(argument, bool | str | bytes) or (isinstance(argument, float) and not isfinite(argument)):
                 raise InvalidRequest(f"a {kind.word} takes numbers, got {argument!r}")
             _check_scalar(argument, "a number")
         case _:

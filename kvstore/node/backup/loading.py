@@ -14,7 +14,7 @@ from kvstore.core.crdt import deltas
 from kvstore.core.crdt.maps import Fields
 from kvstore.core.crdt.state import merge_states
 from kvstore.core.crdt.updates import Type
-from kvstore.core.errors import InvalidRequest, WrongMode
+from kvstore.core.errors import WrongMode
 from kvstore.core.hybrid_clock import stamp_at
 from kvstore.node.client_records import ROWS, decode_rows
 from kvstore.node.leader.partition import LeaderPartition
@@ -70,10 +70,7 @@ def _crdt_writes(key: bytes, versions: Versions, last: tuple[int, int], stamp: i
     while fields:
         counter, rest = counter + 1, _further_values(fields)
         added = deltas.with_single_dot(deltas.without(fields, rest), (actor, counter))
-        try:
-            yield Sibling(actor, counter, stamp, deltas.encode(deltas.Delta({}, added)))
-        except OverflowError:
-            raise InvalidRequest("a counter in the backup exceeds 64 bits", key=key) from None
+        yield Sibling(actor, counter, stamp, deltas.encode(deltas.Delta({}, added)))
         fields = rest
 
 
