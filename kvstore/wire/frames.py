@@ -42,8 +42,12 @@ def encode_frame(messages: list[Addressed]) -> bytes:
 def encode_frames(messages: list[Addressed], bytes_max: int = TICK_BYTES_MAX) -> list[bytes]:
     """Encode the messages as one frame, or in halves if that is longer than `bytes_max`, which the receiver would
     refuse.
+
+    A message that exceeds the largest frame, as many large siblings can, is dropped: it would end the connection.
     """
     frame = encode_frame(messages)
+    if len(messages) == 1 and len(frame) > HEAD.size + FRAME_BYTES_MAX:
+        return []
     if len(frame) <= HEAD.size + bytes_max or len(messages) == 1:
         return [frame]
     middle = len(messages) // 2

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from kvstore.core.errors import MalformedFrame
 from kvstore.core.ids import GroupId, Incarnation, NodeId, Term
 from kvstore.node.effects import Addressed
+from kvstore.replication.leaderless.messages import Store
 from kvstore.replication.raft.messages import TimeoutNow, VoteReply
 from kvstore.v1 import peer_pb2 as pb
 from kvstore.wire.frames import (
@@ -134,3 +135,9 @@ def test_a_message_of_a_newer_version_is_skipped_and_the_others_are_read() -> No
     body = pb.Frame(messages=[unknown, known]).SerializeToString()
     [frame] = FrameReader().feed(HEAD.pack(len(body), crc32(body)) + body)
     assert decode_messages(frame) == ONE
+
+
+def test_a_message_that_fits_into_no_frame_is_dropped_alone(monkeypatch):
+    monkeypatch.setattr("kvstore.wire.frames.FRAME_BYTES_MAX", 100)
+    small, large = (GroupId(1), Store(1, [(b"k", b"v")])), (GroupId(1), Store(2, [(b"k", bytes(100))]))
+    assert encode_frames([small, large, small], 50) == [encode_frame([small])] * 2

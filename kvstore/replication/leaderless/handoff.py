@@ -25,6 +25,9 @@ if TYPE_CHECKING:
 
 # ── hints of the coordinator ──────────────────────────────────────────────────────────────────────────────────────────
 
+BYTES_PER_MS_MIN = 2_000
+"""Hints count as sent when they would be transferred at this speed, so that large ones are not repeated meanwhile."""
+
 
 class KeysInFlight:
     """Keys whose records were sent to a replica that had missed them, and are not acknowledged yet."""
@@ -123,7 +126,7 @@ class Hints:
             del missed[key]
         if records:
             number = replica.next_number()
-            self._unacknowledged[peer] = KeysInFlight(number, keys, now.monotonic)
+            self._unacknowledged[peer] = KeysInFlight(number, keys, Millis(now.monotonic + size // BYTES_PER_MS_MIN))
             out.send.append((peer, Store(number, records, tag=replica.gc_epochs.tag)))
         elif not missed:
             del self._missed_keys[peer]
