@@ -67,7 +67,9 @@ class HybridClock:
             self._latest = stamp
 
     def check(self, wall: Millis, stamp: Stamp) -> None:
-        """Refuse a stamp that is too far ahead of our wall clock. Raises ClockTooFarAhead."""
+        """Refuse a stamp that is too far ahead of our wall clock, unless this clock has reached its millisecond.
+        Raises ClockTooFarAhead.
+        """
         ahead_ms = wall_of(stamp) - wall
-        if ahead_ms > self._ahead_ms_max:
+        if ahead_ms > self._ahead_ms_max and wall_of(stamp) > wall_of(self._latest):
             raise ClockTooFarAhead(ahead_ms=ahead_ms, ahead_ms_max=self._ahead_ms_max)

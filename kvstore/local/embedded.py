@@ -295,7 +295,10 @@ class EmbeddedTransport(InProcessAdmin):
             await home_links.close()
         if self._runtime is not None:
             runtime, self._runtime = self._runtime, None
-            await runtime.close()
+            try:
+                await runtime.flush()
+            finally:
+                await runtime.close()
         while self._direct_writes:
             self._direct_writes.pop()(b"", 0, OutcomeUnknown("the embedded node ended before it answered"))
 

@@ -113,7 +113,7 @@ class Node:
         self.metadata_leader = MetadataLeader(self.liveness, config)
         self._hand_over_member = HandOverMember(self, self._report)
         self._reporter = NodeReporter(self)
-        self.scrubber = Scrubber(config.storage, engine, now.monotonic)
+        self.scrubber = Scrubber(config.storage, engine, now.monotonic, identity.boot)
         self.quota_meter = QuotaMeter(engine, self.groups, self.open_requests.quota_used_bytes)
         self.ledger = ConflictLedger(config.conflicts, engine)
         self.backups = BackupService(self, now.monotonic)
@@ -184,7 +184,7 @@ class Node:
             self.member_tracker.follow_metadata(out)
         if heartbeats:
             self.level_raise.on_heartbeat(out)
-            self.quota_meter.on_heartbeat(out.now.monotonic)
+            self.quota_meter.on_heartbeat(out.now)
             if groups.metadata.changes:
                 for report in change_reports(self, out):
                     self._report(out, report)
@@ -209,7 +209,8 @@ class Node:
             self.scrubber.step(out, groups)
         self.flush_scheduler.step(out, groups)
         if heartbeats:  # after the flusher: its rows of a dropped replica are written before they are deleted
-            self.lifecycle.reclaim(out, full=self.open_requests.is_disk_full or self.open_requests.needs_space)
+            is_full = self.open_requests.is_disk_full or self.open_requests.needs_space
+            self.lifecycle.reclaim(out, full=is_full, is_clock_ahead=self.open_requests.is_clock_ahead)
             self.open_requests.needs_space = False
             self.clock_rejections.report_lost(out, groups)
             self.ledger.sweep(out)
@@ -241,6 +242,8 @@ class Node:
             case Stopping():
                 self.open_requests.stopping = True
                 self.groups.transfer_leaderships(out)
+                if self.config.is_embedded:
+                    self.flush_scheduler.flush_all()
                 if self.identity.founded:
                     self._peer_disks.save(out.batch, out.now.monotonic, at_once=True)
             case CpuMeasured():

@@ -469,12 +469,15 @@ class ReplicaLifecycle:
         if self._inactive:
             self._activate(out)
 
-    def reclaim(self, out: StepOutput, *, full: bool) -> None:
+    def reclaim(self, out: StepOutput, *, full: bool, is_clock_ahead: bool) -> None:
         """Remove old versions of one group, or of all while the disk is full, and a slice of the data to be deleted."""
         hosts = list(self._replicas.all())
         self._reclaimed = (self._reclaimed + 1) % len(hosts)
         for each in hosts if full else hosts[self._reclaimed : self._reclaimed + 1]:
             each.reclaim(out, full=full)
+            if isinstance(each, PartitionGroup) and each.waits_for_time and not is_clock_ahead:
+                self._replicas.touch(each.group)
+                each.advance_time(out)
         if self._snapshots.has_deletions:
             self._snapshots.delete_some(out.rows)
         for group in [group for group in self._kept if self._has_recovered(GroupId(group ^ KEPT_BIT))]:

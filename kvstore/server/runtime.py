@@ -17,6 +17,7 @@ from random import Random
 from threading import Lock, get_ident
 
 from kvstore.core.errors import NotReady, VersionSkew
+from kvstore.core.hybrid_clock import wall_of
 from kvstore.core.ids import GroupId, Instant, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.config import NodeConfig
@@ -54,6 +55,8 @@ from kvstore.storage.lmdb_engine import LmdbEngine
 
 log = logging.getLogger("kvstore.server")
 
+STAMPS_AHEAD_MS_MAX = 600_000
+FLUSH_S_MAX = 3.0
 TRANSFER_MS_MAX = 3_000
 PERIODIC_WORK_S = 5.0
 QUICK_WRITE_S = 0.002
@@ -337,6 +340,18 @@ class NodeRuntime:
             if not self.peer_connections.any_connected or not self.node.has_leaderships_to_transfer:
                 break
 
+    async def flush(self) -> None:
+        """Refuse new requests, and write all applied values of an embedded node to their rows, for FLUSH_S_MAX at most.
+
+        Otherwise a database that is open only briefly would apply an ever longer log at each start.
+        """
+        self.submit(Stopping())
+        give_up_at = time.monotonic() + FLUSH_S_MAX
+        while time.monotonic() < give_up_at and not self.ended.done():
+            await asyncio.sleep(0.001)
+            if self.node.flush_scheduler.is_idle:
+                break
+
     async def wait_for_replies(self, seconds: float) -> None:
         """Wait until clients have read the answers to all their requests, at most `seconds`."""
         give_up_at = time.monotonic() + seconds
@@ -365,6 +380,12 @@ class NodeRuntime:
     def _update_warnings(self) -> None:
         """Put the present warnings into the status, and log the new ones."""
         known, self.node.warnings = self.node.warnings, [*self.tls.warnings(), *self.exposure.warnings()]
+        latest = wall_of(self.node.clock.latest)
+        if latest > self.clock.now().wall + STAMPS_AHEAD_MS_MAX:
+            self.node.warnings.append(
+                f"a wrong clock has stamped writes with {time.strftime('%Y-%m-%d %H:%M', time.gmtime(latest / 1000))} "
+                "UTC, or this clock is behind. Until it reaches that time, values and locks do not expire"
+            )
         for warning in self.node.warnings:
             if warning not in known:
                 log.warning("%s", warning)

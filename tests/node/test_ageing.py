@@ -4,6 +4,8 @@ from itertools import islice
 
 import pytest
 
+import kvstore
+from kvstore.core.errors import StorageFull
 from kvstore.sim.faults import ClockJump
 from kvstore.testing import SimCluster
 from tests.node.leaderless.moving import Moving
@@ -14,7 +16,11 @@ MODES = {"leader": {}, "multileader": {"conflicts": "lww"}}
 
 
 def log_bytes(machine):
-    return sum(len(row) for _, row in machine.disk.engine.scan(b"l", b"m"))
+    return table_bytes(machine, b"l")
+
+
+def table_bytes(machine, table):
+    return sum(len(row) for _, row in machine.disk.engine.scan(table, bytes([table[0] + 1])))
 
 
 @pytest.mark.parametrize("mode", MODES)
@@ -54,3 +60,65 @@ def test_a_multileader_replica_keeps_the_records_of_its_copy_only_in_its_rows():
         moving.cluster.sleep(10)
         in_memory = sum(len(record) for _, step in moving.host(new).replica.log._tail for _, record in step.records)
         assert in_memory < 3 * MIB and log_bytes(moving.simulator.machines[new]) < 3 * MIB
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_an_idle_group_removes_deleted_and_expired_values_and_then_writes_nothing(nodes):
+    with SimCluster(nodes, partitions=2) as cluster:
+        db, machine = cluster.client(), cluster._cluster.machines["n1"]
+        db.put("expires", bytes(100_000), ttl=30)
+        db.put("deleted", bytes(100_000))
+        cluster.sleep(6)
+        db.delete("deleted")
+        cluster.sleep(40)
+        assert table_bytes(machine, b"v") > 100_000 and table_bytes(machine, b"h") > 100_000
+        cluster.sleep(80)
+        assert table_bytes(machine, b"v") < 1_000 and table_bytes(machine, b"h") == 0
+        logged = log_bytes(machine)
+        cluster.sleep(40)
+        assert log_bytes(machine) == logged
+
+
+def test_expired_values_do_not_count_for_a_quota():
+    with SimCluster(1) as cluster:
+        client = cluster.client()
+        client.create_keyspace("cache", quota_bytes=MIB, history_seconds=86_400)
+        db = client.keyspace("cache")
+        db.put_many({f"k{number}": bytes(100_000) for number in range(12)}, ttl=30)
+        cluster.sleep(10)
+        with pytest.raises(StorageFull):
+            db.put("more", b"v")
+        cluster.sleep(25)
+        db.put("more", b"v")
+
+
+def test_a_node_scrubs_although_it_restarts_more_often_than_the_interval():
+    with SimCluster(1, settings={"storage": {"scrub_interval_s": 10}}) as cluster:
+        passes = 0
+        for _ in range(8):
+            cluster.sleep(7)
+            passes += cluster._cluster.machines["n1"].node.scrubber.status.passes
+            cluster.stop("n1")
+            cluster.start("n1")
+        assert passes >= 2
+
+
+def test_transactions_and_backups_work_after_the_clock_was_ahead(tmp_path):
+    with SimCluster(1) as cluster:
+        db = cluster.client()
+        for by_ms in (365 * 86_400_000, -365 * 86_400_000):
+            cluster.inject(ClockJump("n1", by_ms))
+            db.put("a", b"1")
+        cluster.kill("n1")
+        cluster.start("n1")
+        db.run_transaction(lambda tx: [tx.put(f"k{number}", tx.get("a")) for number in range(5)])
+        assert db.get("k4") == b"1" and db.backup(tmp_path).name
+
+
+def test_an_embedded_database_that_is_open_briefly_applies_no_earlier_writes_at_its_start(tmp_path):
+    for number in range(2):
+        with kvstore.open(tmp_path) as db:
+            groups = db.embedded.transport._runtime.node.groups.all()
+            assert not any(getattr(group.state, "dirty_rows", 0) for group in groups if group.group)
+            assert db.get("k0") == (b"v" if number else None)
+            db.put_many({f"k{number}": b"v" for number in range(3_000)})

@@ -13,7 +13,7 @@ from itertools import groupby, islice, takewhile
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.commands import Command, Kind, PutBatch
 from kvstore.core.errors import Corruption, HistoryGone
-from kvstore.core.hybrid_clock import COUNTER_BITS, Stamp, wall_of
+from kvstore.core.hybrid_clock import COUNTER_BITS, Stamp, stamp_at, wall_of
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import digest_of
@@ -41,6 +41,8 @@ COLLECTED_ROWS_MIN = 256
 DAMAGED_ROW_STAMP = 1
 """Stands for the stamp of a damaged row. No write has so small a stamp."""
 _DELETE = int(Kind.DELETE)  # members of an enum are slow to look up
+IDLE_MS = 10_000
+"""After this time without entries, a leader proposes one if outdated rows wait for the log's time."""
 
 
 class History:
@@ -408,6 +410,17 @@ class PartitionRows:
         if everything:
             self._purged_to = start
         return start
+
+    def waits_for_time(self, wall: Millis) -> bool:
+        """Return whether rows are outdated by the wall clock, but not yet by the log's time."""
+        history, log_time = self._history, self.log_time
+        if wall < log_time + IDLE_MS:
+            return False
+        kept_ms = history.seconds * 1000 if history.is_kept else 0
+        ranges = [[history_key(self.data, history.horizon(stamp)) for stamp in (self.stamp, stamp_at(wall))]]
+        if self.is_expiring:
+            ranges.append([expiry_key(self.data, max(0, time - kept_ms) + 1) for time in (log_time, wall)])
+        return any(True for start, end in ranges if start < end for _ in self._engine.scan(start, end))
 
     def _collect_tombstone(self, batch: DiskBatch, key: bytes, stamp: int) -> None:
         if key in self._flushing.newest or key in self._dirty.newest:

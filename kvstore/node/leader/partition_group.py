@@ -283,10 +283,20 @@ class PartitionGroup(RaftGroup):
             self.resume_blocked()
         return can_continue
 
+    waits_for_time = False
+    """Whether `reclaim` has found rows that only a later entry makes outdated."""
+
     def reclaim(self, out: StepOutput, *, full: bool) -> None:
         super().reclaim(out, full=full)
         if self._state is not None and not self._state.is_flushing:
-            self._state.reclaim(out.rows, everything=full)
+            may_propose = self.raft.is_leader and self.raft.commit == self.raft.last.index
+            wall = out.now.wall if may_propose else None
+            self.waits_for_time = self._state.reclaim(out.rows, everything=full, wall=wall)
+
+    def advance_time(self, out: StepOutput) -> None:
+        """Propose an entry without writes in the next step."""
+        self.waits_for_time, self.closed_timestamps.needs_entry = False, True
+        self._set_alarm(out.now.monotonic)
 
     def flush_piece(self, out: StepOutput, rows: DiskBatch, rows_max: int) -> int:
         try:

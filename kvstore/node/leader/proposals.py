@@ -323,7 +323,7 @@ class ClosedTimestamps:
         """The closed timestamp once the entries in progress are applied."""
         self._term = Term(0)
         self.needs_entry = False
-        """Whether a read waits for an entry that closes a later timestamp."""
+        """Whether a read waits for an entry that closes a later timestamp, or outdated rows for a later time."""
 
     def now(self, wall: Millis, applied: int) -> int:
         """Return a stamp that is not before any answered write, and before everything that is written later.

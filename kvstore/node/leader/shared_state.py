@@ -266,8 +266,9 @@ class SharedState:
 
     # ── outdated rows ────────────────────────────────────────────────────────────────────────────────────────────
 
-    def reclaim(self, batch: DiskBatch, *, everything: bool) -> None:
-        """Remove outdated rows of the next few partitions, or of all (`everything`: with all history)."""
+    def reclaim(self, batch: DiskBatch, *, everything: bool, wall: Millis | None = None) -> bool:
+        """As `PartitionState.reclaim`, for the next few partitions; with `everything` for all."""
+        waits_for_time = False
         if everything or not self._to_reclaim:
             self._to_reclaim = deque(self.partitions.rows)
         for _ in range(len(self._to_reclaim) if everything else min(RECLAIMED_AT_ONCE, len(self._to_reclaim))):
@@ -279,7 +280,8 @@ class SharedState:
             state = self.partition(partition)
             if state is not None:
                 state.advance_flushed(*self.partitions.flushed[:3])
-                state.reclaim(batch, everything=everything)
+                waits_for_time |= state.reclaim(batch, everything=everything, wall=wall)
+        return waits_for_time
 
 
 class SharedEntry:

@@ -325,11 +325,15 @@ class PartitionState(PartitionRows):
 
     # ── flushes ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def reclaim(self, batch: DiskBatch, *, everything: bool) -> None:
-        """Remove some outdated rows; `everything`: also history that is not outdated."""
-        if self.seal is None:
-            self.collect(batch, everything=everything)
-            self.remove_expired(batch, everything=everything)
+    def reclaim(self, batch: DiskBatch, *, everything: bool, wall: Millis | None = None) -> bool:
+        """Remove some outdated rows; `everything`: also history that is not outdated. Return whether an entry with the
+        time `wall` would make more rows outdated.
+        """
+        if self.seal is not None:
+            return False
+        self.collect(batch, everything=everything)
+        self.remove_expired(batch, everything=everything)
+        return wall is not None and self.waits_for_time(wall)
 
     @property
     def dirty_rows(self) -> int:

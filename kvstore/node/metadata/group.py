@@ -265,14 +265,7 @@ class MetadataGroup(RaftGroup):
     @property
     def is_flush_urgent(self) -> bool:
         """Whether the rows lack a change that a start needs before it has applied the log."""
-        return self.has_unstored_access or self.has_unstored_founding or self._has_unstored_session
-
-    @property
-    def _has_unstored_session(self) -> bool:
-        """An offline leader of commit 2c0d979 reads its session from the rows. An older one marks it as a copy."""
-        state = self._state
-        is_alone_at_level_1 = self._latest.level < GROUPS_LEVEL and self.raft.is_only_voter
-        return is_alone_at_level_1 and state is not None and state.on_disk.keyspaces is not state.now.keyspaces
+        return self.has_unstored_access or self.has_unstored_founding
 
     @property
     def has_unstored_access(self) -> bool:

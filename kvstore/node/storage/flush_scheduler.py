@@ -71,6 +71,7 @@ class FlushScheduler:
         """Rows that such a step adds to its piece."""
         self._is_short_of_space = False
         """Whether groups are flushed before they are due, because their rows are large for the disk or the memory."""
+        self._is_closing = False
         self._excess_share = 0.0
         """The part of the waiting rows that takes more memory than should wait."""
         self.wake_at = NEVER
@@ -89,7 +90,7 @@ class FlushScheduler:
         """Handle a new measurement of the rows that are in no flush yet, and of the free space on disk."""
         excess_bytes = waiting_bytes - max(BACKLOG_BYTES_MIN, self._config.unflushed_bytes_max // 4)
         self._excess_share = excess_bytes / waiting_bytes if excess_bytes > 0 else 0.0
-        self._is_short_of_space = excess_bytes > 0 or 4 * waiting_bytes > free_bytes
+        self._is_short_of_space = self._is_closing or excess_bytes > 0 or 4 * waiting_bytes > free_bytes
         self._is_active |= self._is_short_of_space
 
     def flush_now(self, host: Host, *, is_urgent: bool = False) -> None:
@@ -100,6 +101,15 @@ class FlushScheduler:
         if host.state is not None and host.state.needs_flush:
             self._waiting.pop(host.group, None)
             self._due[host.group] = None
+
+    def flush_all(self) -> None:
+        """Flush all groups without pauses, from now on."""
+        self._is_closing = self._is_short_of_space = self._is_active = True
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no group waits for its flush, or is being flushed."""
+        return not (self._waiting or self._due or self._slice_groups or self._being_written)
 
     def step(self, out: StepOutput, groups: Replicas) -> None:
         """Schedule the groups that have applied something in this step, and continue the flushes that are due."""
@@ -123,7 +133,7 @@ class FlushScheduler:
 
     def _advance(self, out: StepOutput, groups: Replicas) -> None:
         """Build the next piece of what is due, and write the slice when it is complete."""
-        is_hurried, self._is_hurried = self._is_hurried, False
+        is_hurried, self._is_hurried = self._is_hurried or self._is_closing, False
         if self._groups_to_free:
             self._free(groups)
         while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= out.now.monotonic):

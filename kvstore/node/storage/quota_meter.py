@@ -7,7 +7,7 @@ size of the other partitions, too. A quota is therefore soft: writes count after
 from collections.abc import Iterator
 from typing import Final
 
-from kvstore.core.ids import KeyspaceId, Millis
+from kvstore.core.ids import Instant, KeyspaceId, Millis
 from kvstore.core.watch_groups import quota_of
 from kvstore.node.replicas import Replicas
 from kvstore.node.storage.row_sizes import SCAN_ROWS, continue_pass, measure_rows
@@ -32,11 +32,12 @@ class QuotaMeter:
         self._pass: Iterator[tuple[int, int]] | None = None
         self._pass_at = Millis(0)
 
-    def on_heartbeat(self, now: Millis) -> None:
+    def on_heartbeat(self, instant: Instant) -> None:
+        now, wall = instant
         if self._replicas.metadata.keyspaces is not self._known:
             self._follow_keyspaces()
         if self._pass is None and self._limited and now >= self._pass_at:
-            self._pass = (part for keyspace in list(self._limited.values()) for part in self._measure(keyspace))
+            self._pass = (part for keyspace in list(self._limited.values()) for part in self._measure(keyspace, wall))
         if self._pass is not None and continue_pass(self._pass):
             self._pass, self._pass_at = None, Millis(now + PAUSE_MS)
 
@@ -55,13 +56,15 @@ class QuotaMeter:
                 self._used_bytes.pop(before.id, None)
         self._known = keyspaces
 
-    def _measure(self, keyspace: Keyspace) -> Iterator[tuple[int, int]]:
+    def _measure(self, keyspace: Keyspace, wall: Millis) -> Iterator[tuple[int, int]]:
+        """In leader mode an expired value stays as long as an old version, and does not count either."""
+        expired_at = wall if keyspace.settings.mode == "leader" else 0
         size = measured = 0
         for partition in keyspace.partitions:
             data = data_of(self._replicas, partition.group)
             measured += data is not None
             yield 1, 0
-            for rows, more_bytes in () if data is None else measure_rows(self._engine, VALUE, data):
+            for rows, more_bytes in () if data is None else measure_rows(self._engine, VALUE, data, expired_at):
                 size += more_bytes
                 yield SCAN_ROWS + rows, more_bytes
         if measured and keyspace.id in self._limited:

@@ -69,11 +69,15 @@ class _Position(NamedTuple):
 class Scrubber:
     """Scrubs at intervals and on request. A request during a pass is answered at the end of that pass."""
 
-    def __init__(self, config: StorageConfig, engine: Engine, now: Millis) -> None:
+    def __init__(self, config: StorageConfig, engine: Engine, now: Millis, boot: int) -> None:
+        """The first pass begins at a time that depends on the random number `boot`, in the first interval. So a node
+        that restarts more often than that scrubs, too.
+        """
         self._interval_ms = config.scrub_interval_s * 1000
         self._bytes_per_ms = config.scrub_bytes_per_s / 1000
         self._engine = engine
-        self.wake_at = Millis(now + self._interval_ms) if self._interval_ms else NEVER
+        first_ms = self._interval_ms * (1 + boot % 100) // 100
+        self.wake_at = Millis(now + first_ms) if self._interval_ms else NEVER
         """When to call `step`."""
         self._free_at = 0.0
         self._pass: _ScrubPass | None = None

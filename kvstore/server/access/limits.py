@@ -182,6 +182,8 @@ class Connections:
     def remove_from_user(self, user: str) -> None:
         if user:
             self.by_user[user] -= 1
+            if not self.by_user[user]:
+                del self.by_user[user]
 
     def remove_from_host(self, host: str) -> None:
         self.by_host[host] -= 1
