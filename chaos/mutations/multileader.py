@@ -8,7 +8,7 @@ from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, re
 from kvstore.core.causality import Context, Sibling, Versions, descends
 from kvstore.core.ids import Millis
 from kvstore.node.step_output import StepOutput
-from kvstore.replication.multileader import conflict_policies, replica, state_transfer, tombstone_gc, writes
+from kvstore.replication.multileader import causal_buffer, conflict_policies, replica, tombstone_gc, writes
 from kvstore.replication.multileader.change_sets import Commit, decode_commit
 from kvstore.replication.multileader.effects import Answer, Effects
 from kvstore.replication.multileader.local_reads import LocalReads
@@ -102,7 +102,7 @@ RULES = (
         "A commit is applied after all commits that it depends on.",
         combine(
             replace_with(replica, "is_ready", _ignore_dependencies),
-            replace_with(state_transfer, "is_ready", _ignore_dependencies),
+            replace_with(causal_buffer, "is_ready", _ignore_dependencies),
         ),
     ),
     _multileader_rule(

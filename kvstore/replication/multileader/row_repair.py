@@ -4,17 +4,24 @@ That leader must have applied every change that this one has applied to the key.
 this leader has not applied yet; the key is served again when it has. The source may lack the latest writes to other
 keys: under load it always does.
 
-A key whose row is damaged at all leaders is *lost*. It is refused until a client deletes it.
+A leader that copies the state of one with a damaged row may lack writes to that key, and treats its own row as damaged,
+too. If that has happened at all leaders, those writes are gone. The leader with the first name then merges the rows
+that are still readable, and the others repair theirs from it. Without any readable row the key is *lost*: it is refused
+until a client deletes it.
 """
 
+from collections import Counter
 from collections.abc import Iterable
+from contextlib import suppress
+from functools import reduce
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from kvstore.core.causality import Context, decode_context, descends
+from kvstore.core.causality import EMPTY_VERSIONS, Context, decode, decode_context, descends, joined
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.core.ranges import is_within
+from kvstore.replication.multileader.conflict_policies import CRDT, encode_record
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.messages import FetchState, StateFetched
 
@@ -34,10 +41,12 @@ class RowRepair:
         """What must be applied before the key is served; None: its row is still damaged."""
         self._required_vectors: dict[bytes, Context] = {}
         """For each damaged row: a leader that has applied this has every change that was applied to the key here."""
-        self._also_damaged_at: dict[bytes, set[NodeId]] = {}
+        self._also_damaged_at: dict[bytes, dict[NodeId, tuple[bytes, Context]]] = {}
+        """By key and leader: its record if that is readable, and its vector."""
         self.missing_keys: set[bytes] = set()
         """Those that were damaged at the source of a state transfer. No row shows that, so the caller stores them."""
         self._requests: dict[int, bytes] = {}
+        self._attempts: Counter[bytes] = Counter()
         self._next_at = Millis(0)
         self.found = 0
         """Number of damaged rows since the start."""
@@ -76,9 +85,33 @@ class RowRepair:
                 self.check(replica, key)
 
     def is_lost(self, replica: "MultileaderReplica", key: bytes) -> bool:
-        """Return whether the row of a key is damaged here and at all other leaders."""
-        sources = {peer for peer, link in replica.links.items() if link.is_source}
-        return key in self._required_vectors and sources.issubset(self._also_damaged_at.get(key, ()))
+        """Return whether no leader has a readable row of a damaged key."""
+        return self._is_damaged_everywhere(replica, key) and not self._readable_records(replica, key)
+
+    def _is_damaged_everywhere(self, replica: "MultileaderReplica", key: bytes) -> bool:
+        return key in self._required_vectors and _sources(replica).issubset(self._also_damaged_at.get(key, ()))
+
+    def _readable_records(self, replica: "MultileaderReplica", key: bytes) -> list[bytes]:
+        records = [record for record, _ in self._also_damaged_at.get(key, {}).values()]
+        with suppress(Corruption):
+            records.append(replica.table.record(key))
+        return [record for record in records if record]
+
+    def _merge_readable(self, replica: "MultileaderReplica", key: bytes) -> None:
+        """Restore a key from what is left of it, if that is the job of this leader.
+
+        The vectors of the leaders also cover the writes that these rows lack, so they cannot show which values were
+        replaced. All are kept, except in a CRDT, where an older part of a counter would count twice.
+        """
+        is_first = not replica.is_offline_leader and all(replica.me < peer for peer in _sources(replica))
+        if not is_first or not self._is_damaged_everywhere(replica, key) or self.is_lost(replica, key):
+            return
+        policy, merged = replica.settings.policy, EMPTY_VERSIONS
+        for versions in map(decode, self._readable_records(replica, key)):
+            ours, theirs = (merged.context, versions.context) if policy is CRDT else ({}, {})
+            merged = policy.merged(merged, ours, versions, theirs)
+        vectors = (vector for _, vector in self._also_damaged_at.get(key, {}).values())
+        self.restore(replica, key, encode_record(merged), reduce(joined, vectors, replica.vector))
 
     def damaged_keys(self, start: bytes, end: bytes) -> list[bytes]:
         """Return the damaged keys from `start` to before `end` (b"": no end)."""
@@ -90,12 +123,15 @@ class RowRepair:
             return  # the state transfer is about to change what is applied
         self._next_at = Millis(now.monotonic + replica.settings.retry_ms)
         peers = [peer for peer in replica.sources if not replica.links[peer].catching_up]
-        if not peers:
-            return
-        for key in islice(self._required_vectors, _REQUESTS_PER_TICK):
-            number = replica.next_number()
-            self._requests[number] = key
-            out.send.append((peers[number % len(peers)], FetchState(number, key, 1, 1)))
+        keys = list(islice(self._required_vectors, _REQUESTS_PER_TICK))
+        for key in keys:
+            self._required_vectors[key] = self._required_vectors.pop(key)  # lost keys must not block the others
+            self._merge_readable(replica, key)
+            if peers and key in self._required_vectors:
+                number = replica.next_number()
+                self._requests[number] = key
+                self._attempts[key] += 1
+                out.send.append((peers[self._attempts[key] % len(peers)], FetchState(number, key, 1, 1)))
         for number in list(self._requests)[:-_OPEN_REQUESTS_MAX]:
             del self._requests[number]
 
@@ -107,10 +143,11 @@ class RowRepair:
         vector, needs = decode_context(page.vector), self._required_vectors.get(key)
         if needs is None or page.catching_up or replica.state_transfer is not None:
             return True
+        record = dict(page.records).get(key, b"")
         if key in page.damaged:
-            self._also_damaged_at.setdefault(key, set()).add(sender)
+            self._also_damaged_at.setdefault(key, {})[sender] = record, vector
         elif descends(vector, needs):
-            self.restore(replica, key, dict(page.records).get(key, b""), vector)
+            self.restore(replica, key, record, vector)
         else:
             self._also_damaged_at.pop(key, None)
         return True
@@ -119,7 +156,7 @@ class RowRepair:
         """Replace a damaged row. The key is served again when `vector` is applied."""
         replica.step_log.replace(replica, key, record)
         self._keys[key] = vector
-        del self._required_vectors[key]
+        del self._required_vectors[key], self._attempts[key]
         self._also_damaged_at.pop(key, None)
         self.on_applied(replica.vector)
 
@@ -128,3 +165,7 @@ class RowRepair:
         for key in [key for key, goal in self._keys.items() if goal is not None and descends(vector, goal)]:
             del self._keys[key]
             self.missing_keys.discard(key)
+
+
+def _sources(replica: "MultileaderReplica") -> set[NodeId]:
+    return {peer for peer, link in replica.links.items() if link.is_source}

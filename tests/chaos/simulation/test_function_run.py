@@ -36,7 +36,7 @@ def test_replicas_agree_although_some_find_a_function_over_its_budget(monkeypatc
 
     monkeypatch.setattr(merger, "SURPLUS_SIBLINGS", 2)
     monkeypatch.setattr(Merger, "build_surplus_merge", fails_sometimes)
-    for seed in (1_000, 1_001):
+    for seed in (1_000, 1_001, 1_002):
         with forbid_nondeterminism():
             report = run_seed(seed, 5, mode="merge")
         assert report.valid, report.message

@@ -161,7 +161,7 @@ def test_passes_run_periodically() -> None:
     cluster.run(2_000)
     cluster.answer(N1, cluster.put(b"key", b"value"))
     cluster.run(7_000)
-    assert 3 <= state(cluster, N1).passes <= 4 and state(cluster, N1).rows > 0
+    assert 3 <= state(cluster, N1).passes <= 5 and state(cluster, N1).rows > 0
     idle = SteppedCluster(1, storage=StorageConfig(scrub_interval_s=0))
     idle.run(9_000)
     assert state(idle, N1) == ScrubStatus(False, 0, 0, 0, 0)

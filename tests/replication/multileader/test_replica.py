@@ -410,3 +410,18 @@ def test_a_leader_that_is_only_behind_takes_a_damaged_page_although_another_one_
     cluster.heal_between(N1, N2)
     cluster.run(30_000)
     assert cluster.replicas[N2].fetched_bytes and values(cluster, N2, b"new0") == [b"v"]
+
+
+def test_leaders_that_all_may_lack_writes_to_a_key_merge_their_readable_rows() -> None:
+    cluster = MultileaderCluster(3)
+    cluster.cut_off_pair(N2, N3)
+    for name in (N2, N3):
+        cluster.write(name, b"k", name.encode())
+    cluster.heal()
+    cluster.run(3_000)
+    cluster.tables[N1].damaged.add(b"k")
+    for name in (N1, N2, N3):
+        cluster.replicas[name].on_missing(b"k")
+        cluster.handle_event(name, TimePassed())
+    cluster.run(5_000)
+    assert [sorted(values(cluster, name, b"k")) for name in (N1, N2, N3)] == [[b"n2", b"n3"]] * 3
