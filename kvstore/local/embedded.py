@@ -270,7 +270,7 @@ class EmbeddedTransport(InProcessAdmin):
         self._replies.append(encode_reply(number, answer))
         if not self._is_send_scheduled:
             self._is_send_scheduled = True
-            self._open_runtime().loop.call_soon(self._send_replies)
+            asyncio.get_running_loop().call_soon(self._send_replies)  # also during the flush of `close`
 
     def _send_replies(self) -> None:
         self._is_send_scheduled = False

@@ -210,7 +210,8 @@ class Node:
         self.flush_scheduler.step(out, groups)
         if heartbeats:  # after the flusher: its rows of a dropped replica are written before they are deleted
             is_full = self.open_requests.is_disk_full or self.open_requests.needs_space
-            self.lifecycle.reclaim(out, full=is_full, is_clock_ahead=self.open_requests.is_clock_ahead)
+            is_verified = any(map(self.liveness.is_up, self.liveness.peers)) and not self.open_requests.is_clock_ahead
+            self.lifecycle.reclaim(out, full=is_full, is_clock_verified=is_verified)
             self.open_requests.needs_space = False
             self.clock_rejections.report_lost(out, groups)
             self.ledger.sweep(out)

@@ -469,13 +469,18 @@ class ReplicaLifecycle:
         if self._inactive:
             self._activate(out)
 
-    def reclaim(self, out: StepOutput, *, full: bool, is_clock_ahead: bool) -> None:
-        """Remove old versions of one group, or of all while the disk is full, and a slice of the data to be deleted."""
+    def reclaim(self, out: StepOutput, *, full: bool, is_clock_verified: bool) -> None:
+        """Remove old versions of one group, or of all while the disk is full, and a slice of the data to be deleted.
+
+        `is_clock_verified`: by the clocks of peers. Stamps never go back, so an idle group takes no doubtful time.
+        """
         hosts = list(self._replicas.all())
         self._reclaimed = (self._reclaimed + 1) % len(hosts)
         for each in hosts if full else hosts[self._reclaimed : self._reclaimed + 1]:
             each.reclaim(out, full=full)
-            if isinstance(each, PartitionGroup) and each.waits_for_time and not is_clock_ahead:
+            if not isinstance(each, PartitionGroup) or not each.waits_for_time:
+                continue
+            if is_clock_verified or each.proposals.is_clock_steady(out.now):
                 self._replicas.touch(each.group)
                 each.advance_time(out)
         if self._snapshots.has_deletions:

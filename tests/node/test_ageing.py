@@ -1,5 +1,6 @@
 """What must stay bounded, or keep working, after many restarts and long times."""
 
+import asyncio
 from itertools import islice
 
 import pytest
@@ -122,3 +123,25 @@ def test_an_embedded_database_that_is_open_briefly_applies_no_earlier_writes_at_
             assert not any(getattr(group.state, "dirty_rows", 0) for group in groups if group.group)
             assert db.get("k0") == (b"v" if number else None)
             db.put_many({f"k{number}": b"v" for number in range(3_000)})
+
+
+def test_an_idle_single_node_does_not_take_the_time_of_a_clock_that_has_jumped():
+    with SimCluster(1) as cluster:
+        db = cluster.client()
+        db.put("k", b"1")
+        db.put("k", b"2")
+        cluster.sleep(6)
+        for by_ms in (365 * 86_400_000, -365 * 86_400_000):
+            cluster.inject(ClockJump("n1", by_ms))
+            cluster.sleep(3)
+        assert [record.value for record in db.history("k")] == [b"2", b"1"]
+
+
+async def test_an_embedded_database_closes_without_errors_while_writes_are_in_flight(tmp_path, caplog):
+    db = await kvstore.open_async(tmp_path)
+    writes = [asyncio.ensure_future(db.put_many({f"k{number}": b"v"})) for number in range(20)]
+    for _ in range(4):
+        await asyncio.sleep(0)
+    await db.close()
+    await asyncio.gather(*writes, return_exceptions=True)
+    assert not [record for record in caplog.records if record.levelname in ("ERROR", "CRITICAL")]

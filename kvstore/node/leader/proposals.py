@@ -27,8 +27,8 @@ from msgspec.msgpack import encode
 
 from kvstore.core.commands import EntryPayload, StampRun
 from kvstore.core.errors import KvError, OutcomeUnknown, Overloaded
-from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at, wall_of
-from kvstore.core.ids import GroupId, Index, Millis, Term
+from kvstore.core.hybrid_clock import AHEAD_MS_MAX, HybridClock, Stamp, stamp_at, wall_of
+from kvstore.core.ids import GroupId, Index, Instant, Millis, Term
 from kvstore.core.log_entries import (
     Entry,
     GroupEntry,
@@ -106,6 +106,7 @@ class Proposals:
         self.awaiting_all_replicas: deque[tuple[Index, QueuedWrite, Answers]] = deque()
         self.time = Millis(0)
         """The log's time after this leader's latest entry."""
+        self._clock_offset: int | None = None
 
     def is_writing(self, partition: LeaderPartition, keys: list[bytes] | None, until: int) -> bool:
         """Return whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
@@ -149,7 +150,7 @@ class Proposals:
         if effects.accepted is not None:
             term, index = effects.accepted
             self.entries[index] = ProposedEntry(term, writes, first)
-            self.time = wall_of(first)
+            self.time, self._clock_offset = wall_of(first), out.now.wall - out.now.monotonic
             return True
         group.closed_timestamps.on_entry_refused()
         if effects.overloaded:
@@ -158,6 +159,10 @@ class Proposals:
         else:
             refuse(out, writes)
         return False
+
+    def is_clock_steady(self, now: Instant) -> bool:
+        """Return whether this process has stamped an entry, and the wall clock has not jumped ahead since."""
+        return self._clock_offset is not None and now.wall - now.monotonic <= self._clock_offset + AHEAD_MS_MAX
 
     def propose_time(self, out: StepOutput, due: Millis) -> Millis | None:
         """Propose an entry without writes if the next value, which expires at `due`, needs it now. Return when to check

@@ -64,17 +64,21 @@ class RowRepair:
 
     def on_changed(self, keys: Iterable[bytes], vector: Context) -> None:
         """Record that changes of these keys were applied, and what is applied now."""
-        self._required_vectors.update({key: vector for key in keys if key in self._required_vectors})
+        for key in keys:
+            if key in self._required_vectors:
+                self._required_vectors[key] = vector
+                self._also_damaged_at.pop(key, None)
 
     def on_jump(self, vector: Context) -> None:
         """Record that the state of another leader was merged, which may have changed all keys."""
         self._required_vectors = dict.fromkeys(self._required_vectors, vector)
+        self._also_damaged_at.clear()
 
     def check(self, replica: "MultileaderReplica", key: bytes) -> None:
         """Raise Corruption if the key cannot be served."""
         if self._keys and key in self._keys:
             if self.is_lost(replica, key):
-                message = "the row of this key is damaged, and no leader has a copy: delete the key"
+                message = "the row of this key is damaged, and no replica has a copy: delete the key"
                 raise Corruption(message, key=key, is_lost=1)
             raise Corruption("the row of this key is damaged, and is being repaired from another leader", key=key)
 
@@ -144,12 +148,12 @@ class RowRepair:
         if needs is None or page.catching_up or replica.state_transfer is not None:
             return True
         record = dict(page.records).get(key, b"")
-        if key in page.damaged:
+        if not descends(vector, needs):
+            self._also_damaged_at.get(key, {}).pop(sender, None)
+        elif key in page.damaged:
             self._also_damaged_at.setdefault(key, {})[sender] = record, vector
-        elif descends(vector, needs):
-            self.restore(replica, key, record, vector)
         else:
-            self._also_damaged_at.pop(key, None)
+            self.restore(replica, key, record, vector)
         return True
 
     def restore(self, replica: "MultileaderReplica", key: bytes, record: bytes, vector: Context) -> None:

@@ -197,7 +197,7 @@ class OpenWrites:
             replica.check_reachable(request.needed)
             contexts = [_context_of(replica, command) for command in request.rows]
             if all(includes(replica.vector, context) for context in contexts):
-                _check_rows(replica, request)
+                _check_rows(replica, request, contexts)
                 self._execute(replica, now, request, contexts, out)
             else:
                 times_out_at = Millis(now.monotonic + replica.settings.context_timeout_ms)
@@ -305,13 +305,14 @@ def _context_of(replica: "MultileaderReplica", command: Command) -> Context:
     return context
 
 
-def _check_rows(replica: "MultileaderReplica", request: WriteRequested) -> None:
+def _check_rows(replica: "MultileaderReplica", request: WriteRequested, contexts: list[Context]) -> None:
     """Raise Corruption, before anything is changed, if a request needs damaged rows, and start their repair.
 
-    A delete without a context does not need a row that no leader has: it removes that row.
+    A delete without a context does not need a row that no replica has. It removes that row, and gets the whole vector
+    as its context, because an offline leader may have the values.
     """
     repair, errors, lost_keys = replica.row_repair, [], set()
-    for command in request.rows:
+    for position, command in enumerate(request.rows):
         replica.table.outcome(request.client, command.sequence)
         try:
             repair.check(replica, command.key)
@@ -320,6 +321,7 @@ def _check_rows(replica: "MultileaderReplica", request: WriteRequested) -> None:
             replica.on_damage(command.key)
             if command.kind == _DELETE and not command.context and repair.is_lost(replica, command.key):
                 lost_keys.add(command.key)
+                contexts[position] = replica.vector
             else:
                 errors.append(error)
     if errors:
@@ -378,7 +380,7 @@ def _decide(
         return CommandEffect(_retry_result(known, client, command.sequence, first[1]), known)
     is_delete = command.kind == _DELETE
     if is_delete and not command.context:
-        context = known.context  # delete whatever is there
+        context = context or known.context  # delete whatever is there
     value, expires = (None, 0) if is_delete else (command.value, command.ttl_ms and wall_of(stamp) + command.ttl_ms)
     sibling = Sibling(replica.actor, counter + 1, stamp, value, client, command.sequence, expires)
     intent = ProposedWrite(command, context, sibling, replica.vector)

@@ -33,7 +33,7 @@ def test_a_key_that_a_copy_lacks_is_refused_also_after_a_restart_until_it_is_del
         moving.cluster.start(new)
         assert moving.db.get("a") == b"v"
         for call in (lambda: moving.db.get("b"), lambda: moving.db.put("b", b"w"), lambda: list(moving.db.scan())):
-            with pytest.raises(Corruption, match="no leader has a copy: delete the key"):
+            with pytest.raises(Corruption, match="no replica has a copy: delete the key"):
                 call()
         moving.db.delete("b")
         moving.cluster.kill(new)

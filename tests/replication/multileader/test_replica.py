@@ -425,3 +425,19 @@ def test_leaders_that_all_may_lack_writes_to_a_key_merge_their_readable_rows() -
         cluster.handle_event(name, TimePassed())
     cluster.run(5_000)
     assert [sorted(values(cluster, name, b"k")) for name in (N1, N2, N3)] == [[b"n2", b"n3"]] * 3
+
+
+def test_a_key_is_not_lost_any_more_after_another_leader_has_written_it() -> None:
+    cluster = MultileaderCluster(3)
+    cluster.write(N1, b"k", b"old")
+    cluster.run(500)
+    for name in (N1, N2, N3):
+        cluster.tables[name].damaged.add(b"k")
+        cluster.handle_event(name, RowDamaged(b"k"))
+    cluster.run(2_000)
+    cluster.write(N2, b"k", None)
+    cluster.write(N2, b"k", b"new")
+    cluster.settle()
+    assert isinstance(refusal(cluster, cluster.write(N1, b"k", None)), Corruption)
+    cluster.run(2_000)
+    assert [values(cluster, name, b"k") for name in (N1, N2, N3)] == [[b"new"]] * 3
