@@ -16,6 +16,7 @@ from kvstore.replication.multileader.log import Log
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.messages import Commits
 from kvstore.replication.multileader.replica import MultileaderReplica
+from kvstore.replication.multileader.row_repair import RowRepair
 from kvstore.replication.multileader.state_transfer import StateTransfer
 from kvstore.replication.multileader.step_log import StepLog
 from kvstore.server.home_cluster import SyncBarrier
@@ -73,6 +74,10 @@ def _reset_merged_vector(init: Callable[..., None]) -> Callable[..., None]:
         self.merged_vector = {}
 
     return broken
+
+
+def _drop_missing_keys(init: Callable[..., None]) -> Callable[..., None]:
+    return lambda self, **arguments: init(self, **{**arguments, "missing_keys": ()})
 
 
 def _send_before_fsync(end_step: Callable[..., None]) -> Callable[..., None]:
@@ -159,6 +164,16 @@ RULES = (
         "transfer-rejects-damaged-pages",
         "A leader takes no page with damaged rows while another leader may have these rows.",
         replace_with(StateTransfer, "_rejects_damage", return_false),
+    ),
+    _multileader_rule(
+        "missing-keys-survive-restart",
+        "A leader refuses the keys that its copy lacks, also after a restart.",
+        wrap_with(MultileaderReplica, "__init__", _drop_missing_keys),
+    ),
+    _multileader_rule(
+        "damage-reports-expire",
+        "A leader does not take a key for lost once it has applied a later change of it.",
+        replace_with(RowRepair, "on_changed", do_nothing),
     ),
     _multileader_rule(
         "goal-survives-restart",
