@@ -11,7 +11,7 @@ from typing import Any
 
 from kvstore.core.causality import most_siblings, visible_at
 from kvstore.core.errors import Corruption, KvError, NotReady, OutcomeUnknown, RequestTooLarge
-from kvstore.core.hybrid_clock import HybridClock, wall_of
+from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.core.log_entries import LogPosition
@@ -155,9 +155,9 @@ class CausalPartition(EventDrivenReplica):
         visible = visible_at(record, now)
         return visible if self.merger is None else self.merger.merge_for_reader(visible, now)
 
-    def record_for_feed(self, record: bytes) -> bytes:
-        """Return encoded versions for a change feed; b"" if the key does not exist."""
-        return self._record_for_reader(record, wall_of(self._clock.latest)) if record else b""
+    def record_for_feed(self, record: bytes, stamp: int = 0) -> bytes:
+        """Return encoded versions for a change feed, as of a stamp or of the present; b"" if the key does not exist."""
+        return self._record_for_reader(record, wall_of(Stamp(stamp or self._clock.latest))) if record else b""
 
     def _siblings_in_receipt(self, siblings: int, visible: list[bytes | None] | None = None) -> int:
         """Return the number of siblings for a receipt: those that readers get, or just got."""

@@ -80,11 +80,13 @@ def test_an_idle_group_removes_deleted_and_expired_values_and_then_writes_nothin
         assert log_bytes(machine) == logged
 
 
-def test_expired_values_do_not_count_for_a_quota():
-    with SimCluster(1) as cluster:
+@pytest.mark.parametrize("mode", [*MODES, "leaderless"])
+def test_expired_values_do_not_count_for_a_quota_although_they_are_kept(mode):
+    with SimCluster(3) as cluster:
         client = cluster.client()
-        client.create_keyspace("cache", quota_bytes=MIB, history_seconds=86_400)
+        client.create_keyspace("cache", mode=mode, quota_bytes=MIB)
         db = client.keyspace("cache")
+        cluster.kill("n3")
         db.put_many({f"k{number}": bytes(100_000) for number in range(12)}, ttl=30)
         cluster.sleep(10)
         with pytest.raises(StorageFull):
@@ -145,3 +147,62 @@ async def test_an_embedded_database_closes_without_errors_while_writes_are_in_fl
     await db.close()
     await asyncio.gather(*writes, return_exceptions=True)
     assert not [record for record in caplog.records if record.levelname in ("ERROR", "CRITICAL")]
+
+
+def test_a_multileader_put_replaces_expired_values_while_a_leader_is_away():
+    with SimCluster(3, mode="multileader", partitions=1) as cluster:
+        db = cluster.client(near="n1")
+        cluster.kill("n3")
+        for number in range(110):
+            db.put("k", b"%d" % number, ttl=0.05)
+            cluster.sleep(0.1)
+        for ttl in (None, 0.05, 0.05):
+            db.put("lasting", b"w" if ttl else b"v", ttl=ttl)
+            cluster.sleep(0.1)
+        assert db.get("lasting") == b"v"
+
+
+def test_a_late_multileader_watch_gets_the_put_of_a_value_that_has_expired():
+    with SimCluster(1, mode="multileader", partitions=1) as cluster:
+        db = cluster.client()
+        with db.watch() as events:
+            cursor = events.cursor
+        cluster.stop("n1")
+        cluster.start("n1")
+        db.put("job", b"v", ttl=1)
+        cluster.sleep(2)
+        db.put("later", b"v")
+        with db.watch(since=cursor) as events:
+            assert next((event.key, event.value) for event in events if event.key) == (b"job", b"v")
+
+
+def test_a_coordinator_that_was_paused_for_a_week_does_not_commit_what_a_participant_has_aborted():
+    async def transfer(client):
+        async with client.transaction() as tx:
+            for name in "ab":
+                await tx.keyspace(name).put("k", b"new")
+
+    async def pause_coordinator():
+        task = asyncio.ensure_future(transfer(client))
+        while not (found := [each for each in machines if each.node.transaction_coordinators._running]):  # noqa: ASYNC110
+            await asyncio.sleep(0.0001)
+        cluster.pause(found[0].name)
+        task.cancel()
+        return found[0], found[0].now
+
+    with SimCluster(3, seed=1) as cluster:
+        db, client, machines = cluster.client(), cluster.async_client(), cluster._cluster.up()
+        for name in "ab":
+            db.create_keyspace(name, partitions=1)
+        cluster.sleep(3)
+        paused, paused_at = cluster.run(pause_coordinator())
+        cluster.sleep(10)
+        for node in cluster.nodes:
+            cluster.inject(ClockJump(node, 8 * 86_400_000))
+        for name in "ab" * 15:
+            db.keyspace(name).put("other", b"v")
+            cluster.sleep(0.5)
+        paused.clock._base -= paused.now - paused_at  # the host has stopped its monotonic clock, too
+        cluster.resume(paused.name)
+        cluster.sleep(15)
+        assert db.keyspace("a").get("k") == db.keyspace("b").get("k")

@@ -277,7 +277,7 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
             ChangeBatch(
                 encode_context({**begins, VECTOR_SENT_KEY: nth} if nth < len(rows) else ends),
                 stamp,
-                [(key, encode_row((key, self.partition.record_for_feed(record))))],
+                [(key, encode_row((key, self.partition.record_for_feed(record, stamp))))],
             )
             for nth, (key, record, stamp) in enumerate(rows, 1)
         ]

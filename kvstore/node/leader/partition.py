@@ -22,7 +22,7 @@ from kvstore.core.transaction_messages import (
     TransactionBatch,
     latest_earlier_stamp,
 )
-from kvstore.node.leader.client_table import Answers
+from kvstore.node.leader.client_table import CLIENT_WINDOW_STAMPS, Answers, expired
 from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.read_results import AnyRead
 from kvstore.node.leader.reads import LeaderPartitionReads
@@ -218,7 +218,10 @@ class LeaderPartition(LeaderPartitionReads):
         before = Stamp(latest_earlier_stamp(batch))
         if isinstance(batch, PrepareRequest):
             if (state := self.state) is not None:
-                state.client_table.check_retry(batch.client, batch.first, max(stamp_at(out.now.wall), state.stamp))
+                now = max(stamp_at(out.now.wall), state.stamp)
+                state.client_table.check_retry(batch.client, batch.first, now)
+                if 0 < batch.prepared_at < now - CLIENT_WINDOW_STAMPS // 2:  # the record of its abort may be gone
+                    raise expired(batch.client, batch.sequence)
             self._clock.check(out.now.wall, before)
             self.admission.admit(batch)
         self._clock.observe(before)

@@ -5,10 +5,16 @@ size of the other partitions, too. A quota is therefore soft: writes count after
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
+from functools import partial
 from typing import Final
 
+from kvstore.core.causality import decode, fully_expired_at, may_expire
+from kvstore.core.checksummed import CHECKSUM_BYTES
+from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, KeyspaceId, Millis
 from kvstore.core.watch_groups import quota_of
+from kvstore.node.leader.row_format import expiry_of
 from kvstore.node.replicas import Replicas
 from kvstore.node.storage.row_sizes import SCAN_ROWS, continue_pass, measure_rows
 from kvstore.node.storage.scrubber import data_of
@@ -57,17 +63,28 @@ class QuotaMeter:
         self._known = keyspaces
 
     def _measure(self, keyspace: Keyspace, wall: Millis) -> Iterator[tuple[int, int]]:
-        """In leader mode an expired value stays as long as an old version, and does not count either."""
-        expired_at = wall if keyspace.settings.mode == "leader" else 0
+        """Expired values do not count: they stay as long as old versions, or until all replicas are up."""
+        has_expired = partial(_value_has_expired if keyspace.settings.mode == "leader" else _record_has_expired, wall)
         size = measured = 0
         for partition in keyspace.partitions:
             data = data_of(self._replicas, partition.group)
             measured += data is not None
             yield 1, 0
-            for rows, more_bytes in () if data is None else measure_rows(self._engine, VALUE, data, expired_at):
+            for rows, more_bytes in () if data is None else measure_rows(self._engine, VALUE, data, has_expired):
                 size += more_bytes
                 yield SCAN_ROWS + rows, more_bytes
         if measured and keyspace.id in self._limited:
             self._used_bytes[keyspace.id] = size * len(keyspace.partitions) // measured
         else:
             self._used_bytes.pop(keyspace.id, None)
+
+
+def _value_has_expired(wall: Millis, row: bytes) -> bool:
+    return 0 < expiry_of(row) <= wall
+
+
+def _record_has_expired(wall: Millis, row: bytes) -> bool:
+    if may_expire(record := row[CHECKSUM_BYTES:]):
+        with suppress(Corruption):
+            return 0 < (fully_expired_at(decode(record)) or 0) <= wall
+    return False

@@ -1,11 +1,10 @@
 """Measures the rows of a state in slices, between which no reader of the engine is open."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
 from kvstore.core.errors import Corruption
-from kvstore.node.leader.row_format import expiry_of
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import table_range
 
@@ -15,28 +14,28 @@ SCAN_ROWS: Final = 10
 """What a heartbeat reads at most, and the number of rows that the start of a scan counts for."""
 
 
-def measure_rows(engine: Engine, table: bytes, data: int, expired_at: int = 0) -> Iterator[tuple[int, int]]:
-    """Yield the number and the bytes of the rows in each slice of a table.
+RowTest = Callable[[bytes], bool]
 
-    `expired_at`, for the values of leader mode: those that have expired by this time count with 0 bytes.
-    """
+
+def measure_rows(engine: Engine, table: bytes, data: int, is_free: RowTest | None = None) -> Iterator[tuple[int, int]]:
+    """Yield the number and the bytes of the rows in each slice of a table. Rows that are free count with 0 bytes."""
     start, end = table_range(table, data)
     while start < end:
-        rows, size, start = _scan(engine, start, end, expired_at)
+        rows, size, start = _scan(engine, start, end, is_free)
         yield rows, size
 
 
-def _scan(engine: Engine, start: bytes, end: bytes, expired_at: int) -> tuple[int, int, bytes]:
+def _scan(engine: Engine, start: bytes, end: bytes, is_free: RowTest | None) -> tuple[int, int, bytes]:
     """Return the rows and bytes of a slice, and the key to continue at. The scrubber handles damage."""
-    rows = size = expired_bytes = 0
+    rows = size = free = 0
     with suppress(Corruption):
         for key, row in engine.scan(start, end):
             if rows >= SLICE_ROWS or size >= SLICE_BYTES:
-                return rows, size - expired_bytes, key
+                return rows, size - free, key
             rows, size = rows + 1, size + len(key) + len(row)
-            if expired_at and 0 < expiry_of(row) <= expired_at:
-                expired_bytes += len(key) + len(row)
-    return rows, size - expired_bytes, end
+            if is_free is not None and is_free(row):
+                free += len(key) + len(row)
+    return rows, size - free, end
 
 
 def continue_pass(slices: Iterator[tuple[int, int]]) -> bool:

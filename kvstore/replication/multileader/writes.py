@@ -381,6 +381,8 @@ def _decide(
     is_delete = command.kind == _DELETE
     if is_delete and not command.context:
         context = context or known.context  # delete whatever is there
+    if settings.policy is SIBLINGS and any(each.expires for each in known.siblings):
+        context = _with_expired(context, known, wall_of(stamp))
     value, expires = (None, 0) if is_delete else (command.value, command.ttl_ms and wall_of(stamp) + command.ttl_ms)
     sibling = Sibling(replica.actor, counter + 1, stamp, value, client, command.sequence, expires)
     intent = ProposedWrite(command, context, sibling, replica.vector)
@@ -393,6 +395,22 @@ def _decide(
         seen = {**seen, -sibling.actor: sibling.counter}
     lost = dropped_by_merge(command.key, known, after) if settings.merger is not None else []
     return CommandEffect((_WRITTEN, stamp, stamp, encode_context(seen)), after, change, lost)
+
+
+def _with_expired(context: Context, known: Versions, wall: Millis) -> Context:
+    """Return a context that also covers expired siblings. Otherwise they would accumulate while a leader is away.
+
+    A counter covers all earlier writes of its actor, so those after a value that remains are left out.
+    """
+    context, remaining = dict(context), set()
+    for each in known.siblings:  # in the order of their dots
+        if covers(context, each.dot):
+            continue
+        if 0 < each.expires <= wall and each.actor not in remaining:
+            context[each.actor] = each.counter
+        else:
+            remaining.add(each.actor)
+    return context
 
 
 def _refuse_sibling(known: Versions, change: Change) -> CommandEffect:
