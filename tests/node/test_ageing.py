@@ -1,7 +1,7 @@
 """What must stay bounded, or keep working, after many restarts and long times."""
 
 import asyncio
-from itertools import islice
+from itertools import islice, takewhile
 
 import pytest
 
@@ -206,3 +206,22 @@ def test_a_coordinator_that_was_paused_for_a_week_does_not_commit_what_a_partici
         cluster.resume(paused.name)
         cluster.sleep(15)
         assert db.keyspace("a").get("k") == db.keyspace("b").get("k")
+
+
+def test_a_multileader_watch_does_not_show_an_expired_value_beside_an_older_write_that_arrives_late():
+    with SimCluster(3, mode="multileader", partitions=1) as cluster:
+        near, far = cluster.client(near="n1"), cluster.client(near="n3")
+        with near.watch() as events:
+            cursor = events.cursor
+        cluster.kill("n2")
+        cluster.partition(["n1"], ["n3"])
+        far.put("k", b"old")
+        cluster.sleep(0.5)
+        near.put("k", b"expires", ttl=1)
+        cluster.sleep(5)
+        cluster.heal()
+        cluster.sleep(3)
+        near.put("end", b"v")
+        with near.watch(since=cursor) as events:
+            *_, last = (event for event in takewhile(lambda event: event.key != b"end", events) if event.key)
+        assert last.value == b"old"

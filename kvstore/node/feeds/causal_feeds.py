@@ -27,7 +27,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Generic, TypeVar
 
-from kvstore.core.causality import Context, decode_context, descends, encode_context
+from kvstore.core.causality import Context, decode, decode_context, descends, encode_context, may_expire
 from kvstore.core.change_feed import ACTOR_KEY, COMMANDS_OF_NEXT, REPLICA_SENT_KEY, ChangeBatch, encode_row
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import Index, Millis, NodeId
@@ -277,11 +277,16 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
             ChangeBatch(
                 encode_context({**begins, VECTOR_SENT_KEY: nth} if nth < len(rows) else ends),
                 stamp,
-                [(key, encode_row((key, self.partition.record_for_feed(record, stamp))))],
+                [(key, encode_row((key, self._visible(record, stamp))))],
             )
             for nth, (key, record, stamp) in enumerate(rows, 1)
         ]
         return self._cache.put(number, made, sum(len(key) + len(record) for key, record, _ in rows))
+
+    def _visible(self, record: bytes, stamp: int) -> bytes:
+        """Return a record for the feed. A put that is alone in it is shown although it has expired since."""
+        is_alone = may_expire(record) and all(each.stamp == stamp for each in decode(record).siblings)
+        return self.partition.record_for_feed(record, stamp if is_alone else 0)
 
     def _record(self, change: Change) -> bytes:
         """Return the present record of the key; or the written value, if a later change has its replacement."""
