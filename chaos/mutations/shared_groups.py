@@ -8,6 +8,7 @@ from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import GroupEntry, LogPosition, OpenPartitions
 from kvstore.node.leader import shared_state, transactions
 from kvstore.node.leader.client_table import ClientTable
+from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.shared_state import SharedEntry, SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import JointShare
@@ -31,6 +32,10 @@ def _save_latest_stamp(flush_slice: Callable[..., int]) -> Callable[..., int]:
         return flush_slice(self, batch, rows_max)
 
     return broken
+
+
+def _discard_for_any_snapshot(discard: Callable[..., bool]) -> Callable[..., bool]:
+    return lambda self, out, mark: discard(self, out, LogPosition(mark.term, Index(self.raft.last.index + 1)))
 
 
 def _apply_again(partition: Callable[..., Any]) -> Callable[..., Any]:
@@ -94,6 +99,11 @@ RULES = (
         "snapshots-have-all-partitions",
         "A snapshot of a group has all its partitions.",
         wrap_with(SnapshotStore, "keep_partitions", _forget_received),
+    ),
+    Rule(
+        "only-outdated-rows-make-room",
+        "A full replica deletes its rows only for a snapshot beyond its log.",
+        wrap_with(SharedGroup, "make_room_for_snapshot", _discard_for_any_snapshot),
     ),
     Rule(
         "joint-outcome-is-recorded",

@@ -68,6 +68,7 @@ from kvstore.node.storage.rollback import PeerDisks, describe_rollback, is_rolle
 from kvstore.node.storage.scrubber import Scrubber
 from kvstore.placement.ring import Ring
 from kvstore.placement.spreading import UsageCounter
+from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage.disk_history import DiskHistory
 from kvstore.storage.engine import DiskBatch, Engine
 
@@ -354,9 +355,7 @@ class Node:
         if self.liveness.on_frame(sender, out.now) is PeerChange.UP:
             self.refused_peers.pop(sender, None)
             self.groups.on_peer_up(out, sender)
-        spares_reserve = self.open_requests.is_disk_full and self.engine.is_exhausted(
-            sum(self.flush_scheduler.unflushed_bytes(self.groups))
-        )
+        spares_reserve = self.open_requests.is_disk_full and self._lacks_room(0)
         if not self.liveness.accepts(sender, frame.boot):
             self.forwards.hold(out.now.monotonic, frame)
             return
@@ -364,12 +363,18 @@ class Node:
             for held in self.forwards.release(frame):
                 self._on_node_message(out, sender, held)
         for group, message in frame.messages:
-            if spares_reserve and needs_disk_space(message):
+            if type(message) is SnapshotChunk and self._lacks_room(2 * len(message.data)):  # as pages of a B-tree
+                self.groups.on_no_room_for_snapshot(out, group, message.mark)
+            elif spares_reserve and needs_disk_space(message):
                 continue
-            if group != NODE_LEVEL:
+            elif group != NODE_LEVEL:
                 self.groups.receive(out, group, sender, message)
             elif not isinstance(message, NodeHeartbeat):
                 self._on_node_message(out, sender, message)
+
+    def _lacks_room(self, more_bytes: int) -> bool:
+        """Return whether more data would reach the half of the disk's reserve that is kept for votes and deletes."""
+        return self.engine.is_exhausted(more_bytes + sum(self.flush_scheduler.unflushed_bytes(self.groups)))
 
     def _on_link_lost(self, out: StepOutput, peer: NodeId) -> None:
         if self.liveness.on_link_lost(peer):

@@ -67,7 +67,7 @@ from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, Settings
 from kvstore.replication.leaderless.messages import Store
 from kvstore.replication.multileader.messages import Commits, StateFetched
-from kvstore.replication.raft.messages import AppendRequest, SnapshotChunk
+from kvstore.replication.raft.messages import AppendRequest
 
 OPERATIONS_PER_BATCH_MAX = 10_000
 UNLIMITED = 1 << 60
@@ -403,10 +403,10 @@ def check_bound(bound: bytes) -> None:
 
 
 def needs_disk_space(message: PeerMessage) -> bool:
-    """Return whether the disk has to store more data because of this message."""
+    """Return whether the disk has to store more data because of this message. Snapshots are checked by their size."""
     if isinstance(message, AppendRequest):
         return not all(map(_frees, message.entries))
-    return isinstance(message, SnapshotChunk | Store | Commits | StateFetched)
+    return isinstance(message, Store | Commits | StateFetched)
 
 
 def _frees(entry: Entry) -> bool:

@@ -32,12 +32,12 @@ from kvstore.replication.leaderless.hedging import Hedging
 from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
 from kvstore.replication.multileader.conflict_policies import policy_of
 from kvstore.replication.multileader.settings import MultileaderSettings
-from kvstore.replication.raft.effects import VoterStatus
+from kvstore.replication.raft.effects import Damaged, VoterStatus
 from kvstore.replication.raft.replica import RaftReplica, RaftSettings
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.feed_archive import FeedArchive, Headers
-from kvstore.storage.group_metadata import GroupMetadata, load_partitions, put_metadata
+from kvstore.storage.group_metadata import NO_DATA, GroupMetadata, load_partitions, put_metadata
 
 RaftHost = MetadataGroup | PartitionGroup
 CausalHost = LeaderlessPartition | MultileaderPartition
@@ -163,6 +163,8 @@ class ReplicaFactory:
     ) -> SharedGroup:
         """Create the replica of a group that carries many partitions. Raises Corruption."""
         raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
+        if group_metadata.data == NO_DATA:
+            raft.step(now.monotonic, Damaged())  # has no effects, since no leader is known yet
         rows = dict(load_partitions(self._engine, group))
         return SharedGroup(
             group, raft, group_metadata, self._context, engine=self._engine, rows=rows, sealed_rows=sealed_rows

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from kvstore.core.errors import KvError, NotReady, UnknownKeyspace
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Millis, NodeId
+from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import PeerMessage
@@ -134,6 +135,8 @@ class Replicas:
         self.ring: Ring | None = None
         self.hand_over: HandOver | None = None
         """The hand-over in the metadata, if this node has a replica of its partition."""
+        self.discards = 0
+        """How often a replica has deleted its rows to make room for a snapshot."""
         self.offline_leader_message_at: dict[NodeId, Millis] = {}
         """Time of each offline leader's last message, by the wall clock."""
 
@@ -344,6 +347,11 @@ class Replicas:
         hint_store = self.touch_hint_store(group)
         if hint_store is not None:
             hint_store.receive(out, sender, message)
+
+    def on_no_room_for_snapshot(self, out: StepOutput, group: GroupId, mark: LogPosition) -> None:
+        """Handle that a chunk of the snapshot at this position is dropped, because the disk is full."""
+        if isinstance(host := self.touch(group), SharedGroup) and host.make_room_for_snapshot(out, mark):
+            self.discards += 1
 
     def on_offline_leader_messages(
         self, out: StepOutput, peer: NodeId, messages: Sequence[tuple[GroupId, MultileaderMessage]]

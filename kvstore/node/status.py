@@ -504,6 +504,11 @@ def problems_of(node: "Node") -> list[str]:
     problems = [*node.damage, *node.refused_peers.values()]
     if node.identity.founded and node.groups.metadata_group.damage:
         problems.append(node.groups.metadata_group.damage)
+    problems += [
+        f"group {host.group} waits for a snapshot: its outdated rows were deleted to make room"
+        for host in node.groups.raft_groups()
+        if host.has_discarded_rows
+    ]
     if not node.identity.founded and node.member_tracker.must_ask:
         problems.append(f"waiting to join the cluster at {', '.join(node.config.cluster.join)}")
     elif not node.identity.founded:

@@ -42,6 +42,7 @@ class ClusterEventLog:
         self._reported_keys: set[tuple[int, bytes]] = set()
         self._disk_state = (True, False)
         """Whether the disk has enough space, and whether it is full."""
+        self._discards = 0
         self._metadata_damage = ""
         self._keyspaces: KeyspaceTable | None = None
         self._moves: dict[int, str] = {}
@@ -94,12 +95,15 @@ class ClusterEventLog:
             self._log(INFO, "leads %d of %d groups", leads, len(hosts))
 
     def log_disk(self, node: "Node") -> None:
-        """Log whether the disk is full or nearly full."""
+        """Log whether the disk is full or nearly full, and that it had no room for a snapshot."""
         problem = disk_space_problem(node)
         state = (problem is None, node.open_requests.is_disk_full)
         if state != self._disk_state:
             self._disk_state = state
             self._log(WARNING, "%s", problem or "the disk has free space again")
+        if node.groups.discards > self._discards:
+            self._discards = node.groups.discards
+            self._log(WARNING, "the outdated rows of a group were deleted to make room for its snapshot")
 
     def log_metadata(self, node: "Node") -> None:
         """Log that the metadata on disk is damaged, and that a peer has replaced it."""

@@ -206,6 +206,11 @@ def raft_group_metrics(replicas: Replicas) -> Iterator[Metric]:
         "Bytes of snapshots that this node has sent to new replicas of Raft groups.",
         value=replicas.factory.move_throttle.sent_bytes,
     )
+    yield CounterMetricFamily(
+        "kvstore_raft_discarded_states",
+        "Outdated states that this node has deleted to make room for a snapshot.",
+        value=replicas.discards,
+    )
     yield GaugeMetricFamily(
         "kvstore_raft_learners",
         "Learners of the Raft groups that this node leads.",

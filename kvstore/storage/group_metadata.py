@@ -40,7 +40,7 @@ from kvstore.storage.keys import (
 )
 
 NO_DATA = 0
-"""In place of a data id: another group has taken over the rows."""
+"""In place of a data id: another group has taken over the rows, or they were deleted to make room for a snapshot."""
 
 
 class PartitionRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -156,6 +156,9 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     def as_behind(self) -> "GroupMetadata":
         """Return the metadata of a replica whose disk is an older copy: it recovers, and keeps its rows."""
         return msgspec.structs.replace(self, voter_status=1, disk=BEHIND)
+
+    def without_data(self) -> "GroupMetadata":
+        return msgspec.structs.replace(self, data=NO_DATA)
 
     def with_disk(self, disk: str) -> "GroupMetadata":
         return msgspec.structs.replace(self, disk=disk)

@@ -4,10 +4,16 @@ import shlex
 import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
 from textwrap import dedent
 
 import pytest
+
+from kvstore.client.sync.client import Client
+from kvstore.local.cluster import ProcessCluster
+from kvstore.local.process import wait_until
+from kvstore.local.topology import Topology
 
 ROOT = Path(__file__).parents[2]
 PRIVATE = ["unshare", "--user", "--map-root-user", "--mount", "sh", "-c"]
@@ -140,3 +146,31 @@ def test_a_cluster_whose_disk_another_program_fills(tmp_path: Path) -> None:
 @pytest.mark.cluster
 def test_a_cluster_is_stopped_started_and_removed_on_a_full_disk(tmp_path: Path) -> None:
     run_on_a_small_disk(MANAGED, tmp_path, "60m")
+
+
+@pytest.mark.cluster
+@pytest.mark.heavy
+def test_a_node_that_is_two_thirds_full_catches_up_by_snapshot(tmp_path: Path) -> None:
+    settings = {
+        "raft": {"log_bytes_max": 1 << 20},
+        "storage": {"map_bytes_start": 1 << 20, "map_bytes_max": 150 << 20},
+    }
+    keys = [f"key:{number}" for number in range(2_500)]
+
+    def put_all(db: Client, value: bytes) -> None:
+        for first in range(0, len(keys), 50):
+            db.put_many(dict.fromkeys(keys[first : first + 50], value * 40_000))
+            time.sleep(0.1)  # the log and the rows that wait for their flush need room, too
+
+    topology = Topology.plain(3, name="room", settings=settings)
+    with ProcessCluster.create(topology, folder=tmp_path / "room") as cluster, Client(cluster.url, timeout=60) as db:
+        db.alter_keyspace("default", history_versions=1)
+        put_all(db, b"o")
+        outdated, other = (node for node in cluster.nodes if node != db.where(keys[0]).leader)
+        cluster.stop(outdated)
+        put_all(db, b"n")
+        cluster.start(outdated, wait=False)
+        log = cluster.folder / outdated / "node.log"
+        assert wait_until(lambda: "deleted to make room" in log.read_text(), 60)
+        cluster.kill(other)
+        db.put("after", b"it is needed for the majority")

@@ -31,7 +31,7 @@ from kvstore.replication.raft.replica import RaftReplica
 from kvstore.replication.raft.snapshot import IncomingSnapshot, drop_if_abandoned
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import GroupMetadata, put_metadata
+from kvstore.storage.group_metadata import NO_DATA, GroupMetadata, put_metadata
 
 
 class StateMachine(Protocol):
@@ -249,6 +249,8 @@ class RaftGroup:
 
     def _open_snapshot(self, out: StepOutput) -> None:
         """Open the snapshot as the state, and apply the entries that were committed while it was written."""
+        if self.has_discarded_rows:
+            return
         self._open_state()
         self._apply_after_snapshot(out)
 
@@ -290,6 +292,11 @@ class RaftGroup:
     def snapshot_marks(self) -> list[LogPosition]:
         """The log positions of the snapshots that are being sent."""
         return self._snapshots.marks(self.group)
+
+    @property
+    def has_discarded_rows(self) -> bool:
+        """Whether the state was deleted to make room for a snapshot (`shared_group.py`)."""
+        return self.group_metadata.data == NO_DATA
 
     def _read_chunk(self, out: StepOutput, wanted: SnapshotChunkRequest) -> None:
         try:

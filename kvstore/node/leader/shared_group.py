@@ -2,6 +2,11 @@
 
 It replaces three components of `PartitionGroup` with their variants for many partitions, and stores the rows that say
 which partitions its log has.
+
+A snapshot is stored beside the old rows. If the disk has no room for both, the replica *discards* these, and from then
+on behaves like a damaged one: it votes and appends entries, but applies none until the snapshot is complete. It does so
+only for a snapshot beyond its log. That position was committed, so a majority of other replicas had all that the rows
+contain; and the replica with the newest state never gets such a snapshot.
 """
 
 from typing import TYPE_CHECKING
@@ -10,6 +15,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import (
     Entry,
+    LogPosition,
     Seal,
 )
 from kvstore.node.leader.log_retention import SharedLogCompaction
@@ -19,9 +25,10 @@ from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SharedSnapshotReceiver
+from kvstore.replication.raft.effects import Damaged
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Engine
-from kvstore.storage.group_metadata import GroupMetadata, PartitionRow, put_partition
+from kvstore.storage.group_metadata import GroupMetadata, PartitionRow, put_metadata, put_partition
 
 if TYPE_CHECKING:
     from kvstore.node.leader.hand_over import SealedRows
@@ -59,9 +66,9 @@ class SharedGroup(PartitionGroup):
             return SharedState(group, engine, data, rows, context.snapshots, alone=alone, sealed_rows=sealed_rows.find)
 
         super().__init__(group, raft, group_metadata, context, open_state)
-        assert self._state is not None, "the state was just opened"
         self.changes = SharedPartitionChanges(self, context.clock)
-        self.compaction = SharedLogCompaction(self, context.limits, self._state.applied.index)
+        applied = raft.log_start if self._state is None else self._state.applied
+        self.compaction = SharedLogCompaction(self, context.limits, applied.index)
         self.receiver = SharedSnapshotReceiver(group, context.snapshots, rows, self.archive)
 
     # ── partitions ───────────────────────────────────────────────────────────────────────────────────────────────
@@ -145,6 +152,29 @@ class SharedGroup(PartitionGroup):
         for partition, row in (self._state.partitions.pop_removable() if self._state is not None else {}).items():
             self._snapshots.delete_partition(out.batch, partition, row, self.archive)
             self.archive.drop_cached(partition)
+
+    # ── lack of room for a snapshot ──────────────────────────────────────────────────────────────────────────────
+
+    def _open_state(self) -> None:
+        if not self.has_discarded_rows:
+            super()._open_state()
+
+    def make_room_for_snapshot(self, out: StepOutput, mark: LogPosition) -> bool:
+        """Discard the rows, if this log does not reach the position of the snapshot. Return whether there were any."""
+        if mark.index <= self.raft.last.index or not self.rows:
+            return False
+        self._snapshots.close_all(self.group)
+        for partition, row in self.rows.items():
+            self._snapshots.delete_partition(out.batch, partition, row, self.archive)
+        self.rows.clear()
+        self._snapshots.schedule_deletion(out.batch, self.group_metadata.data)
+        self.group_metadata = self.group_metadata.without_data()
+        put_metadata(out.batch, self.group, self.group_metadata)
+        self._drop_state()
+        self.step_replica(out, Damaged())
+        return True
+
+    # ── damage ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def on_damaged_read(self, out: StepOutput, error: Corruption) -> None:
         """Keep the last state of the group, because all its other partitions depend on it. Reads of the row fail."""

@@ -200,12 +200,14 @@ class ReceivedHistory:
     def __init__(self) -> None:
         self._after: dict[GroupId, int] = {}
         self._newest_first: dict[GroupId, list[LoggedWrites]] = {}
+        self.size_bytes = 0
 
     def add(self, part: bytes) -> None:
         """Raises MalformedFrame."""
         if not part:
-            self._after, self._newest_first = {}, {}
+            self._after, self._newest_first, self.size_bytes = {}, {}, 0
             return
+        self.size_bytes += len(part)
         try:
             items = _PARTS.decode(part)
         except (msgspec.DecodeError, msgspec.ValidationError) as error:

@@ -353,6 +353,8 @@ class SnapshotReceiver:
             put_metadata(batch, self._group, metadata)
         if chunk.cursor.startswith(HISTORY_CURSOR):
             self._history.add(chunk.data)
+            if chunk.done and 2 * self._history.size_bytes > self._snapshots.engine.free_bytes():
+                self._history = ReceivedHistory()  # it is written at once, and may exceed the reserve of the disk
         elif chunk.data.startswith(ITEMS_TAG):
             self._store_items(batch, metadata.staging, chunk.data)
             # The history is in memory only. So after a restart the last part is sent again, and all history after it.
@@ -390,7 +392,8 @@ class SnapshotReceiver:
 
     def install(self, batch: DiskBatch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
         """Replace the state and the log with the complete snapshot."""
-        self._snapshots.schedule_deletion(batch, metadata.data)
+        if metadata.data != NO_DATA:
+            self._snapshots.schedule_deletion(batch, metadata.data)
         entry_log.compact(batch, self._group, mark.index)
         if self._own_archive is not None and self._history.has(self._group):
             self._own_archive.discard(batch, self._group)
