@@ -15,7 +15,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from itertools import chain, count, takewhile
+from itertools import chain
 from pathlib import Path
 from random import Random
 
@@ -98,27 +98,39 @@ async def _write(cluster: KvstoreCluster, mode: ReplicationMode, batches: Iterat
     await wait_for_flushes(cluster.pids, 2)
 
 
-async def _puts_during(cluster: KvstoreCluster, data: Data, seconds: float, target: Path | None) -> Figure:
-    """Rewrite random keys for some seconds; with a target, until one or more backups have taken at least that long."""
-    began, rng, value = time.perf_counter(), Random(1), os.urandom(data.value_bytes)
+async def _puts_around_backups(cluster: KvstoreCluster, data: Data, seconds: float, target: Path) -> list[Figure]:
+    """Rewrite random keys before, during and after one or more backups, for at least these seconds each.
 
-    async def meanwhile() -> None:
+    The load has no pauses: after one it would run faster until the next flush.
+    """
+    rng, value, sent = Random(1), os.urandom(data.value_bytes), 0
+
+    async def phase(name: str, *, with_backups: bool = False) -> Figure:
+        began, sent_before = time.perf_counter(), sent
         while (left_s := began + seconds - time.perf_counter()) > 0:
-            await (asyncio.sleep(left_s) if target is None else asyncio.to_thread(_verb, cluster, "backup", target))
+            await (asyncio.to_thread(_verb, cluster, "backup", target) if with_backups else asyncio.sleep(left_s))
+        spent = time.perf_counter() - began
+        return Figure(name, round(spent, 3), puts_per_s=round((sent - sent_before) / spent))
+
+    async def phases() -> list[Figure]:
+        await asyncio.sleep(seconds / 2)
+        before = await phase("clients alone")
+        during = await phase("clients during backups", with_backups=True)
+        after = await phase("clients alone")
+        alone = ((before.puts_per_s or 0) + (after.puts_per_s or 0)) / 2
+        return [before, replace(during, share=round((during.puts_per_s or 0) / alone, 2)), after]
+
+    def puts() -> Iterator[Call]:
+        nonlocal sent
+        while not measuring.done():
+            sent += 1
+            yield put_or_get(db, key_of(rng.randrange(data.key_count)), value)
 
     async with AsyncClient(cluster.running().url, timeout=60) as client:
-        db, calls, numbers = client.keyspace(KEYSPACE), FailureCounter(), count()
-        other = asyncio.create_task(meanwhile())
-        puts: Iterator[Call] = (
-            put_or_get(db, key_of(rng.randrange(data.key_count)), value)
-            for _ in takewhile(lambda _: not other.done(), numbers)
-        )
-        await drive(puts, OUTSTANDING, calls)
-        await other
-    _check(calls)
-    spent = time.perf_counter() - began
-    name = "clients alone" if target is None else "clients during backups"
-    return Figure(name, round(spent, 3), puts_per_s=round(next(numbers) / spent))
+        db, calls, measuring = client.keyspace(KEYSPACE), FailureCounter(), asyncio.create_task(phases())
+        await drive(puts(), OUTSTANDING, calls)
+        _check(calls)
+        return await measuring
 
 
 def measure_kvstore(data: Data, nodes: int, mode: ReplicationMode, seconds: float, home: Path) -> Iterator[Figure]:
@@ -132,12 +144,7 @@ def measure_kvstore(data: Data, nodes: int, mode: ReplicationMode, seconds: floa
         uvloop.run(_write(cluster, mode, data.batches(CHANGED_SHARE)))
         spent, size = _verb(cluster, "backup", home / "backups", "--incremental")
         yield Figure(f"incremental, 1 key in {CHANGED_SHARE}", spent, files_mb=round(size / 1e6, 1))
-        uvloop.run(_puts_during(cluster, data, seconds, None))  # faster than later ones, until flushes begin
-        before = uvloop.run(_puts_during(cluster, data, seconds, None))
-        during = uvloop.run(_puts_during(cluster, data, seconds, home / "under-load"))
-        after = uvloop.run(_puts_during(cluster, data, seconds, None))
-        alone = ((before.puts_per_s or 0) + (after.puts_per_s or 0)) / 2
-        yield from (before, replace(during, share=round((during.puts_per_s or 0) / alone, 2)), after)
+        yield from uvloop.run(_puts_around_backups(cluster, data, seconds, home / "under-load"))
     with KvstoreCluster(nodes, home) as cluster:
         yield data.figure("restore", *_verb(cluster, "restore", home / "backups"))
 
@@ -170,7 +177,7 @@ def cells_of(figure: Figure) -> list[str]:
 @click.option("--keys", "key_count", type=click.IntRange(1), default=1_000_000, show_default=True)
 @click.option("--value-bytes", type=click.IntRange(0, 10_000), default=VALUE_BYTES, show_default=True)
 @click.option("--mode", type=click.Choice(MODES), default=MODES[0], show_default=True, help="Mode of the keyspace.")
-@click.option("--seconds", type=click.FloatRange(0.1), default=30.0, show_default=True, help="For each load, at least.")
+@click.option("--seconds", type=click.FloatRange(0.1), default=60.0, show_default=True, help="For each load, at least.")
 @click.option("--etcd/--no-etcd", default=True, help="Measure etcd too, if it is installed.")
 @nodes_option
 @folder_option

@@ -207,8 +207,8 @@ COMMANDS = (
                 "share",
                 kind=ArgumentType.NUMBER,
                 metavar="PERCENT",
-                default=10,
-                help="share of the time for reading rows while clients are busy (default: 10)",
+                default=5,
+                help="share of the time for reading rows while clients are busy (default: 5)",
             ),
         ),
         examples=(

@@ -359,7 +359,7 @@ class AsyncClient(AsyncSpace[bytes]):
         incremental: bool = False,
         follow: float | str = 0,
         rate: int = 0,
-        share: float = 0.1,
+        share: float = 0.05,
         progress: ProgressCallback | None = None,
         timeout: float | str = MAINTENANCE_TIMEOUT_S,
     ) -> BackupInfo:
