@@ -474,7 +474,7 @@ class Node:
         """
         free_bytes = self.engine.free_bytes()
         waiting_bytes, flushing_bytes = self.flush_scheduler.unflushed_bytes(self.groups)
-        may_wait_bytes = self.flush_scheduler.may_wait_bytes(waiting_bytes, flushing_bytes)
+        may_wait_bytes = self.flush_scheduler.may_wait_bytes(waiting_bytes, flushing_bytes, more_bytes)
         # small rows take up to about twice their size in the pages of a B-tree
         accepted_bytes = 2 * (waiting_bytes + flushing_bytes)
         # `more_bytes` are those of an open request

@@ -79,12 +79,15 @@ class FlushScheduler:
         self._is_active = False
         """Whether a slice may be built, or rows have to be freed. If not, steps before `wake_at` do nothing."""
 
-    def may_wait_bytes(self, waiting_bytes: int, flushing_bytes: int) -> int:
+    def may_wait_bytes(self, waiting_bytes: int, flushing_bytes: int, write_bytes: int) -> int:
         """Return how much more may be applied before writes are refused; negative if the limit is exceeded.
 
         Large flushes count, too. So writers continue after each partition of a flush, and not only after the last.
+        While half of the limit is left, the next write may have any size: it might never fit otherwise.
         """
-        return self._config.unflushed_bytes_max - waiting_bytes - max(0, flushing_bytes - BACKLOG_BYTES_MIN)
+        limit = self._config.unflushed_bytes_max
+        left_bytes = limit - waiting_bytes - max(0, flushing_bytes - BACKLOG_BYTES_MIN)
+        return max(left_bytes, write_bytes) if 2 * left_bytes >= limit else left_bytes
 
     def on_capacity(self, waiting_bytes: int, free_bytes: int) -> None:
         """Handle a new measurement of the rows that are in no flush yet, and of the free space on disk."""

@@ -146,6 +146,17 @@ def test_large_values_are_flushed_before_writers_have_to_wait() -> None:
         alone.run(200)
 
 
+def test_a_write_above_the_limit_is_accepted_once_little_waits() -> None:
+    alone = SlowDisks(1, storage=StorageConfig(unflushed_bytes_max=64 << 10))
+    alone.run(FOUNDED_MS)
+    alone.slow.add(N1)
+    answers = [put_large(alone) for _ in range(4)]
+    assert isinstance(answers[0], Written) and answers[-1].code == "Overloaded"
+    alone.release()
+    alone.run(2_000)
+    assert isinstance(put_large(alone), Written)
+
+
 def test_one_slice_is_in_flight_at_a_time(alone: SlowDisks) -> None:
     """The next one reads what this one writes."""
     alone.answer(N1, alone.batch(many(alone, 60)))
