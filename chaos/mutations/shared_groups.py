@@ -3,7 +3,9 @@
 from collections.abc import Callable
 from typing import Any
 
-from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
+from msgspec.structs import replace
+
+from chaos.mutations.patching import Rule, do_nothing, replace_with, return_true, wrap_with
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import GroupEntry, LogPosition, OpenPartitions
 from kvstore.node.leader import shared_state, transactions
@@ -12,7 +14,10 @@ from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.shared_state import SharedEntry, SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import JointShare
+from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
+from kvstore.replication.raft import snapshot
+from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage.engine import DiskBatch
 
 
@@ -35,7 +40,10 @@ def _save_latest_stamp(flush_slice: Callable[..., int]) -> Callable[..., int]:
 
 
 def _discard_for_any_snapshot(discard: Callable[..., bool]) -> Callable[..., bool]:
-    return lambda self, out, mark: discard(self, out, LogPosition(mark.term, Index(self.raft.last.index + 1)))
+    def broken(self: SharedGroup, out: StepOutput, chunk: SnapshotChunk) -> bool:
+        return discard(self, out, replace(chunk, mark=LogPosition(chunk.term, Index(self.raft.last.index + 1))))
+
+    return broken
 
 
 def _apply_again(partition: Callable[..., Any]) -> Callable[..., Any]:
@@ -104,6 +112,11 @@ RULES = (
         "only-outdated-rows-make-room",
         "A full replica deletes its rows only for a snapshot beyond its log.",
         wrap_with(SharedGroup, "make_room_for_snapshot", _discard_for_any_snapshot),
+    ),
+    Rule(
+        "a-quorum-keeps-its-rows",
+        "A full replica deletes its rows only while a quorum of others has a state.",
+        replace_with(snapshot, "_is_on_quorum", return_true),
     ),
     Rule(
         "joint-outcome-is-recorded",

@@ -58,6 +58,8 @@ from kvstore.node.request_router import route_request
 from kvstore.node.requests import (
     Answer,
     Failure,
+    FeedRequest,
+    OutcomeRequest,
     UsageReport,
     WriteRequest,
 )
@@ -364,7 +366,7 @@ class Node:
                 self._on_node_message(out, sender, held)
         for group, message in frame.messages:
             if type(message) is SnapshotChunk and self._lacks_room(2 * len(message.data)):  # as pages of a B-tree
-                self.groups.on_no_room_for_snapshot(out, group, message.mark)
+                self.groups.on_no_room_for_snapshot(out, group, message)
             elif spares_reserve and needs_disk_space(message):
                 continue
             elif group != NODE_LEVEL:
@@ -419,7 +421,9 @@ class Node:
         """Handle the answer of another node. If it names another leader, it did nothing: forward the request there."""
         leader = None
         if isinstance(answer, Failure):
-            leader = answer.leader
+            request = forwarded.request
+            is_for_one_node = isinstance(request, OutcomeRequest | FeedRequest) and request.node
+            leader = None if is_for_one_node else answer.leader  # the leader would send it back
             self.forwards.on_failure(out.now.monotonic, forwarded.to, answer)
         if leader is None or forwarded.hops == HOPS_MAX or not self.open_requests.is_open(forwarded.handle):
             out.reply(forwarded.handle, answer)

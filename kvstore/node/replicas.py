@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 from kvstore.core.errors import KvError, NotReady, UnknownKeyspace
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Millis, NodeId
-from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import PeerMessage
@@ -47,6 +46,7 @@ from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.hint_store import HintBudget
 from kvstore.replication.multileader.messages import Message as MultileaderMessage
 from kvstore.replication.raft.effects import TransferLeadership
+from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage.engine import Engine
 from kvstore.storage.group_metadata import (
     next_data_id,
@@ -348,9 +348,9 @@ class Replicas:
         if hint_store is not None:
             hint_store.receive(out, sender, message)
 
-    def on_no_room_for_snapshot(self, out: StepOutput, group: GroupId, mark: LogPosition) -> None:
-        """Handle that a chunk of the snapshot at this position is dropped, because the disk is full."""
-        if isinstance(host := self.touch(group), SharedGroup) and host.make_room_for_snapshot(out, mark):
+    def on_no_room_for_snapshot(self, out: StepOutput, group: GroupId, chunk: SnapshotChunk) -> None:
+        """Handle that a chunk of a snapshot is dropped, because the disk is full."""
+        if isinstance(host := self.touch(group), SharedGroup) and host.make_room_for_snapshot(out, chunk):
             self.discards += 1
 
     def on_offline_leader_messages(

@@ -264,7 +264,7 @@ class TimeoutNow(_message.Message):
     def __init__(self, term: _Optional[int] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
-    __slots__ = ("term", "mark", "cursor", "data", "next_cursor", "done", "sent_at", "configuration")
+    __slots__ = ("term", "mark", "cursor", "data", "next_cursor", "done", "sent_at", "configuration", "is_on_quorum")
     TERM_FIELD_NUMBER: _ClassVar[int]
     MARK_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
@@ -273,6 +273,7 @@ class SnapshotChunk(_message.Message):
     DONE_FIELD_NUMBER: _ClassVar[int]
     SENT_AT_FIELD_NUMBER: _ClassVar[int]
     CONFIGURATION_FIELD_NUMBER: _ClassVar[int]
+    IS_ON_QUORUM_FIELD_NUMBER: _ClassVar[int]
     term: int
     mark: LogEnd
     cursor: bytes
@@ -281,7 +282,8 @@ class SnapshotChunk(_message.Message):
     done: bool
     sent_at: int
     configuration: bytes
-    def __init__(self, term: _Optional[int] = ..., mark: _Optional[_Union[LogEnd, _Mapping]] = ..., cursor: _Optional[bytes] = ..., data: _Optional[bytes] = ..., next_cursor: _Optional[bytes] = ..., done: _Optional[bool] = ..., sent_at: _Optional[int] = ..., configuration: _Optional[bytes] = ...) -> None: ...
+    is_on_quorum: bool
+    def __init__(self, term: _Optional[int] = ..., mark: _Optional[_Union[LogEnd, _Mapping]] = ..., cursor: _Optional[bytes] = ..., data: _Optional[bytes] = ..., next_cursor: _Optional[bytes] = ..., done: _Optional[bool] = ..., sent_at: _Optional[int] = ..., configuration: _Optional[bytes] = ..., is_on_quorum: _Optional[bool] = ...) -> None: ...
 
 class SnapshotReply(_message.Message):
     __slots__ = ("term", "mark", "cursor", "done", "sent_at", "at", "recovering")

@@ -182,13 +182,13 @@ def _put_snapshot_chunk(addressed: pb.Addressed, message: raft.SnapshotChunk) ->
     to.term, to.sent_at, to.done = message.term, message.sent_at, message.done
     to.mark.term, to.mark.index = message.mark
     to.cursor, to.data, to.next_cursor = message.cursor, message.data, message.next_cursor
-    to.configuration = message.configuration
+    to.configuration, to.is_on_quorum = message.configuration, message.is_on_quorum
 
 
 def _snapshot_chunk_of(it: pb.SnapshotChunk) -> raft.SnapshotChunk:
-    mark = _end_of(it.mark)
+    term, mark, sent_at = Term(it.term), _end_of(it.mark), Millis(it.sent_at)
     return raft.SnapshotChunk(
-        Term(it.term), mark, it.cursor, it.data, it.next_cursor, it.done, Millis(it.sent_at), it.configuration
+        term, mark, it.cursor, it.data, it.next_cursor, it.done, sent_at, it.configuration, it.is_on_quorum
     )
 
 

@@ -5,8 +5,8 @@ which partitions its log has.
 
 A snapshot is stored beside the old rows. If the disk has no room for both, the replica *discards* these, and from then
 on behaves like a damaged one: it votes and appends entries, but applies none until the snapshot is complete. It does so
-only for a snapshot beyond its log. That position was committed, so a majority of other replicas had all that the rows
-contain; and the replica with the newest state never gets such a snapshot.
+only if a quorum of other replicas has a state, and has reached a position beyond its log. The first condition keeps the
+group safe from the loss of a node. The second one makes a late chunk harmless: two replicas never rely on each other.
 """
 
 from typing import TYPE_CHECKING
@@ -15,7 +15,6 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import (
     Entry,
-    LogPosition,
     Seal,
 )
 from kvstore.node.leader.log_retention import SharedLogCompaction
@@ -26,6 +25,7 @@ from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SharedSnapshotReceiver
 from kvstore.replication.raft.effects import Damaged
+from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Engine
 from kvstore.storage.group_metadata import GroupMetadata, PartitionRow, put_metadata, put_partition
@@ -159,9 +159,11 @@ class SharedGroup(PartitionGroup):
         if not self.has_discarded_rows:
             super()._open_state()
 
-    def make_room_for_snapshot(self, out: StepOutput, mark: LogPosition) -> bool:
-        """Discard the rows, if this log does not reach the position of the snapshot. Return whether there were any."""
-        if mark.index <= self.raft.last.index or not self.rows:
+    def make_room_for_snapshot(self, out: StepOutput, chunk: SnapshotChunk) -> bool:
+        """Discard the rows, unless they may be needed, or pending deletions make room. Return whether it did."""
+        if not chunk.is_on_quorum or chunk.mark.index <= self.raft.last.index or chunk.term < self.raft.term:
+            return False
+        if not self.rows or self._snapshots.has_deletions:
             return False
         self._snapshots.close_all(self.group)
         for partition, row in self.rows.items():

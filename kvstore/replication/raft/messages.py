@@ -122,6 +122,7 @@ class SnapshotChunk(msgspec.Struct, frozen=True, gc=False):
     """A part of the state as of `mark`. An empty `cursor` begins a snapshot; `done` marks the last part.
 
     `configuration` is the payload of the last configuration up to `mark`; empty if the members have never changed.
+    `is_on_quorum`: a quorum without the receiver is up, has a state, and has reached `mark`.
     """
 
     term: Term
@@ -132,6 +133,7 @@ class SnapshotChunk(msgspec.Struct, frozen=True, gc=False):
     done: bool
     sent_at: Millis
     configuration: bytes = b""
+    is_on_quorum: bool = False
 
 
 class SnapshotReply(msgspec.Struct, frozen=True, gc=False):

@@ -16,6 +16,7 @@ from kvstore.core.log_entries import LogPosition
 from kvstore.replication.raft import commitment, follower, lease, membership, quiesce, recovery
 from kvstore.replication.raft.effects import ChunkRead, Effects, SnapshotChunkRequest, VoterStatus
 from kvstore.replication.raft.leader import LeaderState, Progress, ProgressEvent, ProgressState, Transfer
+from kvstore.replication.raft.leader_transfer import is_healthy
 from kvstore.replication.raft.messages import ROLLING_CURSOR, AppendReply, SnapshotChunk, SnapshotReply
 
 if TYPE_CHECKING:
@@ -69,9 +70,17 @@ def on_chunk_read(replica: "RaftReplica", now: Millis, event: ChunkRead, out: Ef
     if event.cursor != transfer.cursor:
         return  # outdated: the follower has that part
     transfer.moved_at = transfer.sent_at = now
-    term, configuration = replica.hard_state.term, transfer.configuration
-    chunk = SnapshotChunk(term, event.mark, event.cursor, event.data, event.next_cursor, event.done, now, configuration)
+    part = event.mark, event.cursor, event.data, event.next_cursor, event.done
+    chunk = SnapshotChunk(replica.term, *part, now, transfer.configuration, _is_on_quorum(replica, event))
     out.send.append((event.peer, chunk))
+
+
+def _is_on_quorum(replica: "RaftReplica", chunk: ChunkRead) -> bool:
+    """Return `SnapshotChunk.is_on_quorum`. A commit does not show that, because damaged replicas count for it."""
+    assert replica.leader_state is not None, "only a leader sends snapshots"
+    others = [each for each in replica.leader_state.followers if each.peer != chunk.peer]
+    reached = [each.peer for each in others if each.match >= chunk.mark.index and is_healthy(replica, each)]
+    return replica.configuration.is_quorum([replica.me, *reached])
 
 
 def _begins_rolling(chunk: ChunkRead | SnapshotChunk) -> bool:

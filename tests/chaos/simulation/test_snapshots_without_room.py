@@ -1,4 +1,4 @@
-"""Seeds in which every other chunk of a snapshot finds no room. The data of a run is too small to fill a disk."""
+"""Seeds in which half of the chunks of snapshots find no room. The data of a run is too small to fill a disk."""
 
 from dataclasses import replace
 from random import Random
@@ -31,7 +31,7 @@ def test_replicas_that_discard_their_rows_break_no_guarantee(monkeypatch, seed):
 
     def receive_or_make_room(group, out, sender, message):
         is_drawn = isinstance(message, SnapshotChunk) and rng.random() < 0.5
-        if is_drawn and group.make_room_for_snapshot(out, message.mark):
+        if is_drawn and group.make_room_for_snapshot(out, message):
             discards.append(group)
         else:
             receive(group, out, sender, message)

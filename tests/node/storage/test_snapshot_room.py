@@ -6,7 +6,7 @@ import pytest
 from kvstore.core.ids import GroupId
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.disaster_recovery import inventory_of
-from kvstore.node.requests import ReadLevel, ReadRequest, Written
+from kvstore.node.requests import OutcomeRequest, ReadLevel, ReadRequest, Written
 from kvstore.node.status import problems_of
 from kvstore.placement.recovery_plan import Loss, plan_recovery
 from kvstore.replication.raft.messages import SnapshotChunk
@@ -99,6 +99,33 @@ def test_it_keeps_the_rows_if_its_log_reaches_the_snapshot():
     send(outdated.leader, name, chunks[:1])
     cluster.settle()
     assert chunks and not outdated.host.has_discarded_rows and outdated.values() == {NEW}
+
+
+def test_it_keeps_the_rows_until_a_quorum_of_others_is_up():
+    outdated = Outdated()
+    cluster, send, chunks = outdated.cluster, outdated.cluster._send, []
+    (other,) = set(cluster.names) - {outdated.name, outdated.leader}
+
+    def record(sender, peer, messages):
+        chunks.extend(each for each in messages if isinstance(each[1], SnapshotChunk) and each[0] == outdated.group)
+        send(sender, peer, messages)
+
+    cluster._send = record
+    cluster.crash(other)
+    cluster.run(3_000)
+    cluster.start(outdated.name)
+    cluster.run(10_000)
+    assert chunks and not cluster.nodes[outdated.name].groups.discards
+    cluster.start(other)
+    cluster.run(15_000)
+    assert outdated.values() == {NEW}
+
+
+def test_a_request_that_names_a_follower_is_not_forwarded_for_ever():
+    outdated = Outdated()
+    outdated.start_until_discarded()
+    request = OutcomeRequest(GroupId(outdated.cluster.group_of(KEYS[0])), 77, 1, outdated.name)
+    assert outdated.cluster.answer(outdated.name, request).code == "NotLeader"
 
 
 def test_a_recovery_does_not_continue_with_it():
