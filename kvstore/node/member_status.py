@@ -5,6 +5,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from kvstore.core.ids import METADATA_GROUP, GroupId
+from kvstore.core.text_format import format_names
+from kvstore.node.metadata.state import Metadata
 from kvstore.placement.ring import Ring
 
 if TYPE_CHECKING:
@@ -66,6 +68,18 @@ def partitions_lacking_replicas(node: "Node") -> int:
         wanted = keyspace.settings.replicas if resize is None else min(resize.before, resize.after)
         count += sum(len(set(each.replicas) - dead) < wanted for each in keyspace.partitions)
     return count
+
+
+def lost_partitions_problems(metadata: Metadata) -> list[str]:
+    """Name the keyspaces with partitions whose nodes were all declared dead. No replica could report these."""
+    dead = {each.id for each in metadata.nodes if not each.is_member}
+    names = [
+        keyspace.name
+        for keyspace in (metadata.keyspaces if dead else ())
+        if any(dead.issuperset(each.replicas) for each in keyspace.partitions)
+    ]
+    advice = "drop them, or run kvstore cluster recover"
+    return [f"keyspaces with a partition whose replicas are all lost: {format_names(names)}; {advice}"] if names else []
 
 
 def _describe(ring: Ring, group: GroupId) -> str:

@@ -69,7 +69,7 @@ def losses(ring: Ring, dying: Collection[NodeId]) -> list[str]:
     def loss(keyspace: Keyspace, row: tuple[NodeId, ...]) -> str:
         living = sum(ring.nodes[node].is_member for node in row)
         if not living:
-            return "all replicas are lost"
+            return "all replicas are lost, and the change ends only after `keyspace drop` or `cluster recover`"
         if keyspace.settings.mode == "leader" and living < majority_of(len(row)):
             return "the majority is lost, and only `cluster recover` restores it"
         written = min(len(row), keyspace.settings.write_quorum or majority_of(len(row)))

@@ -265,6 +265,9 @@ def test_a_loss_needs_force_and_names_the_partitions(settings, loss):
     cluster.run(60)
     assert cluster.show().is_settled == ("mode" in settings)
     assert all("cluster recover" in line for line in cluster.show().waits_for)
+    assert ["weak" in line for line in lost_partitions_problems(cluster.metadata)] == [True] * (
+        settings == {"replicas": 1}
+    )
 
 
 def test_moves_wait_while_they_would_risk_a_quorum():
