@@ -19,6 +19,12 @@ def node(up: dict[str, bool], leads: list[bool]) -> Node:
     return cast(Node, whole)
 
 
+def node_with_disk(free_bytes: int, is_full: bool = False, discards: int = 0) -> Node:
+    requests = SimpleNamespace(free_bytes=free_bytes, is_disk_full=is_full)
+    engine, groups = SimpleNamespace(size_bytes=lambda: 9 << 30), SimpleNamespace(discards=discards)
+    return cast(Node, SimpleNamespace(open_requests=requests, engine=engine, groups=groups))
+
+
 @pytest.fixture(autouse=True)
 def received(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "kvstore.server.cluster")
@@ -49,16 +55,19 @@ def test_damaged_metadata_is_logged_and_so_is_its_repair(caplog: pytest.LogCaptu
 def test_a_disk_that_fills_is_logged_before_and_when_it_is_full(caplog: pytest.LogCaptureFixture) -> None:
     event_log, gib = ClusterEventLog(), 1 << 30
     for free_bytes, full in ((5 * gib, False), (gib // 2, False), (gib // 4, False), (0, True), (5 * gib, False)):
-        requests, engine = (
-            SimpleNamespace(free_bytes=free_bytes, is_disk_full=full),
-            SimpleNamespace(size_bytes=lambda: 9 * gib),
-        )
-        event_log.log_disk(cast(Node, SimpleNamespace(open_requests=requests, engine=engine)))
+        event_log.log_disk(node_with_disk(free_bytes, full))
     assert caplog.messages == [
         "the disk is nearly full: 512 MiB are left, then only deletes are accepted",
         "the disk is full or the storage limit is reached: only deletes are accepted",
         "the disk has free space again",
     ]
+
+
+def test_rows_deleted_for_a_snapshot_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    event_log = ClusterEventLog()
+    for discards in (0, 1, 1):
+        event_log.log_disk(node_with_disk(5 << 30, discards=discards))
+    assert caplog.messages == ["the outdated rows of a group were deleted to make room for its snapshot"]
 
 
 def test_keys_with_many_siblings_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest, UnknownKeyspace
 from kvstore.node.cluster_requests import NodeReport
+from kvstore.node.member_status import lost_partitions_problems
 from kvstore.node.metadata import plan_executor, state
 from kvstore.node.metadata.plan_state import SetPlan
 from kvstore.placement.cluster_plan import (
@@ -265,9 +266,8 @@ def test_a_loss_needs_force_and_names_the_partitions(settings, loss):
     cluster.run(60)
     assert cluster.show().is_settled == ("mode" in settings)
     assert all("cluster recover" in line for line in cluster.show().waits_for)
-    assert ["weak" in line for line in lost_partitions_problems(cluster.metadata)] == [True] * (
-        settings == {"replicas": 1}
-    )
+    problems = "".join(lost_partitions_problems(cluster.metadata))
+    assert ("all lost: weak" in problems) == (loss == "all replicas are lost")
 
 
 def test_moves_wait_while_they_would_risk_a_quorum():
