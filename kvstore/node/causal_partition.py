@@ -152,12 +152,17 @@ class CausalPartition(EventDrivenReplica):
 
     def _record_for_reader(self, record: bytes, now: Millis) -> bytes:
         """Return encoded versions for a reader: without expired ones, and as one value if there is a merge function."""
-        visible = visible_at(record, now)
+        visible = self._unexpired(record, now)
         return visible if self.merger is None else self.merger.merge_for_reader(visible, now)
 
+    def _unexpired(self, record: bytes, now: Millis) -> bytes:
+        return visible_at(record, now)
+
     def record_for_feed(self, record: bytes, stamp: int = 0) -> bytes:
-        """Return encoded versions for a change feed, as of a stamp or of the present; b"" if the key does not exist."""
-        return self._record_for_reader(record, wall_of(Stamp(stamp or self._clock.latest))) if record else b""
+        """Return encoded versions for a change feed, as of a stamp or of the present; b"" if the key does not exist.
+        The merge function is not applied.
+        """
+        return self._unexpired(record, wall_of(Stamp(stamp or self._clock.latest))) if record else b""
 
     def _siblings_in_receipt(self, siblings: int, visible: list[bytes | None] | None = None) -> int:
         """Return the number of siblings for a receipt: those that readers get, or just got."""

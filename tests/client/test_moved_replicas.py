@@ -274,3 +274,41 @@ def test_a_leaderless_watch_opens_without_waiting_for_a_replica_that_is_down():
             assert cluster.now - began < 1
             db.put("k", b"v")
             assert next(events).value == b"v"
+
+
+@pytest.mark.parametrize("mode", CAUSAL_MODES)
+def test_the_merge_function_runs_for_a_watch_of_the_history_and_not_for_its_copy(mode):
+    with SimCluster(nodes=2, seed=5) as cluster:
+        client = cluster.client()
+        client.create_keyspace("lists", mode=mode, partitions=1, replicas=1, conflicts="merge:lines@1")
+        db = client.keyspace("lists")
+        with db.watch() as watch:
+            cursor = watch.cursor
+        cluster.sleep(30)
+        for line in (b"a", b"b", b"c"):
+            db.write("list", line, context=None)
+        (partition,) = db.partitions()
+        merger = cluster._cluster.machines[partition.replicas[0]].node.groups.partition(partition.group).merger
+        before, spare = merger.merges, set(cluster.nodes) - set(partition.replicas)
+        client.cluster.move(partition.group, list(spare))
+        wait_for_moves(cluster)
+        assert set(db.partitions()[0].replicas) == spare and merger.merges == before
+        with db.watch(since=cursor, progress=5) as resumed:
+            events = list(takewhile(lambda event: event.key, resumed))
+        assert events[-1].value.split() == [b"a", b"b", b"c"]
+
+
+def test_a_source_that_fails_again_and_again_does_not_prolong_the_copy(monkeypatch):
+    monkeypatch.setattr(feed_copy, "_request_page", lambda *arguments: None)
+    with SimCluster(nodes=4, seed=1, mode="multileader", partitions=1, replicas=3) as cluster:
+        db = cluster.client()
+        (partition,) = db.partitions()
+        (new,) = set(cluster.nodes) - set(partition.replicas)
+        db.cluster.move(partition.group, (*partition.replicas[1:], new))
+        for _ in range(3):
+            cluster.sleep(10)
+            cluster.kill(partition.replicas[0])
+            cluster.sleep(5)
+            cluster.start(partition.replicas[0])
+        cluster.sleep(10)
+        assert new in db.partitions()[0].replicas

@@ -27,9 +27,12 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Generic, TypeVar
 
+import msgspec
+
 from kvstore.core.causality import Context, decode, decode_context, descends, encode_context, may_expire
 from kvstore.core.change_feed import ACTOR_KEY, COMMANDS_OF_NEXT, REPLICA_SENT_KEY, ChangeBatch, encode_row
 from kvstore.core.errors import FeedCompacted
+from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.core.session_token import LOG
@@ -56,8 +59,10 @@ P = TypeVar("P", bound=CausalPartition)
 class CausalFeed(ABC, Generic[P]):
     """What the feeds of both modes have in common."""
 
-    def __init__(self, partition: P, me: NodeId, where: Place) -> None:
+    def __init__(self, partition: P, me: NodeId, where: Place, *, is_copy: bool = False) -> None:
+        """`is_copy`: the feed is read for a new replica, which applies the merge function only if a watch asks."""
         self.partition: P = partition
+        self._merger = None if is_copy else partition.merger
         self._me, self._partition_place = me, where
         self._cache: DecodedEntries[list[ChangeBatch]] = DecodedEntries()
 
@@ -86,14 +91,21 @@ class CausalFeed(ABC, Generic[P]):
         start = self._start_in_log(position)
         if start is None:
             history = self.usable_history()
-            earlier = None if history is None else history.after(partial(self._has_read, position), self.stamp)
+            earlier = None if history is None else history.after(partial(self._has_read, position))
             if history is None or history.continues_at is None or earlier is None:
                 raise FeedCompacted(f"{self._me} does not have all changes since this cursor any more")
-            yield from earlier
+            for at, rows in earlier:
+                yield ChangeBatch(at, self.stamp, [self._row(key, record) for key, record in rows])
             yield ChangeBatch(encode_context(history.continues_at), self.stamp, [])
             yield from self.after(history.continues_at)
         else:
             yield from self._log_after(*start)
+
+    def _row(self, key: bytes, record: bytes) -> tuple[bytes, msgspec.Raw]:
+        """Return the row of a change, with one value if there is a merge function."""
+        if record and self._merger is not None:
+            record = self._merger.merge_for_reader(record, wall_of(Stamp(self.stamp)))
+        return key, encode_row((key, record))
 
     @property
     def last_entry(self) -> Context:
@@ -191,7 +203,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
             ChangeBatch(
                 encode_context(self._position(entry.index - 1, nth)),
                 self.stamp,
-                [(key, encode_row((key, self.partition.record_for_feed(record))))],
+                [self._row(key, self.partition.record_for_feed(record))],
             )
             for nth, (key, record) in enumerate(records, 1)
         ]
@@ -277,7 +289,7 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
             ChangeBatch(
                 encode_context({**begins, VECTOR_SENT_KEY: nth} if nth < len(rows) else ends),
                 stamp,
-                [(key, encode_row((key, self._visible(record, stamp))))],
+                [self._row(key, self._visible(record, stamp))],
             )
             for nth, (key, record, stamp) in enumerate(rows, 1)
         ]

@@ -26,14 +26,16 @@ if TYPE_CHECKING:
 
 RESEND_MS: Final = 1_000
 COPY_MS_MAX: Final = 30_000
-"""Time after which a copy is abandoned."""
+"""Time after which a copy is abandoned, however often its source has changed or failed."""
 
 
 def _feed_of(node: "Node", group: GroupId) -> ReplicaFeed | VectorFeed | None:
     host = node.groups.partition(group)
     if isinstance(host, LeaderlessPartition):
-        return ReplicaFeed(host, node.me, node.groups.place_of(group))
-    return VectorFeed(host, node.me, node.groups.place_of(group)) if isinstance(host, MultileaderPartition) else None
+        return ReplicaFeed(host, node.me, node.groups.place_of(group), is_copy=True)
+    if isinstance(host, MultileaderPartition):
+        return VectorFeed(host, node.me, node.groups.place_of(group), is_copy=True)
+    return None
 
 
 def feed_copy_waits_for(node: "Node", out: StepOutput, change: ReplicaChange) -> str:
@@ -50,8 +52,9 @@ def feed_copy_waits_for(node: "Node", out: StepOutput, change: ReplicaChange) ->
     source = next(filter(node.liveness.is_up, sources), None)
     history = host.feed_history
     if history is None or (history.is_copying and history.source != source):
-        history = host.feed_history = FeedHistory(source, now)
-    if history.is_copying and (not sources or now - history.began > COPY_MS_MAX):
+        gives_up_at = Millis(now + COPY_MS_MAX) if history is None else history.gives_up_at
+        history = host.feed_history = FeedHistory(source, now, gives_up_at)
+    if history.is_copying and (not sources or now > history.gives_up_at):
         history.is_copying = False
         history.clear()
     if history.is_copying and now >= history.request_at:

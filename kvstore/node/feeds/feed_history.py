@@ -10,7 +10,7 @@ from itertools import chain
 from typing import Final
 
 from kvstore.core.causality import Context, decode_context
-from kvstore.core.change_feed import ChangeBatch, decode_records, encode_row
+from kvstore.core.change_feed import decode_records
 from kvstore.core.ids import Millis, NodeId
 
 HISTORY_BYTES_MAX: Final = 4 << 20
@@ -19,8 +19,8 @@ HISTORY_BYTES_MAX: Final = 4 << 20
 class FeedHistory:
     """The history of one replica, and the state of its copy."""
 
-    def __init__(self, source: NodeId | None, now: Millis) -> None:
-        self.source, self.began = source, now
+    def __init__(self, source: NodeId | None, now: Millis, gives_up_at: Millis) -> None:
+        self.source, self.began, self.gives_up_at = source, now, gives_up_at
         self.is_copying = True
         self.request_at = now
         """When to send the request for the next page, or to repeat it."""
@@ -46,13 +46,12 @@ class FeedHistory:
     def first_position(self) -> Context:
         return decode_context(decode_records(self._pages[0])[0][0])
 
-    def after(self, is_read: Callable[[Context], bool], stamp: int) -> Iterator[ChangeBatch] | None:
-        """Return the batches after the last position that a watch has read; None if it has read none."""
+    def after(self, is_read: Callable[[Context], bool]) -> Iterator[tuple[bytes, list[tuple[bytes, bytes]]]] | None:
+        """Return the positions and records after the last position that a watch has read; None if it has read none."""
         pages = list(self._pages)
         for number in reversed(range(len(pages))):
             batches = decode_records(pages[number])
             for nth in reversed(range(len(batches))):
                 if is_read(decode_context(batches[nth][0])):
-                    rest = chain(batches[nth + 1 :], chain.from_iterable(map(decode_records, pages[number + 1 :])))
-                    return (ChangeBatch(at, stamp, [(row[0], encode_row(row)) for row in rows]) for at, rows in rest)
+                    return chain(batches[nth + 1 :], chain.from_iterable(map(decode_records, pages[number + 1 :])))
         return None

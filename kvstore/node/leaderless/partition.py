@@ -354,9 +354,9 @@ class LeaderlessPartition(CausalPartition):
             case Refused(error=error):
                 return Failure.of(error)
 
-    def _record_for_reader(self, record: bytes, now: Millis) -> bytes:
-        """Return a record for a reader. A CRDT is returned even if it is empty, because it has the removed elements."""
-        return record if self._partition_place.keyspace.settings.merges else super()._record_for_reader(record, now)
+    def _unexpired(self, record: bytes, now: Millis) -> bytes:
+        """Return a record without expired values. A CRDT stays even if it is empty: it has the removed elements."""
+        return record if self._partition_place.keyspace.settings.merges else super()._unexpired(record, now)
 
     def _receipt(
         self, replicas: int, *, on_disk: int = 0, siblings: int = 0, repaired: int = 0, sloppy: bool = False
