@@ -8,7 +8,14 @@ from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, re
 from kvstore.core.causality import Context, Sibling, Versions, descends
 from kvstore.core.ids import Millis
 from kvstore.node.step_output import StepOutput
-from kvstore.replication.multileader import causal_buffer, conflict_policies, replica, tombstone_gc, writes
+from kvstore.replication.multileader import (
+    causal_buffer,
+    conflict_policies,
+    replica,
+    state_transfer,
+    tombstone_gc,
+    writes,
+)
 from kvstore.replication.multileader.change_sets import Commit, decode_commit
 from kvstore.replication.multileader.effects import Answer, Effects
 from kvstore.replication.multileader.local_reads import LocalReads
@@ -17,7 +24,7 @@ from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.messages import Commits
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.replication.multileader.row_repair import RowRepair
-from kvstore.replication.multileader.state_transfer import StateTransfer
+from kvstore.replication.multileader.state_transfer import LEAVES, TREE_BITS, StateTransfer
 from kvstore.replication.multileader.step_log import StepLog
 from kvstore.server.home_cluster import SyncBarrier
 
@@ -164,6 +171,11 @@ RULES = (
         "transfer-rejects-damaged-pages",
         "A leader takes no page with damaged rows while another leader may have these rows.",
         replace_with(StateTransfer, "_rejects_damage", return_false),
+    ),
+    _multileader_rule(
+        "hashes-show-damaged-keys",
+        "The hashes that a leader offers for a state transfer match no other leader's where it has a damaged key.",
+        replace_with(state_transfer, "_offered_hashes", lambda replica, tree: tree.hashes(TREE_BITS, LEAVES)),
     ),
     _multileader_rule(
         "missing-keys-survive-restart",

@@ -34,7 +34,7 @@ class StateTree:
         self._state = state
         self._cursor: bytes | None = b""
         """Keys before this one are counted; None: all of them."""
-        self._damaged_keys: set[bytes] = set()
+        self.damaged_keys: set[bytes] = set()
         """Keys of damaged rows, which count as nothing."""
         state.tree = self
 
@@ -47,8 +47,8 @@ class StateTree:
         """See `RowTree`."""
         if self._cursor is not None and key >= self._cursor:
             return
-        if key in self._damaged_keys:  # counts as nothing, even if a copy in memory can be read
-            self._damaged_keys.discard(key)
+        if key in self.damaged_keys:  # counts as nothing, even if a copy in memory can be read
+            self.damaged_keys.discard(key)
             before = b""
         elif before is None:
             self._recount()
@@ -58,20 +58,20 @@ class StateTree:
 
     def on_changes(self, keys: Sequence[bytes], hashes: list[int], old: list[int], new: list[int]) -> None:
         """See `RowTree`."""
-        if self._cursor is None and not self._damaged_keys:
+        if self._cursor is None and not self.damaged_keys:
             self.tree.change_all(hashes, old, new)
             return
         for key, digest, was, becomes in zip(keys, hashes, old, new, strict=True):
             if self._cursor is None or key < self._cursor:
-                self.tree.change(digest, 0 if key in self._damaged_keys else was, becomes)
-                self._damaged_keys.discard(key)
+                self.tree.change(digest, 0 if key in self.damaged_keys else was, becomes)
+                self.damaged_keys.discard(key)
 
     def put_rows(self, batch: DiskBatch, changes: list[Change]) -> None:
         """Do nothing: the tree has no rows."""
 
     def _recount(self) -> None:
         self.tree, self._cursor = Tree(self.tree.bits), b""
-        self._damaged_keys.clear()
+        self.damaged_keys.clear()
 
     def count(self, limit: int) -> int:
         """Count the next records, at most `limit`. Return how many were read: 0 once `is_complete`."""
@@ -81,7 +81,7 @@ class StateTree:
         for key, record in records:
             digest = key_hash(key)
             self.tree.change(digest, 0, record_digest(digest, record))
-        self._damaged_keys.update(unread)
+        self.damaged_keys.update(unread)
         self._cursor = upto or None
         return len(records) + len(unread)
 

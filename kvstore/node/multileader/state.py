@@ -38,6 +38,10 @@ class MultileaderState(CausalState):
         self._record_tree.count(RECORDS_PER_COUNT)
         return self._record_tree.tree if self._record_tree.is_complete else None
 
+    def uncounted_keys(self) -> set[bytes]:
+        """Return the keys of the damaged rows that the complete tree lacks."""
+        return self._record_tree.damaged_keys
+
     def end_slice(self) -> bool:
         """Handle that a slice is on disk. If the tree was not used during a whole flush, it is dropped."""
         is_over = super().end_slice()

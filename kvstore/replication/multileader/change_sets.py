@@ -128,6 +128,10 @@ class RecordTable(Protocol):
         """
         ...
 
+    def uncounted_keys(self) -> set[bytes]:
+        """Return the keys of the damaged rows that the complete tree lacks."""
+        ...
+
     def remember(self, client: int, sequence: int, stamp: int) -> None:
         """Remember that the operation was written with this stamp."""
         ...

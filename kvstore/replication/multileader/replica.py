@@ -374,7 +374,7 @@ class MultileaderReplica:
         """Handle that this leader has applied more than before this step."""
         self._apply_buffered()
         self.causal_buffer.drop_applied(self.vector)
-        self.row_repair.on_applied(self.vector)
+        self.row_repair.on_applied(self)
         self.writes.on_applied(self, now, out)
 
     def _on_persisted(self, end: LogPosition, out: Effects) -> None:

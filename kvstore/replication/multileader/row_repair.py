@@ -44,7 +44,9 @@ class RowRepair:
         self._also_damaged_at: dict[bytes, dict[NodeId, tuple[bytes, Context]]] = {}
         """By key and leader: its record if that is readable, and its vector."""
         self.missing_keys: set[bytes] = set()
-        """Those that were damaged at the source of a state transfer. No row shows that, so the caller stores them."""
+        """Those that were damaged at the source of a state transfer, or whose new record is ahead of the vector. No row
+        shows that, so the caller stores them.
+        """
         self._requests: dict[int, bytes] = {}
         self._attempts: Counter[bytes] = Counter()
         self._next_at = Millis(0)
@@ -159,16 +161,20 @@ class RowRepair:
     def restore(self, replica: "MultileaderReplica", key: bytes, record: bytes, vector: Context) -> None:
         """Replace a damaged row. The key is served again when `vector` is applied."""
         replica.step_log.replace(replica, key, record)
+        if record:
+            replica.tombstone_collector.tombstones.record(key, decode(record))
         self._keys[key] = vector
+        self.missing_keys.add(key)
         del self._required_vectors[key], self._attempts[key]
         self._also_damaged_at.pop(key, None)
-        self.on_applied(replica.vector)
+        self.on_applied(replica)
 
-    def on_applied(self, vector: Context) -> None:
+    def on_applied(self, replica: "MultileaderReplica") -> None:
         """Serve repaired keys again if everything in their records is applied now."""
-        for key in [key for key, goal in self._keys.items() if goal is not None and descends(vector, goal)]:
+        for key in [key for key, goal in self._keys.items() if goal is not None and descends(replica.vector, goal)]:
             del self._keys[key]
             self.missing_keys.discard(key)
+            replica.step_log.delay_reads(key)
 
 
 def _sources(replica: "MultileaderReplica") -> set[NodeId]:

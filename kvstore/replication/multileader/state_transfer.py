@@ -322,12 +322,23 @@ class HashTreeBuild:
         tree = None if replica.is_recovering else replica.table.build_tree()
         if tree is None and not replica.is_recovering:
             return
-        hashes = tree.hashes(TREE_BITS, LEAVES) if tree is not None else []
+        hashes = _offered_hashes(replica, tree) if tree is not None else []
         vector = encode_context(replica.vector)
         for sender, request in self._requests.items():
             replica.links[sender].on_fetch(replica)
             out.send_after_fsync.append((sender, TreeFetched(request.id, hashes, vector, replica.is_recovering)))
         self._requests = {}
+
+
+def _offered_hashes(replica: "MultileaderReplica", tree: Tree) -> list[int]:
+    """Return the leaves for another leader. Those with damaged keys are altered, so that it fetches them and finds the
+    damage: a leader that lacks such a key has the same hash.
+    """
+    hashes = tree.hashes(TREE_BITS, LEAVES)
+    damaged = replica.table.uncounted_keys().union(replica.row_repair.damaged_keys(b"", b""))
+    for leaf in {key_hash(key) & LEAVES[-1] for key in damaged}:
+        hashes[leaf] ^= 1
+    return hashes
 
 
 def _differing_leaves(tree: Tree, hashes: list[int]) -> frozenset[int]:

@@ -129,6 +129,10 @@ class StepLog:
             if both.siblings:
                 replica.tombstone_collector.tombstones.record(key, both)
 
+    def delay_reads(self, key: bytes) -> None:
+        """Let reads of a key wait until this step is on disk, as if the step had changed it."""
+        self._keys.append(key)
+
     def mark_log_incomplete(self) -> None:
         """Record that this step merges writes that will not be in this leader's log."""
         self._is_log_incomplete = True

@@ -2,10 +2,19 @@
 
 import pytest
 
+from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.errors import Corruption
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix
-from tests.node.leaderless.moving import Moving
+from tests.node.leaderless.moving import FAST, Moving
+
+
+def damage(moving, node, key):
+    machine, batch = moving.simulator.machines[node], DiskBatch()
+    row = value_prefix(moving.host(node).group_metadata.data) + key
+    batch.put(row, machine.disk.engine.get(row) + b"!")
+    machine.disk.engine.commit(batch)
+    machine.has_bit_rot = True
 
 
 def moving_with_damage(nodes, replicas, **keyspace):
@@ -15,11 +24,7 @@ def moving_with_damage(nodes, replicas, **keyspace):
         moving.db.put(key, b"v", write="all")
     moving.cluster.sleep(1)
     for node in moving.old:
-        machine, batch = moving.simulator.machines[node], DiskBatch()
-        row = value_prefix(moving.host(node).group_metadata.data) + b"b"
-        batch.put(row, machine.disk.engine.get(row) + b"!")
-        machine.disk.engine.commit(batch)
-        machine.has_bit_rot = True
+        damage(moving, node, b"b")
     return moving
 
 
@@ -65,3 +70,46 @@ def test_a_damaged_row_does_not_block_the_other_keys_of_its_batch():
             batch.put("b", b"w")
         moving.db.put("a", b"x")
         assert moving.db.get("a") == b"x"
+
+
+def test_a_leader_that_compares_hashes_does_not_take_a_damaged_key_for_absent():
+    settings = FAST | {"multileader": {"log_bytes_max": 1_024}}
+    with Moving(3, 3, mode="multileader", storage={"flush_interval_ms": 100}, settings=settings) as moving:
+        moving.cluster.kill("n3")
+        for key in ["b", *"a" * 50]:
+            moving.db.put(key, b"v" * 100, context=moving.db.read(key), write=2)
+        moving.db.delete("a")  # no other key may differ: any page would show the damage
+        moving.cluster.sleep(5)
+        for node in ("n1", "n2"):
+            damage(moving, node, b"b")
+            moving.cluster.kill(node)
+        for node in moving.old:
+            moving.cluster.start(node, wait=False)
+        moving.cluster.sleep(30)
+        with pytest.raises(Corruption, match="no replica has a copy"):
+            moving.db.get("b")
+
+
+def test_a_record_ahead_of_the_vector_is_refused_also_after_a_restart():
+    with moving_with_damage(3, 3) as moving:
+        replica = moving.host("n1").replica
+        replica.on_damage(b"b")
+        replica.row_repair.restore(replica, b"b", encode(Versions({9: 1}, (Sibling(9, 1, 1, b"early"),))), {9: 1})
+        moving.db.put("a", b"w", write="all")
+        for node in moving.old:
+            moving.cluster.kill(node)
+        moving.cluster.start("n1", wait=False)
+        moving.wait(lambda: moving.host("n1"))
+        replica = moving.host("n1").replica
+        with pytest.raises(Corruption, match="is being repaired"):
+            replica.row_repair.check(replica, b"b")
+
+
+def test_a_tombstone_from_a_repair_is_collected():
+    with moving_with_damage(1, 1, conflicts="lww") as moving:
+        replica = moving.host("n1").replica
+        tombstone = Sibling(replica.actor, replica.counter, 1, None)
+        replica.on_damage(b"b")
+        replica.row_repair.restore(replica, b"b", encode(Versions(replica.vector, (tombstone,))), replica.vector)
+        moving.db.put("a", b"w")
+        moving.wait(lambda: not replica.table.record(b"b"))
