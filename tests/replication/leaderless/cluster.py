@@ -86,6 +86,9 @@ class DictTable:
             tree.change(hashed, 0, record_digest(hashed, record))
         return tree
 
+    def uncounted_keys(self) -> set[bytes]:
+        return set()
+
     def digest(self, key: bytes) -> bytes:
         return self.record(key)[::-1]
 
