@@ -165,7 +165,10 @@ class Cursor(NamedTuple):
                 "is another one; watch again with a snapshot"
             )
         if self.keyspace != keyspace or not {group for group, _ in self.positions} >= set(groups):
-            raise InvalidRequest("the cursor is of another keyspace, or of a single key: take one from this watch")
+            raise InvalidRequest(
+                "the cursor is of another keyspace, of a dropped or replaced one, or of a single key: "
+                "take one from this watch"
+            )
 
     def __str__(self) -> str:
         """Return the token."""

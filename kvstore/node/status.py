@@ -524,7 +524,8 @@ def problems_of(node: "Node") -> list[str]:
     arriving = {change.group for change in node.groups.metadata.changes if node.me in change.arriving}
     recovering = sum(bool(host.group_metadata.voter_status) for host in node.groups.all() if host.group not in arriving)
     if recovering:
-        problems.append(f"{recovering} replicas are recovering from the loss of this node's disk")
+        advice = "; if a majority of the disks is lost, run kvstore cluster recover" if without else ""
+        problems.append(f"{recovering} replicas are recovering from the loss of this node's disk{advice}")
     if any(host.group_metadata.voter_status and host.raft.is_only_voter for host in node.groups.settled_raft_groups()):
         problems.append("the lost disk had the only replica of some partitions: kvstore cluster recover lists them")
     problems += lost_partitions_problems(node.groups.metadata)

@@ -29,7 +29,10 @@ FAILURE_DELAY_S = 0.1
 FAILURE_DELAY_S_MAX = 1.0
 """Below the time that clients wait for a new connection, so that they get the error."""
 LOG_LINES_PER_S: Final = 20
-NO_METADATA: Final = "the node lacks the present users of the cluster; nothing was done. Try again, or another node"
+NO_METADATA: Final = (
+    "the node lacks the present users and settings of the cluster; nothing was done. Try another node, and see "
+    "kvstore status if this lasts"
+)
 MISSING: Final = "the cluster requires a login; nothing was done. Give a user and a password, a token or a certificate"
 WRONG: Final = "the user, password, token or certificate is wrong or no longer valid; nothing was done"
 

@@ -6,8 +6,9 @@ import pytest
 
 from kvstore.core.ids import NodeId
 from kvstore.node.requests import Found, ReadRequest, Written
+from kvstore.node.status import problems_of
 from kvstore.node.storage.rollback import accept
-from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk
+from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk, WipeDisk
 from kvstore.testing import SimCluster
 from tests.node.three_nodes import SteppedCluster
 
@@ -58,3 +59,17 @@ def test_the_only_replica_of_a_partition_keeps_what_the_older_disk_has(mode: str
         assert cluster._cluster.machines[node].incarnation != incarnation
         db.put("last", b"1")
         assert db.get_many(["before", "after", "last"]) == {"before": b"1", "last": b"1"}
+
+
+def test_the_status_of_an_empty_node_names_the_recovery_if_a_majority_is_lost():
+    with SimCluster(nodes=3, seed=1) as cluster:
+        cluster.client().put("k", b"v")
+        for name in (N2, N3):
+            cluster.kill(name)
+            cluster._cluster.inject(WipeDisk(name))
+        for name in (N2, N3):
+            cluster.start(name, wait=False)
+        cluster.sleep(10)
+        machines = cluster._cluster.machines
+        assert "kvstore cluster recover" in "".join(problems_of(machines[N2].node))
+        assert "kvstore cluster recover" not in "".join(problems_of(machines[N1].node))
