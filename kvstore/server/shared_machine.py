@@ -7,6 +7,7 @@ data directory has the suffix `-3`, and its ports are higher by 2. All have the 
 import multiprocessing
 import os
 import signal
+import sys
 import threading
 from collections.abc import Callable
 from dataclasses import replace
@@ -77,7 +78,9 @@ def run_all(configs: list[NodeConfig], run: Callable[[NodeConfig], int]) -> int:
     """
     signal.pthread_sigmask(signal.SIG_BLOCK, FORWARDED_SIGNALS)  # each node unblocks them when it can handle them
     context = multiprocessing.get_context("fork")
-    running: list[BaseProcess] = [context.Process(target=_run_one, args=(config, run)) for config in configs]
+    running: list[BaseProcess] = [
+        context.Process(target=_run_one, name=config.node.id, args=(config, run)) for config in configs
+    ]
     for process in running:
         process.start()
 
@@ -97,8 +100,14 @@ def run_all(configs: list[NodeConfig], run: Callable[[NodeConfig], int]) -> int:
             process.join()
             statuses.append(1 if process.exitcode is None or process.exitcode < 0 else process.exitcode)
             if statuses[-1] not in (0, REMOVED):
+                print(f"{process.name} {_describe_end(process)}; the other nodes are stopped", file=sys.stderr)
                 forward(signal.SIGTERM)
     return next((status for status in statuses if status not in (0, REMOVED)), min(statuses))
+
+
+def _describe_end(process: BaseProcess) -> str:
+    code = process.exitcode or 0
+    return f"was ended by signal {-code}" if code < 0 else f"ended with status {code}"
 
 
 def _run_one(config: NodeConfig, run: Callable[[NodeConfig], int]) -> None:

@@ -131,6 +131,8 @@ async def test_one_command_joins_with_two_nodes_after_a_refusal(cluster):
     try:
         status, log = await end_of(await run("other"))
         assert status == 1 and "belongs to cluster 'stage', this node to 'other'" in log
+        status, log = await end_of(await run("other", "--nodes", "2"))
+        assert status == 1 and "ended with status 1; the other nodes are stopped" in log
         process, node = await run("stage", "--nodes", "2"), cluster.one.node
         await until(lambda: node.liveness.is_up("m") and node.liveness.is_up("m-2"), "the nodes have not joined")
         assert [node.ring.nodes[name].machine for name in ("m", "m-2")] == ["m", "m"]
