@@ -8,6 +8,8 @@ read returns on that of its leader. The metadata group is checked as in mode lea
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from functools import reduce
+from operator import or_
 
 import msgspec
 
@@ -263,7 +265,7 @@ class MultileaderInvariants(Invariants):
             return  # entries that were only on lost disks are lost with them
         excused = sum(self._unrecorded.values())
         for group, commits in self._commits.items():
-            changes = list(commits.changes_in(-1))
+            changes = list(commits.changes_in(self._applied_anywhere(group)))
             writes = Counter(operation_id_of(change.sibling) for change in changes)
             for key, found in _by_key(changes).items():
                 left = max(found, key=lambda change: write_order(change.sibling))
@@ -286,6 +288,10 @@ class MultileaderInvariants(Invariants):
                             "dropped values are in the ledger",
                             f"group {group}: {sibling.dot} of {key!r} was dropped without an entry in a ledger",
                         )
+
+    def _applied_anywhere(self, group: GroupId) -> int:
+        """Return the commits that some leader has, as bits. A crash may have undone the first ones of an actor."""
+        return reduce(or_, (leader.applied for leader in self._open_leaders.values() if leader.group == group), 0)
 
     def _check_returned(self, group: GroupId, answer: Found, asked_at: Micros) -> None:
         """Check that a read returns only versions on the leader's disk, which a crash cannot take back."""

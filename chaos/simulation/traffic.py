@@ -296,7 +296,7 @@ class Traffic:
         """Raise Violation if a valid request was refused with an error that it must never receive."""
         is_expected = error.facts.get("reason") is False or str(error) == UNKNOWN_WRITES
         if isinstance(error, Corruption):  # some clients reach only the node with the damaged row
-            is_expected = any(machine.has_bit_rot for machine in self.cluster.machines.values())
+            is_expected = any(machine.had_bit_rot for machine in self.cluster.machines.values())
         if type(error).__name__ in NEVER_VALID_ERRORS and not is_expected:
             raise Violation(
                 "valid requests are accepted", f"a valid request was refused: {type(error).__name__}: {error}"
