@@ -12,6 +12,7 @@ from kvstore.replication.multileader import (
     causal_buffer,
     conflict_policies,
     replica,
+    row_repair,
     state_transfer,
     tombstone_gc,
     writes,
@@ -176,6 +177,16 @@ RULES = (
         "hashes-show-damaged-keys",
         "The hashes that a leader offers for a state transfer match no other leader's where it has a damaged key.",
         replace_with(state_transfer, "_offered_hashes", lambda replica, tree: tree.hashes(TREE_BITS, LEAVES)),
+    ),
+    _multileader_rule(
+        "repairs-advance-the-clock",
+        "A write after the repair of a row gets a larger stamp than the repaired value.",
+        replace_with(row_repair, "observe_writes", do_nothing),
+    ),
+    _multileader_rule(
+        "offline-log-keeps-unsent-writes",
+        "An offline leader keeps its writes in its log until two nodes have them, whatever else the nodes lack.",
+        replace_with(MultileaderReplica, "_unreplicated_from", lambda self, upto: upto),
     ),
     _multileader_rule(
         "missing-keys-survive-restart",

@@ -561,11 +561,17 @@ class MultileaderReplica:
         needed = min(link.needs_from(self, keep) for link in self.links.values())
         begins, log = self.log.start_index, self.log
         if log.step.position - log.at(needed).position > self.settings.log_bytes_max:
-            replicated = {actor: self._count_replicated_writes(actor) for actor in self.own_writes}
-            unsent = log.find_position(replicated, self.own_actors_for(replicated), keep)
-            needed = min(begins if unsent is None else unsent, log.position_of_last(self.settings.log_bytes_max, keep))
+            needed = min(self._unreplicated_from(keep), log.position_of_last(self.settings.log_bytes_max, keep))
             needed = min(needed, *(link.log_needed_after_fetch(keep) for link in self.links.values()))
+        elif self.is_offline_leader:  # a node that is behind the log needs none of it, but cannot fetch the state here
+            needed = min(needed, self._unreplicated_from(keep))
         return max(begins, needed)
+
+    def _unreplicated_from(self, upto: Index) -> Index:
+        """Return the entry, at most `upto`, after which the log has own writes that other replicas lack."""
+        replicated = {actor: self._count_replicated_writes(actor) for actor in self.own_writes}
+        found = self.log.find_position(replicated, self.own_actors_for(replicated), upto)
+        return self.log.start_index if found is None else found
 
     def _count_replicated_writes(self, actor: int) -> int:
         """Return how many writes of an own actor another replica has. For an offline leader, two replicas of the

@@ -24,6 +24,7 @@ from kvstore.core.ranges import is_within
 from kvstore.replication.multileader.conflict_policies import CRDT, encode_record
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.messages import FetchState, StateFetched
+from kvstore.replication.multileader.step_log import observe_writes
 
 if TYPE_CHECKING:
     from kvstore.replication.multileader.replica import MultileaderReplica
@@ -162,7 +163,9 @@ class RowRepair:
         """Replace a damaged row. The key is served again when `vector` is applied."""
         replica.step_log.replace(replica, key, record)
         if record:
-            replica.tombstone_collector.tombstones.record(key, decode(record))
+            versions = decode(record)
+            observe_writes(replica, versions)
+            replica.tombstone_collector.tombstones.record(key, versions)
         self._keys[key] = vector
         self.missing_keys.add(key)
         del self._required_vectors[key], self._attempts[key]

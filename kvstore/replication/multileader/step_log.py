@@ -110,10 +110,7 @@ class StepLog:
     def merge(self, replica: "MultileaderReplica", key: bytes, record: bytes, their_vector: Context) -> None:
         """Merge another leader's record of a key (b"": none). `their_vector` is what that leader had applied."""
         theirs = decode(record) if record else EMPTY_VERSIONS
-        for sibling in theirs.siblings:
-            replica.clock.observe(Stamp(sibling.stamp))
-            if sibling.client:
-                replica.table.remember(sibling.client, sibling.sequence, sibling.stamp)
+        observe_writes(replica, theirs)
         try:
             known = replica.table.known(key)
         except Corruption:
@@ -179,6 +176,14 @@ class StepLog:
         commit = Commit(actor, last - len(changes) + 1, last, needs, changes)
         replica.vector = self._dependencies = {**replica.vector, actor: last}
         return LoggedCommit(actor, last, encode_commit(commit))
+
+
+def observe_writes(replica: "MultileaderReplica", versions: Versions) -> None:
+    """Take note of writes that came in a record: later writes get larger stamps, and retries are recognised."""
+    for sibling in versions.siblings:
+        replica.clock.observe(Stamp(sibling.stamp))
+        if sibling.client:
+            replica.table.remember(sibling.client, sibling.sequence, sibling.stamp)
 
 
 def _remember_all(replica: "MultileaderReplica", changes: list[Change]) -> None:

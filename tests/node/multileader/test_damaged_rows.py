@@ -113,3 +113,13 @@ def test_a_tombstone_from_a_repair_is_collected():
         replica.row_repair.restore(replica, b"b", encode(Versions(replica.vector, (tombstone,))), replica.vector)
         moving.db.put("a", b"w")
         moving.wait(lambda: not replica.table.record(b"b"))
+
+
+def test_a_write_after_a_repair_wins_over_the_repaired_value_of_a_clock_that_is_ahead():
+    with moving_with_damage(1, 1, conflicts="lww") as moving:
+        replica = moving.host("n1").replica
+        ahead = moving.db.put("a", b"w").stamp + (5_000 << 16)
+        value = Sibling(replica.actor, replica.counter, ahead, b"repaired")
+        replica.on_damage(b"b")
+        replica.row_repair.restore(replica, b"b", encode(Versions(replica.vector, (value,))), replica.vector)
+        assert moving.db.put("b", b"later").stamp > ahead

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvstore.core.causality import Sibling, decode
+from kvstore.core.causality import Sibling, decode, encode_context
 from kvstore.core.errors import QuorumUnreachable
 from kvstore.core.ids import NodeId
 from kvstore.placement.keyspaces import RING, STAR
@@ -16,7 +16,7 @@ from kvstore.replication.multileader.change_sets import Change, Commit, decode_c
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, Policy
 from kvstore.replication.multileader.effects import Refused
 from kvstore.replication.multileader.log_shipping import OfflineRelation
-from kvstore.replication.multileader.messages import Commits
+from kvstore.replication.multileader.messages import Applied, Commits
 from kvstore.replication.multileader.replica import MultileaderReplica
 from tests.replication.multileader.cluster import MultileaderCluster
 from tests.replication.multileader.test_random_runs import RandomRun, check_end, check_once
@@ -223,3 +223,22 @@ def test_overlapping_commits_of_an_offline_leader_do_not_stop_replication(at_n2,
     cluster.run(5_000)
     assert all_have(cluster, b"n1", b"after") and all_have(cluster, b"n2", b"after")
     assert all_have(cluster, b"a1", b"v") and all_have(cluster, b"a2", b"v")
+
+
+@pytest.mark.parametrize("prefix", [b"a", b""])
+def test_an_offline_leader_keeps_unsent_writes_although_the_nodes_seem_to_be_behind_its_log(prefix) -> None:
+    cluster = MultileaderCluster(3, 1, {"some": prefix})
+    for key in (b"a1", b"a2"):
+        cluster.write(SOME, key, b"sent")
+        cluster.run(500)
+    cluster.flush(SOME)
+    cluster.cut_off(SOME)
+    for key in (b"a3", b"a4"):
+        cluster.write(SOME, key, b"unsent")
+        cluster.settle()
+    for node in (N1, N2, N3):
+        cluster.handle_event(SOME, Received(node, Applied(0, encode_context({}))))  # delayed since the start
+    cluster.flush(SOME)
+    cluster.heal()
+    cluster.run(5_000)
+    assert all_have(cluster, b"a3", b"unsent")
