@@ -179,6 +179,11 @@ RULES = (
         replace_with(state_transfer, "_offered_hashes", lambda replica, tree: tree.hashes(TREE_BITS, LEAVES)),
     ),
     _multileader_rule(
+        "dropped-values-are-recorded",
+        "A leader records in its ledger each value that last writer wins drops in favour of a concurrent one.",
+        replace_with(conflict_policies.LastWriterWins, "lost", lambda self, known, change: []),
+    ),
+    _multileader_rule(
         "repairs-advance-the-clock",
         "A write after the repair of a row gets a larger stamp than the repaired value.",
         replace_with(row_repair, "observe_writes", do_nothing),
