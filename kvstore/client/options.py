@@ -136,6 +136,7 @@ QUORUM_READS = "read=" + "|".join(Quorum) + ", or a number of replicas"
 QUORUM_WRITES = "write=" + "|".join(Quorum) + ", or a number of replicas, and sloppy"
 
 _Word = TypeVar("_Word", Consistency, Acks)
+_Message = TypeVar("_Message")
 
 
 def _parse_word(kind: type[_Word], what: str, word: str) -> _Word:
@@ -439,3 +440,13 @@ def check_count(name: str, number: int, bits: int = 32) -> int:
     if isinstance(number, bool) or not isinstance(number, int) or not 0 <= number < 1 << bits:
         raise InvalidRequest(f"{name} must be a whole number from 0 to {(1 << bits) - 1}, got {number!r}")
     return number
+
+
+def build_message(kind: Callable[..., _Message], **fields: Any) -> _Message:
+    """Create a request. Raises InvalidRequest in place of the errors of protobuf, which may show a password."""
+    try:
+        return kind(**fields)
+    except (TypeError, ValueError):
+        raise InvalidRequest(
+            "an argument has the wrong type; names, passwords and settings must be text that UTF-8 can encode"
+        ) from None

@@ -375,10 +375,18 @@ def _find_replica(node: "Node", out: StepOutput, place: Place) -> NodeId | None:
     """Return a replica that is up. Raises QuorumUnreachable if all are down and the mode has no elections."""
     replicas = place.partition.replicas
     found = _preferred_replica(node, out, replicas)
-    if found is None and place.keyspace.settings.mode != "leader":
-        why = f"none of the key's replicas ({' '.join(replicas)}) is up; nothing was done"
+    if found is not None:
+        return found
+    nodes = node.ring.nodes if node.ring is not None else {}
+    is_lost = all(each in nodes and not nodes[each].is_member for each in replicas)
+    why = f"none of the key's replicas ({' '.join(replicas)}) is up; nothing was done"
+    if is_lost:
+        why += ". They were removed from the cluster: drop the keyspace, or run kvstore cluster recover"
+    if place.keyspace.settings.mode != "leader":
         raise QuorumUnreachable(why, needed=1, got=0, replicas="")
-    return found
+    if is_lost:
+        raise NoLeader(why)
+    return None
 
 
 def _forward(node: "Node", out: StepOutput, handle: int, request: Request, to: NodeId | None, forwarded: bool) -> None:

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from kvstore.client.keys import Key, encode_key_part
-from kvstore.client.options import RightName, Ttl, check_count, ttl_ms_of
+from kvstore.client.options import RightName, Ttl, build_message, check_count, ttl_ms_of
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.access.reports import AccessReport, Identity
@@ -119,7 +119,7 @@ class AsyncAccessAdmin:
 
         `admin` includes `read` and `write`. The keyspace need not exist yet.
         """
-        change = _message(pb.RoleChange, name=role, grant=_grants(rights, keyspace, prefix))
+        change = build_message(pb.RoleChange, name=role, grant=_grants(rights, keyspace, prefix))
         return await self._change(timeout, alter_role=change)
 
     async def revoke(
@@ -132,7 +132,7 @@ class AsyncAccessAdmin:
         timeout: float | str | None = None,
     ) -> list[str]:
         """Take grants from a role, exactly as they were given."""
-        change = _message(pb.RoleChange, name=role, revoke=_grants(rights, keyspace, prefix))
+        change = build_message(pb.RoleChange, name=role, revoke=_grants(rights, keyspace, prefix))
         return await self._change(timeout, alter_role=change)
 
     async def create_token(
@@ -143,7 +143,7 @@ class AsyncAccessAdmin:
         After a login with their password, users may create their own tokens.
         """
         request = pb.ChangeAccessRequest(
-            create_token=_message(pb.NewToken, user=user, ttl_ms=ttl_ms_of(ttl), note=note)
+            create_token=build_message(pb.NewToken, user=user, ttl_ms=ttl_ms_of(ttl), note=note)
         )
         return str((await call_admin(self._runtime, request, self._deadline(timeout), repeatable=False)).token)
 
@@ -152,16 +152,8 @@ class AsyncAccessAdmin:
         return await self._change(timeout, delete_token=token_id(str(token)) or token)
 
     async def _change(self, timeout: float | str | None, **action: Any) -> list[str]:
-        request = _message(pb.ChangeAccessRequest, **action)
+        request = build_message(pb.ChangeAccessRequest, **action)
         return list((await call_admin(self._runtime, request, self._deadline(timeout), repeatable=False)).unconfirmed)
-
-
-def _message(kind: Callable[..., Any], **fields: Any) -> Any:
-    """Create a message. The errors of protobuf are replaced: they show the value, which may be a password."""
-    try:
-        return kind(**fields)
-    except (TypeError, ValueError):
-        raise InvalidRequest("names, passwords, rights and notes must be text that UTF-8 can encode") from None
 
 
 def _user_change(
@@ -175,14 +167,14 @@ def _user_change(
     limits = {"operations_per_s": operations_per_s, "connections": connections}
     given = {name: check_count(name, limit) for name, limit in limits.items() if limit is not None}
     roles = {"add_roles": _listed(add_roles), "remove_roles": _listed(remove_roles)}
-    return _message(pb.UserChange, name=name, password=password, **roles, **given)
+    return build_message(pb.UserChange, name=name, password=password, **roles, **given)
 
 
 def _grants(rights: str | Sequence[str], keyspace: str | None, prefix: Key) -> list[Any]:
     if keyspace == "":
         raise InvalidRequest("the name of the keyspace is empty; None means the whole cluster")
     start = encode_key_part(prefix)
-    return [_message(pb.RoleGrant, right=right, keyspace=keyspace, prefix=start) for right in _listed(rights)]
+    return [build_message(pb.RoleGrant, right=right, keyspace=keyspace, prefix=start) for right in _listed(rights)]
 
 
 def _listed(names: str | Sequence[str]) -> Sequence[str]:

@@ -28,6 +28,7 @@ from kvstore.client.options import (
     ReplicationTopology,
     TransactionStrategy,
     Ttl,
+    build_message,
     check_count,
     ttl_ms_of,
 )
@@ -219,7 +220,8 @@ class AsyncClient(AsyncSpace[bytes]):
         When this returns, all running nodes know the keyspace. Raises KeyspaceExists, UnknownMergeFunction,
         InvalidRequest.
         """
-        request = admin_pb2.CreateKeyspaceRequest(
+        request = build_message(
+            admin_pb2.CreateKeyspaceRequest,
             name=name,
             mode=mode,
             replicas=check_count("replicas", replicas),
@@ -291,7 +293,8 @@ class AsyncClient(AsyncSpace[bytes]):
             "read_quorum": read_quorum,
             "write_quorum": write_quorum,
         }
-        request = admin_pb2.AlterKeyspaceRequest(
+        request = build_message(
+            admin_pb2.AlterKeyspaceRequest,
             name=name,
             acks=acks,
             sloppy=sloppy,
@@ -336,7 +339,7 @@ class AsyncClient(AsyncSpace[bytes]):
         """Delete a keyspace with all its data. This cannot be undone. Raises UnknownKeyspace unless `if_exists` is
         set.
         """
-        request = admin_pb2.DropKeyspaceRequest(name=name)
+        request = build_message(admin_pb2.DropKeyspaceRequest, name=name)
         dropped = self._runtime.cluster_map.id_of(name)
         try:
             await self._request(request, timeout, repeatable=if_exists)

@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from kvstore.client.deadlines import seconds_of
-from kvstore.client.options import check_count
+from kvstore.client.options import build_message, check_count
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import ChangeIncomplete, InvalidRequest, KvError
@@ -47,15 +47,16 @@ class AsyncClusterAdmin:
 
     async def replace(self, node: str, successor: str, *, timeout: float | str | None = None) -> ClusterPlan:
         """Stage the replacement of a node that is lost for good by one that has joined. The lost one cannot return."""
-        return await self._request(timeout, replace=pb.ReplaceNode(node=node, successor=successor))
+        return await self._request(timeout, replace=build_message(pb.ReplaceNode, node=node, successor=successor))
 
     async def set_weight(self, node: str, weight: int, *, timeout: float | str | None = None) -> ClusterPlan:
         """Stage another share of the replicas for a node. The default weight is 100."""
-        return await self._request(timeout, weight=pb.NodeWeight(node=node, weight=check_count("weight", weight)))
+        change = build_message(pb.NodeWeight, node=node, weight=check_count("weight", weight))
+        return await self._request(timeout, weight=change)
 
     async def set_replicas(self, keyspace: str, replicas: int, *, timeout: float | str | None = None) -> ClusterPlan:
         """Stage another number of replicas for a keyspace."""
-        change = pb.KeyspaceReplicas(keyspace=keyspace, replicas=check_count("replicas", replicas))
+        change = build_message(pb.KeyspaceReplicas, keyspace=keyspace, replicas=check_count("replicas", replicas))
         return await self._request(timeout, replicas=change)
 
     async def rebalance(self, *, timeout: float | str | None = None) -> ClusterPlan:
@@ -68,7 +69,8 @@ class AsyncClusterAdmin:
         `force` accepts what `needs_force` of the plan lists. With the `version` of a plan, the commit is refused if
         other changes were staged since.
         """
-        return await self._request(timeout, commit=pb.CommitPlan(force=force, version=check_count("version", version)))
+        commit = build_message(pb.CommitPlan, force=force, version=check_count("version", version))
+        return await self._request(timeout, commit=commit)
 
     async def clear(self, *, timeout: float | str | None = None) -> ClusterPlan:
         """Discard the staged changes."""
@@ -106,7 +108,7 @@ class AsyncClusterAdmin:
         """
         if isinstance(replicas, str) or not replicas:
             raise InvalidRequest(f"replicas must be a list of at least one node, got {replicas!r}")
-        request = pb.MoveReplicasRequest(group=check_count("group", group), replicas=replicas)
+        request = build_message(pb.MoveReplicasRequest, group=check_count("group", group), replicas=replicas)
         await call_admin(self._runtime, request, self._deadline(timeout), repeatable=False)
 
     async def plan_recovery(self, *lost_nodes: str, timeout: float | str | None = None) -> RecoveryPlan:
@@ -132,7 +134,7 @@ class AsyncClusterAdmin:
         return plan
 
     async def _recover(self, lost_nodes: Sequence[str], timeout: float | str | None, *, execute: bool) -> RecoveryPlan:
-        request = pb.RecoverRequest(lost_nodes=lost_nodes, execute=execute)
+        request = build_message(pb.RecoverRequest, lost_nodes=lost_nodes, execute=execute)
         deadline = self._deadline(RECOVERY_TIMEOUT_S if timeout is None else timeout)
         reply = await call_admin(self._runtime, request, deadline, repeatable=not execute)
         return msgspec.json.decode(reply.plan_json, type=RecoveryPlan)
@@ -175,7 +177,8 @@ class AsyncClusterAdmin:
             return msgspec.structs.replace(last, waits_for=(f"the plan cannot be read: {error}",))
 
     async def _request(self, timeout: float | str | None, **action: Any) -> ClusterPlan:
-        reply = await call_admin(self._runtime, pb.PlanRequest(**action), self._deadline(timeout), repeatable=True)
+        request = build_message(pb.PlanRequest, **action)
+        reply = await call_admin(self._runtime, request, self._deadline(timeout), repeatable=True)
         return _PLANS.decode(reply.plan_json)
 
 
