@@ -31,7 +31,7 @@ from kvstore.server.grpc_api.errors import MalformedRequestInterceptor
 from kvstore.server.grpc_api.health import HealthService
 from kvstore.server.grpc_api.kv_service import KvService
 from kvstore.server.http_server import HttpServer
-from kvstore.server.joining import CALL_S_MAX, join_cluster
+from kvstore.server.joining import join_cluster
 from kvstore.server.logs import reopen_logs, set_up_logs
 from kvstore.server.merge_functions import admit
 from kvstore.server.offline_sync import SyncService
@@ -173,16 +173,13 @@ async def _serve_once(
     if is_new := is_unused(folder):
         check_new_node(config)
     runtime = open_runtime(config)
-    listeners, may_be_member = Listeners(runtime, listen, frontend), False
+    listeners = Listeners(runtime, listen, frontend)
     try:
         runtime.exposure.check(is_new=is_new)
         await listeners.open()
         log.info("node %s of %s: clients %s, http %s", config.node.id, config.cluster.id, listen.client, listen.http)
         stopping, joining = asyncio.ensure_future(stop.wait()), asyncio.ensure_future(join_cluster(runtime))
         await asyncio.wait([stopping, runtime.ended], return_when=asyncio.FIRST_COMPLETED)
-        if is_new and config.cluster.join and not runtime.identity.founded:
-            await asyncio.wait([joining, runtime.ended], timeout=CALL_S_MAX, return_when=asyncio.FIRST_COMPLETED)
-            may_be_member = not runtime.ended.done()  # a signal interrupted the join, and no refusal has followed
         stopping.cancel()
         joining.cancel()
         if runtime.is_removed:
@@ -198,8 +195,10 @@ async def _serve_once(
     finally:
         await listeners.close()
         await runtime.close()
-        if is_new and config.cluster.join and not runtime.identity.founded and not may_be_member:
-            make_unused(folder)  # its configuration has to be corrected
+        if is_new and config.cluster.join and not runtime.identity.founded:
+            # The configuration may have to be corrected. If the cluster has recorded the node already, it admits it
+            # again at the same addresses, as a member with an empty disk.
+            make_unused(folder)
 
 
 def _handle_signals(stop: asyncio.Event) -> None:

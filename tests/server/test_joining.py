@@ -3,13 +3,15 @@
 import asyncio
 import signal
 import sys
+from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 
 import msgspec
 import pytest
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.core.errors import ConfigError
+from kvstore.core.errors import ConfigError, NotReady
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.local.cluster import environment
 from kvstore.local.ports import free_ports, is_free
@@ -19,6 +21,7 @@ from kvstore.placement.nodes import MembershipState
 from kvstore.server import joining
 from kvstore.server.joining import join_cluster
 from kvstore.server.shared_machine import REMOVED, configs_on_machine
+from kvstore.server.storage.data_directory import make_unused
 from tests.server.real_nodes import TIMEOUT_S, config_of, members_on, running_cluster, until
 
 
@@ -73,6 +76,20 @@ async def test_peers_and_clients_follow_a_node_to_other_ports_until_it_is_remove
     returned = await cluster.start("n2", moved)
     assert "n2 was removed from cluster 'stage'" in await asyncio.wait_for(returned.ended, TIMEOUT_S)
     assert returned.is_removed
+
+
+async def test_a_node_that_was_stopped_after_it_was_recorded_joins_with_an_empty_directory(cluster):
+    config = new_node(cluster, "n2")
+    runtime = await cluster.start("n2", config)
+    request = runtime.node.member_tracker.join_request()
+    while "n2" not in cluster.one.node.ring.nodes:
+        with suppress(NotReady):
+            await joining._join_at(runtime, cluster.members[0].client, request)
+    assert not runtime.identity.founded
+    await cluster.stop("n2")
+    make_unused(Path(config.node.data))
+    await joined(cluster, config)
+    await until(lambda: cluster.one.node.liveness.is_up("n2"), "the node is not admitted")
 
 
 async def test_a_directory_that_founded_a_cluster_of_its_own_is_refused(cluster):
