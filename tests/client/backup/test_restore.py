@@ -257,3 +257,17 @@ def test_a_keyspace_that_another_client_creates_meanwhile_is_replaced_only_if_em
             db.restore(counters)
             info = db.describe_keyspace("default")
             assert (info.mode, info.ttl_ms, rivals) == ("multileader", 0, [])
+
+
+@pytest.mark.parametrize("mode", CAUSAL)
+def test_later_writes_win_although_the_clocks_of_the_old_cluster_were_ahead(mode, tmp_path):
+    with SimCluster(3, mode=mode, conflicts="lww", partitions=1) as cluster:
+        cluster.sleep(5)  # the clocks of the next cluster begin at 0 again
+        for node in cluster.nodes:
+            cluster.client().put(node, b"restored", write="all")
+        cluster.client().backup(tmp_path)
+    with SimCluster(3, seed="after") as cluster:
+        cluster.client().restore(tmp_path)
+        for node in cluster.nodes:
+            cluster.client(near=node).delete(node, write="all")
+        assert cluster.client().get_many(cluster.nodes) == {}
