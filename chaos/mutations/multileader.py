@@ -7,6 +7,7 @@ from typing import Any
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.core.causality import Context, Sibling, Versions, descends
 from kvstore.core.ids import Millis
+from kvstore.core.ranges import is_within
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.multileader import (
     causal_buffer,
@@ -103,6 +104,10 @@ def _reply_before_fsync(self: LocalReads, handle: int, answer: Answer, keys: lis
     out.replies.append((handle, answer))
 
 
+def _only_damaged_rows(self: RowRepair, start: bytes, end: bytes) -> list[bytes]:
+    return [key for key in self._required_vectors if is_within(key, start, end)]
+
+
 def _find_no_gaps(self: Link, leader: MultileaderReplica, now: Millis) -> set[int]:
     return set()
 
@@ -182,6 +187,11 @@ RULES = (
         "dropped-values-are-recorded",
         "A leader records in its ledger each value that last writer wins drops in favour of a concurrent one.",
         replace_with(conflict_policies.LastWriterWins, "lost", lambda self, known, change: []),
+    ),
+    _multileader_rule(
+        "records-ahead-are-not-copied",
+        "A leader reports a repaired key as damaged until it has applied what the new record depends on.",
+        replace_with(RowRepair, "damaged_keys", _only_damaged_rows),
     ),
     _multileader_rule(
         "repairs-advance-the-clock",

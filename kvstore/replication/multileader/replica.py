@@ -569,9 +569,11 @@ class MultileaderReplica:
 
     def _unreplicated_from(self, upto: Index) -> Index:
         """Return the entry, at most `upto`, after which the log has own writes that other replicas lack."""
+        log = self.log
         replicated = {actor: self._count_replicated_writes(actor) for actor in self.own_writes}
-        found = self.log.find_position(replicated, self.own_actors_for(replicated), upto)
-        return self.log.start_index if found is None else found
+        has = joined(replicated, log.at(log.start_index).vector)  # earlier writes are not in the log any more
+        found = log.find_position(has, self.own_actors_for(has), upto)
+        return log.start_index if found is None else found
 
     def _count_replicated_writes(self, actor: int) -> int:
         """Return how many writes of an own actor another replica has. For an offline leader, two replicas of the

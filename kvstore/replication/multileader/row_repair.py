@@ -48,6 +48,7 @@ class RowRepair:
         """Those that were damaged at the source of a state transfer, or whose new record is ahead of the vector. No row
         shows that, so the caller stores them.
         """
+        self._stuck_since: dict[bytes, Millis] = {}
         self._requests: dict[int, bytes] = {}
         self._attempts: Counter[bytes] = Counter()
         self._next_at = Millis(0)
@@ -121,8 +122,10 @@ class RowRepair:
         self.restore(replica, key, encode_record(merged), reduce(joined, vectors, replica.vector))
 
     def damaged_keys(self, start: bytes, end: bytes) -> list[bytes]:
-        """Return the damaged keys from `start` to before `end` (b"": no end)."""
-        return [key for key in self._required_vectors if is_within(key, start, end)] if self._required_vectors else []
+        """Return the keys from `start` to before `end` (b"": no end) that must not be copied: their rows are damaged,
+        or their new records are ahead of the vector.
+        """
+        return [key for key in self._keys if is_within(key, start, end)]
 
     def tick(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
         """Request the rows that are still damaged, from another leader each time."""
@@ -130,6 +133,7 @@ class RowRepair:
             return  # the state transfer is about to change what is applied
         self._next_at = Millis(now.monotonic + replica.settings.retry_ms)
         peers = [peer for peer in replica.sources if not replica.links[peer].catching_up]
+        self._repeat_stuck_repairs(replica, now.monotonic, peers)
         keys = list(islice(self._required_vectors, _REQUESTS_PER_TICK))
         for key in keys:
             self._required_vectors[key] = self._required_vectors.pop(key)  # lost keys must not block the others
@@ -141,6 +145,16 @@ class RowRepair:
                 out.send.append((peers[self._attempts[key] % len(peers)], FetchState(number, key, 1, 1)))
         for number in list(self._requests)[:-_OPEN_REQUESTS_MAX]:
             del self._requests[number]
+
+    def _repeat_stuck_repairs(self, replica: "MultileaderReplica", now: Millis, peers: list[NodeId]) -> None:
+        """Repair keys again whose new records depend on writes that none of these leaders has had for `stuck_ms`."""
+        available = reduce(joined, (replica.links[peer].vector for peer in peers), replica.vector)
+        stuck = [key for key, goal in self._keys.items() if goal is not None and not descends(available, goal)]
+        self._stuck_since = {key: self._stuck_since.get(key, now) for key in stuck}
+        for key in stuck:
+            if now - self._stuck_since[key] >= replica.settings.stuck_ms:
+                del self._stuck_since[key]
+                self._keys[key], self._required_vectors[key] = None, replica.vector
 
     def on_fetched(self, replica: "MultileaderReplica", sender: NodeId, page: StateFetched) -> bool:
         """Restore a damaged row from a response. Return False if the response belongs to no such request."""

@@ -242,3 +242,19 @@ def test_an_offline_leader_keeps_unsent_writes_although_the_nodes_seem_to_be_beh
     cluster.heal()
     cluster.run(5_000)
     assert all_have(cluster, b"a3", b"unsent")
+
+
+def test_an_offline_leader_keeps_no_log_for_writes_that_are_in_no_log_any_more() -> None:
+    cluster = MultileaderCluster(1, 1, {"some": b""}, log_bytes_max=500)
+    cluster.check = lambda name: None  # the lost disk had the only replica
+    for key in (b"a1", b"a2"):
+        cluster.write(SOME, key, b"v")
+        cluster.run(500)
+        cluster.flush(SOME)
+    cluster.wipe(N1)
+    cluster.start(N1)
+    for number in range(50):
+        cluster.write(N1, b"b%d" % number, bytes(100))
+        cluster.run(100)
+        cluster.flush(SOME)
+    assert cluster.tables[SOME].record(b"b49") and cluster.replicas[SOME].log.bytes_kept <= 500

@@ -1,0 +1,77 @@
+"""A repaired record that depends on writes which its leader has not applied yet."""
+
+import pytest
+
+from kvstore.core.ids import NodeId
+from kvstore.replication.events import RowDamaged
+from kvstore.replication.multileader.effects import Refused
+from kvstore.replication.multileader.messages import Commits
+from tests.replication.multileader.cluster import MultileaderCluster
+
+N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
+
+
+def damage(cluster, name):
+    cluster.tables[name].damaged.add(b"k")
+    cluster.handle_event(name, RowDamaged(b"k"))
+
+
+def read(cluster, name, key):
+    """Return the values; None if the read is refused."""
+    handle = cluster.read(name, key)
+    cluster.settle()
+    return None if isinstance(cluster.answers[handle], Refused) else cluster.found(handle).values
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    """Leader n1 has the record of `k` from n3, whose commits are lost until the patches are undone."""
+    cluster = MultileaderCluster(3, 1)
+    cluster.check = lambda name: None  # it compares the rows with the vector
+    cluster.write(N3, b"k", b"old")
+    cluster.run(500)
+    cluster.cut_off_pair(N2, N3)
+    cluster.cut_off_pair(N1, N2)
+    deliver = cluster.deliver
+
+    def without_commits():
+        sender, _, message = cluster.in_flight[0]
+        if sender == N3 and isinstance(message, Commits):
+            del cluster.in_flight[0]
+        else:
+            deliver()
+
+    monkeypatch.setattr(cluster, "deliver", without_commits)
+    cluster.write(N3, b"cause", b"1")
+    cluster.write(N3, b"k", b"effect", dict(cluster.replicas[N3].vector))
+    cluster.settle()
+    damage(cluster, N1)
+    cluster.run(1_500)
+    assert cluster.tables[N1].known(b"k").values == [b"effect"] and read(cluster, N1, b"k") is None
+    return cluster
+
+
+@pytest.mark.parametrize("loses_disk", [False, True])
+def test_another_leader_does_not_serve_it_before_its_causes(cluster, monkeypatch, loses_disk):
+    cluster.cut_off_pair(N1, N3)
+    cluster.heal_between(N1, N2)
+    if loses_disk:
+        cluster.wipe(N2)
+        cluster.start(N2)
+    else:
+        damage(cluster, N2)
+    cluster.run(5_000)
+    assert read(cluster, N2, b"k") is None
+    monkeypatch.undo()
+    cluster.heal()
+    cluster.run(5_000)
+    assert [read(cluster, name, b"k") for name in (N1, N2, N3)] == [[b"effect"]] * 3
+
+
+def test_it_is_repaired_again_if_its_causes_are_lost(cluster, monkeypatch):
+    cluster.wipe(N3)
+    monkeypatch.undo()
+    cluster.start(N3)
+    cluster.heal()
+    cluster.run(10_000)
+    assert [read(cluster, name, b"k") for name in (N1, N2, N3)] == [[b"old"]] * 3
