@@ -7,6 +7,8 @@ from contextlib import suppress
 from itertools import accumulate
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from kvstore.client import codecs
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.backup.access import restore_access
@@ -31,7 +33,8 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core import causality
 from kvstore.core.causality import Versions
 from kvstore.core.errors import BackupError, InvalidRequest, KeyspaceExists, KvError, Unavailable, UnknownKeyspace
-from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Stamp, stamp_at, wall_of
+from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
 from kvstore.core.text_format import format_names
 from kvstore.placement.keyspaces import MERGE_FUNCTION_PREFIX, majority_of
@@ -42,6 +45,8 @@ PARTITIONS_AT_ONCE: Final = 4
 ATTEMPTS_MAX: Final = 4
 CREATIONS_MAX: Final = 10
 CLEANUP_S: Final = 10.0
+STAMPS_AHEAD_MAX: Final = stamp_at(Millis(AHEAD_MS_MAX // 2))
+"""How far a restored stamp may be ahead of the cluster's clocks."""
 SET_LAST: Final = ("ttl_ms", "quota_bytes")
 """Settings that would change or refuse the restored rows. They are set after the rows."""
 
@@ -191,6 +196,8 @@ class RestoreRun:
         """The keyspaces that have to begin again, by their ids in the backup."""
         self._keys, self._done_bytes = Counter[int](), Counter[int]()
         self._attempts = self._total_bytes = 0
+        self._began = 0
+        """The stamp of the cluster when the restore began."""
         self._wall_offset_ms = 0.0
         """The time of the cluster minus the clock of the client."""
 
@@ -203,8 +210,13 @@ class RestoreRun:
         await to_thread(self._find_layers)
         if not self._options.keyspaces:
             self._warnings += await to_thread(_left_out, self._catalog, manifest)
-        stamp = await self._calls.cluster_time()
-        self._wall_offset_ms = wall_of(Stamp(stamp)) - 1000 * self._runtime.clock()
+        self._began = await self._calls.cluster_time()
+        self._wall_offset_ms = wall_of(Stamp(self._began)) - 1000 * self._runtime.clock()
+        if instant > self._began + STAMPS_AHEAD_MAX:
+            self._warnings.append(
+                f"the backup is of {format_stamp(instant)}, which is ahead of this cluster's clocks: later times of "
+                "writes were lowered, and values with a ttl live longer by the difference"
+            )
         await fetch_ring(self._runtime, self._deadline, latest=True)
         requests = list(map(self._request_for, keyspaces))
         if used := await self._check_existing():  # they are dropped next, so the backup must be usable
@@ -364,6 +376,8 @@ class RestoreRun:
         size, pages = _size_of(layers), next(len(each.copy.pages) for each in layers if each.copy.kind != "log")
         while keyspace.id not in self._lost and (chunk := await to_thread(next, chunks, None)) is not None:
             rows, completes_page = chunk
+            if route.is_causal and self._selection.instant > self._began:
+                rows = _fitted_to_clock(rows, self._selection.instant, self._began + STAMPS_AHEAD_MAX)
             if rows and not route.is_causal and max([len(row[2]) for row in rows]) > route.info.value_bytes_max:
                 await self._lift_value_limit(route.info.name, keyspace.settings["value_bytes_max"])
             for part in _in_requests(rows, route.info.name, self._warnings) if route.is_causal else [rows]:
@@ -378,6 +392,22 @@ class RestoreRun:
                 self._options.progress(BackupProgress(done_bytes, self._total_bytes, done_bytes))
         if keyspace.id not in self._lost:
             await loader.finish()
+
+
+def _fitted_to_clock(rows: list[Row], instant: int, stamp_max: int) -> list[Row]:
+    """Prepare records for a cluster whose clocks are before the instant of the backup.
+
+    Values that had expired by then are left out. Stamps are lowered to `stamp_max`, in their order: nodes advance their
+    clocks to the stamps that they store, which would let the values of all keyspaces expire early.
+    """
+    fitted: list[Row] = []
+    for key, record in rows:
+        versions = causality.without_expired(causality.decode(record), wall_of(Stamp(instant)))
+        stamps = sorted({each.stamp for each in versions.siblings}, reverse=True)
+        lowered = {stamp: min(stamp, stamp_max - rank) for rank, stamp in enumerate(stamps)}
+        if siblings := tuple(replace(each, stamp=lowered[each.stamp]) for each in versions.siblings):
+            fitted.append((key, causality.encode(Versions(versions.context, siblings))))
+    return fitted
 
 
 def _in_requests(rows: list[Row], keyspace: str, warnings: list[str]) -> list[list[Row]]:

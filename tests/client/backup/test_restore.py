@@ -7,6 +7,7 @@ from kvstore.client.backup.manifest import KeyspaceCopy
 from kvstore.client.backup.restore import RestoreRun, _in_requests, fitted_settings
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.merge_functions.functions import BUILT_IN, merge_function
+from kvstore.sim.faults import ClockJump
 from kvstore.testing import SimCluster
 
 UNION = next(f"merge:{each}" for each in BUILT_IN if "json-union" in str(each))
@@ -271,3 +272,22 @@ def test_later_writes_win_although_the_clocks_of_the_old_cluster_were_ahead(mode
         for node in cluster.nodes:
             cluster.client(near=node).delete(node, write="all")
         assert cluster.client().get_many(cluster.nodes) == {}
+
+
+@pytest.mark.parametrize("mode", CAUSAL)
+def test_a_backup_from_the_future_neither_advances_the_clocks_nor_revives_expired_values(mode, tmp_path):
+    with SimCluster(1) as cluster:
+        cluster.inject(ClockJump("n1", 3_600_000))
+        db = cluster.client()
+        db.create_keyspace("old", mode=mode, partitions=1)
+        db.keyspace("old").put("kept", b"1")
+        db.keyspace("old").put("expired", b"1", ttl=1)
+        cluster.sleep(2)
+        db.backup(tmp_path, keyspaces=["old"])
+    with SimCluster(1, seed="after") as cluster:
+        db = cluster.client()
+        db.put("session", b"1", ttl=1_800)
+        assert "ahead of this cluster's clocks" in "".join(db.restore(tmp_path).warnings)
+        db.put("later", b"1")
+        assert db.get("session") == b"1"
+        assert db.keyspace("old").get_many(["kept", "expired"]) == {"kept": b"1"}
