@@ -100,10 +100,18 @@ class RowRepair:
         return key in self._required_vectors and _sources(replica).issubset(self._also_damaged_at.get(key, ()))
 
     def _readable_records(self, replica: "MultileaderReplica", key: bytes) -> list[bytes]:
+        """Return the rows of all leaders, except for those with writes that no leader has applied: no vector could
+        show that these were replaced.
+        """
         records = [record for record, _ in self._also_damaged_at.get(key, {}).values()]
         with suppress(Corruption):
             records.append(replica.table.record(key))
-        return [record for record in records if record]
+        applied = self._applied_anywhere(replica, key)
+        return [record for record in records if record and descends(applied, decode(record).context)]
+
+    def _applied_anywhere(self, replica: "MultileaderReplica", key: bytes) -> Context:
+        vectors = (vector for _, vector in self._also_damaged_at.get(key, {}).values())
+        return reduce(joined, vectors, replica.vector)
 
     def _merge_readable(self, replica: "MultileaderReplica", key: bytes) -> None:
         """Restore a key from what is left of it, if that is the job of this leader.
@@ -118,8 +126,7 @@ class RowRepair:
         for versions in map(decode, self._readable_records(replica, key)):
             ours, theirs = (merged.context, versions.context) if policy is CRDT else ({}, {})
             merged = policy.merged(merged, ours, versions, theirs)
-        vectors = (vector for _, vector in self._also_damaged_at.get(key, {}).values())
-        self.restore(replica, key, encode_record(merged), reduce(joined, vectors, replica.vector))
+        self.restore(replica, key, encode_record(merged), self._applied_anywhere(replica, key))
 
     def damaged_keys(self, start: bytes, end: bytes) -> list[bytes]:
         """Return the keys from `start` to before `end` (b"": no end) that must not be copied: their rows are damaged,

@@ -75,3 +75,19 @@ def test_it_is_repaired_again_if_its_causes_are_lost(cluster, monkeypatch):
     cluster.heal()
     cluster.run(10_000)
     assert [read(cluster, name, b"k") for name in (N1, N2, N3)] == [[b"old"]] * 3
+
+
+def test_the_key_is_lost_if_only_such_records_are_left(cluster, monkeypatch):
+    cluster.heal_between(N2, N3)
+    damage(cluster, N2)
+    cluster.run(1_500)
+    assert cluster.tables[N2].known(b"k").values == [b"effect"]
+    cluster.wipe(N3)
+    monkeypatch.undo()
+    cluster.start(N3)
+    cluster.heal()
+    cluster.run(30_000)
+    assert cluster.replicas[N1].row_repair.is_lost(cluster.replicas[N1], b"k")
+    cluster.write(N1, b"k", None)
+    cluster.run(5_000)
+    assert [read(cluster, name, b"k") for name in (N1, N2, N3)] == [[]] * 3
