@@ -129,6 +129,15 @@ def _target_voters(before: Row, nodes: Sequence[NodeId], goal: Goal, domains: Fa
     return tuple(row)
 
 
+def fragile_groups(ring: Ring) -> set[GroupId]:
+    """Return the empty groups with fewer than three replicas, of a size that no keyspace uses. Such a group would need
+    a recovery after the loss of one disk.
+    """
+    used = {len(group.replicas) for group in ring.groups if group.size}
+    safe = min(3, sum(node.may_hold_replicas for node in ring.nodes.values()))
+    return {group.id for group in ring.groups if len(group.replicas) < safe and len(group.replicas) not in used}
+
+
 def _swapped(row: Sequence[NodeId], leaving: NodeId | None, arriving: NodeId | None) -> Row:
     replaced = [arriving if node == leaving else node for node in row] if leaving else [*row, arriving]
     return tuple(filter(None, replaced))
@@ -211,8 +220,10 @@ class _Tasks:
         of that size. Where a keyspace is on all nodes, each of them leads a group, so that the keyspace can spread.
         """
         led = Counter((row[0], len(row)) for row in rows)
+        fragile = fragile_groups(self._ring)
         for group, row in self._empty.items():
-            if led[row[0], len(row)] or not set(row) <= set(self._nodes) or not self._is_spread(row):
+            is_usable = group not in fragile and set(row) <= set(self._nodes) and self._is_spread(row)
+            if led[row[0], len(row)] or not is_usable:
                 self.tasks.append(RemoveGroup(group))
             else:
                 led[row[0], len(row)] += 1

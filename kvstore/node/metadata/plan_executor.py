@@ -24,7 +24,7 @@ from kvstore.node.metadata.plan_tasks import OutdatedPlanError, TaskList
 from kvstore.node.metadata.replica_state import CancelChange
 from kvstore.node.metadata.state import Change, Metadata
 from kvstore.placement.cluster_plan import Replace
-from kvstore.placement.move_plan import ChangeMembers, plan_cluster, voters_for
+from kvstore.placement.move_plan import ChangeMembers, fragile_groups, plan_cluster, voters_for
 from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.plan_review import holders, too_few_nodes
 from kvstore.placement.target_layout import Goal
@@ -136,6 +136,8 @@ class PlanExecutor:
             self._uneven_checks = self._uneven_checks + 1 if self._is_uneven(metadata, down) else 0
             if self._uneven_checks >= UNEVEN_CHECKS:
                 return SetPlan(replace(plan, activity=Activity.BALANCE))
+            if plan.is_balancing and not _balancing_waits_for(metadata, down) and fragile_groups(metadata.ring()):
+                return SetPlan(replace(plan, activity=Activity.REPAIR))
         return None
 
     def _is_uneven(self, metadata: Metadata, down: Collection[NodeId]) -> bool:

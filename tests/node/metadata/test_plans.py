@@ -478,6 +478,17 @@ def test_leaders_move_away_from_a_node_that_leads_two_busy_groups():
     assert len({cluster.ring.keyspace(name).partitions[0].replicas[0] for name in "ab"}) == 2
 
 
+def test_the_empty_group_of_a_dropped_keyspace_with_one_replica_is_removed():
+    cluster = cluster_with()
+    cluster.create("scratch", replicas=1)
+    cluster.step(plan_executor.CHECK_INTERVAL_MS)
+    assert cluster.show().is_settled and min(len(group.replicas) for group in cluster.metadata.groups) == 1
+    cluster.apply(state.DropKeyspace("scratch"))
+    cluster.step(plan_executor.CHECK_INTERVAL_MS)
+    cluster.settle()
+    assert {len(group.replicas) for group in cluster.metadata.groups} == {3}
+
+
 def test_a_busy_keyspace_in_one_group_gets_more_leaders():
     cluster = cluster_with()
     cluster.act(SetBalancing(False))
