@@ -16,6 +16,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Protocol, cast
 
 from aiohappyeyeballs import start_connection
@@ -93,6 +94,8 @@ class OutgoingPeerConnection(asyncio.Protocol):
         self._addresses: list[str] = []
         """The known addresses and the announced one. The first is connected, or is dialled next."""
         self._has_address = asyncio.Event()
+        self._peer_runs = asyncio.Event()
+        """Whether the peer has greeted since the last attempt to dial it began."""
         self._reader = FrameReader()
         self._queue_bytes_max, self._metrics = queue_bytes_max, metrics
         self._transport: asyncio.WriteTransport | None = None
@@ -117,7 +120,11 @@ class OutgoingPeerConnection(asyncio.Protocol):
         self._has_address.set()
 
     def on_announced(self, address: str) -> None:
-        """Add the address in the peer's greeting. A connection that works is kept."""
+        """Add the address in the peer's greeting, and dial it soon. A connection that works is kept.
+
+        A peer that has restarted on an older disk needs this node's heartbeat before it takes part in an election.
+        """
+        self._peer_runs.set()
         if self._known and address not in self._addresses:
             present = self._addresses[:1] if self.connected else []
             self._addresses = list(dict.fromkeys([*present, address, *self._known]))
@@ -144,6 +151,7 @@ class OutgoingPeerConnection(asyncio.Protocol):
                 await self._has_address.wait()
             address = self._addresses[0]
             self._disconnected.clear()
+            self._peer_runs.clear()
             try:
                 async with asyncio.timeout(DIAL_S_MAX):
                     await self._dial(*split_address(address))
@@ -151,7 +159,7 @@ class OutgoingPeerConnection(asyncio.Protocol):
                 self._report(error)
                 self.abort()  # the connection may have opened at the last moment
                 self._try_next_after(address)
-                await asyncio.sleep(wait_s)
+                await self._pause(wait_s)
                 wait_s = min(2 * wait_s, REDIAL_S_MAX)
                 continue
             if self._addresses[:1] != [address]:  # they have changed meanwhile
@@ -163,6 +171,13 @@ class OutgoingPeerConnection(asyncio.Protocol):
                 self._try_next_after(address)
             wait_s = min(2 * wait_s, REDIAL_S_MAX) if refused else REDIAL_S_MIN
             await asyncio.sleep(wait_s)
+
+    async def _pause(self, seconds: float) -> None:
+        """Wait after a failed attempt, but only briefly if the peer greets."""
+        await asyncio.sleep(REDIAL_S_MIN)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds - REDIAL_S_MIN):
+                await self._peer_runs.wait()
 
     async def _dial(self, host: str, port: int) -> None:
         """Open the connection. Raises OSError."""

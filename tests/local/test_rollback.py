@@ -61,6 +61,11 @@ def has_voters_of_all_groups(cluster: ProcessCluster, node: NodeId) -> bool:
     return len(own) == len(all_groups) > 1 and all(group["standing"] == "voter" for group in own)
 
 
+def has_sent_all_writes(cluster: ProcessCluster, node: NodeId) -> bool:
+    status = status_of(cluster.node(node).http, 5.0)
+    return status is not None and not any(group["lag"] for group in status["groups"])
+
+
 def incarnation(cluster: ProcessCluster, node: NodeId) -> str:
     status = status_of(cluster.node(node).http, TIMEOUT_S)
     assert status is not None
@@ -131,5 +136,6 @@ def test_a_volume_that_is_mounted_again_after_the_node_has_recovered_without_it(
         for node in (N2, N3):
             cluster.start(node, wait=False)
         assert wait_until(lambda: is_whole(cluster, N2, first), TIMEOUT_S), status_of(cluster.node(N2).http, 5.0)
+        assert wait_until(lambda: has_sent_all_writes(cluster, N1), TIMEOUT_S)  # a multileader write needs one disk
         cluster.kill(N1)
         assert not missing(client, "without the volume")

@@ -226,6 +226,22 @@ async def test_a_peer_that_does_not_answer_is_dialled_again_soon(monkeypatch: py
         await until(lambda: len(tries) > 2, "it waits for an answer for ever")
 
 
+async def test_a_greeting_ends_the_pause_before_the_next_dial(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Without greetings, the pauses before 30 attempts would add up to days."""
+    monkeypatch.setattr(peer_connections, "REDIAL_S_MIN", 0.001)
+    monkeypatch.setattr(peer_connections, "REDIAL_S_MAX", float("inf"))
+    tries = []
+
+    async def refuse(*_: object, **__: object) -> None:
+        tries.append(True)
+        connection.on_announced("127.0.0.1:1")
+        raise ConnectionRefusedError
+
+    monkeypatch.setattr(peer_connections, "start_connection", refuse)
+    async with dialling("127.0.0.1:1") as connection:
+        await until(lambda: len(tries) > 30, "the pauses grow")
+
+
 @contextlib.contextmanager
 def swallowing(host: str, port: int) -> Iterator[None]:
     """An address whose kernel answers no connection request: its backlog is full."""
