@@ -205,9 +205,12 @@ class MultileaderFinalChecks(LeaderlessFinalChecks):
     """Final checks of multileader registers: with last writer wins, dropped values must be in a ledger."""
 
     def _check_values(self) -> None:
+        (workload,) = self._traffic.workloads
+        assert isinstance(workload, CausalRegisters), "the keyspace has plain values"
+        assert isinstance(self._invariants, MultileaderInvariants), "this mode has its own invariants"
+        workload.executed_twice = self._invariants.executed_again_after_disk_loss()
         super()._check_values()
         if self._config.keyspace.conflicts == "lww":
-            assert isinstance(self._invariants, MultileaderInvariants), "this mode has its own invariants"
             self._invariants.check_ledgers()
 
 

@@ -22,7 +22,7 @@ from kvstore.core.crdt.deltas import EMPTY_CONTEXT, without
 from kvstore.core.crdt.deltas import decode as decode_delta
 from kvstore.core.crdt.maps import Fields, merged_fields
 from kvstore.core.dropped_values import operation_id_of
-from kvstore.core.ids import GroupId, Index, NodeId
+from kvstore.core.ids import ClientId, GroupId, Index, NodeId, OperationId
 from kvstore.node.effects import Effects
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests import Answer, Found, Request, WriteRequest, Written
@@ -255,6 +255,17 @@ class MultileaderInvariants(Invariants):
                     f"group {group}: {receipt.node} acknowledges {command.key!r} on {receipt.on_disk} disks, but "
                     f"it is on {have}",
                 )
+
+    def executed_again_after_disk_loss(self) -> set[OperationId]:
+        """Return the operations with several stamps, if a disk was lost.
+
+        The network may repeat a forwarded request, which TCP does not do. A leader that has lost its disk meanwhile
+        does not recognise a write that was replaced since.
+        """
+        if not any(machine.wipes for machine in self.machines.values()):
+            return set()
+        stamps = Counter(key[:2] for commits in self._commits.values() for key in commits.operations)
+        return {OperationId(ClientId(client), sequence) for (client, sequence), count in stamps.items() if count > 1}
 
     def check_ledgers(self) -> None:
         """Check last writer wins: every value is still there, was overwritten by a client that had seen it, or is in
