@@ -15,7 +15,7 @@ from kvstore.core.crdt.maps import Fields
 from kvstore.core.crdt.state import merge_states
 from kvstore.core.crdt.updates import Type
 from kvstore.core.errors import WrongMode
-from kvstore.core.hybrid_clock import Stamp, stamp_at
+from kvstore.core.hybrid_clock import stamp_at
 from kvstore.node.client_records import ROWS, decode_rows
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -61,7 +61,6 @@ def _write_anew(out: StepOutput, host: MultileaderPartition, records: dict[bytes
     for change in changes:
         known = replica.settings.policy.after(known if change.key == key else EMPTY_VERSIONS, change)
         key = change.key
-        replica.clock.observe(Stamp(change.sibling.stamp))  # the clocks of the old cluster may have been ahead
         replica.step_log.write(replica, change, known)
 
 

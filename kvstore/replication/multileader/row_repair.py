@@ -2,7 +2,8 @@
 
 That leader must have applied every change that this one has applied to the key. The record may contain writes that
 this leader has not applied yet; the key is served again when it has. The source may lack the latest writes to other
-keys: under load it always does.
+keys: under load it always does. Until then the key counts as damaged for copies, and it is repaired again if no leader
+that is up has those writes.
 
 A leader that copies the state of one with a damaged row may lack writes to that key, and treats its own row as damaged,
 too. If that has happened at all leaders, those writes are gone. The leader with the first name then merges the rows
@@ -185,7 +186,7 @@ class RowRepair:
         replica.step_log.replace(replica, key, record)
         if record:
             versions = decode(record)
-            observe_writes(replica, versions)
+            observe_writes(replica, versions.siblings)
             replica.tombstone_collector.tombstones.record(key, versions)
         self._keys[key] = vector
         self.missing_keys.add(key)

@@ -1,5 +1,6 @@
 """Collects the changes of one step. They are in the table at once, and in the leader's log at the end of the step."""
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from kvstore.core.causality import EMPTY_VERSIONS, Context, Sibling, Versions, covers, decode
@@ -62,8 +63,7 @@ class StepLog:
         replica.counter = sibling.counter
         self._changes.append(change)
         self._put(replica, change.key, after)
-        if sibling.client:
-            replica.table.remember(sibling.client, sibling.sequence, sibling.stamp)
+        observe_writes(replica, [sibling])  # a restored write keeps its stamp, which may be ahead of the clock
 
     def write_all(self, replica: "MultileaderReplica", changes: list[Change], rows: list[bytes]) -> None:
         """Apply many writes of this leader, each of which becomes the only value of its key (`writes.py`)."""
@@ -110,7 +110,7 @@ class StepLog:
     def merge(self, replica: "MultileaderReplica", key: bytes, record: bytes, their_vector: Context) -> None:
         """Merge another leader's record of a key (b"": none). `their_vector` is what that leader had applied."""
         theirs = decode(record) if record else EMPTY_VERSIONS
-        observe_writes(replica, theirs)
+        observe_writes(replica, theirs.siblings)
         try:
             known = replica.table.known(key)
         except Corruption:
@@ -178,9 +178,9 @@ class StepLog:
         return LoggedCommit(actor, last, encode_commit(commit))
 
 
-def observe_writes(replica: "MultileaderReplica", versions: Versions) -> None:
-    """Take note of writes that came in a record: later writes get larger stamps, and retries are recognised."""
-    for sibling in versions.siblings:
+def observe_writes(replica: "MultileaderReplica", siblings: Iterable[Sibling]) -> None:
+    """Record writes that are stored here, so that later writes get larger stamps, and retries are recognised."""
+    for sibling in siblings:
         replica.clock.observe(Stamp(sibling.stamp))
         if sibling.client:
             replica.table.remember(sibling.client, sibling.sequence, sibling.stamp)
