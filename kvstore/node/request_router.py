@@ -372,7 +372,10 @@ def _preferred_replica(node: "Node", out: StepOutput, replicas: tuple[NodeId, ..
 
 
 def _find_replica(node: "Node", out: StepOutput, place: Place) -> NodeId | None:
-    """Return a replica that is up. Raises QuorumUnreachable if all are down and the mode has no elections."""
+    """Return a replica that is up.
+
+    If there is none, raises QuorumUnreachable in a mode without elections, and NoLeader if all were removed.
+    """
     replicas = place.partition.replicas
     found = _preferred_replica(node, out, replicas)
     if found is not None:

@@ -216,8 +216,8 @@ class _Tasks:
         return GroupId(-self._created)
 
     def _settle_empty_groups(self, rows: list[Row]) -> None:
-        """Keep the empty groups that new keyspaces can use: on nodes that stay, with a leader that has no other group
-        of that size. Where a keyspace is on all nodes, each of them leads a group, so that the keyspace can spread.
+        """Keep the empty groups that new keyspaces can use: not fragile, on nodes that stay, with a leader that has no
+        other group of that size. Where a keyspace is on all nodes, each of them leads a group, so that it can spread.
         """
         led = Counter((row[0], len(row)) for row in rows)
         fragile = fragile_groups(self._ring)
