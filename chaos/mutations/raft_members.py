@@ -3,14 +3,14 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from chaos.mutations.patching import Rule, combine, replace_with, return_false, return_true, wrap_with
+from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.core.ids import Millis, NodeId
 from kvstore.node.leader.member_changes import MemberChanges
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.storage.move_snapshots import HistoryReader
 from kvstore.placement.replica_change import RAFT_PREPARING, ReplicaChange
 from kvstore.replication.quorum import reached_by_majority
-from kvstore.replication.raft import election, membership, recovery
+from kvstore.replication.raft import election, membership, quiesce, recovery
 from kvstore.replication.raft.configuration import Configuration
 from kvstore.replication.raft.configuration_log import ConfigurationLog
 from kvstore.replication.raft.effects import Effects, VoterStatus
@@ -198,6 +198,11 @@ RULES = (
         "removed-voter-campaigns",
         "A voter campaigns until its removal is committed.",
         replace_with(membership, "may_campaign", _campaign_as_present_voter),
+    ),
+    Rule(
+        "learner-wakes-its-group",
+        "A learner without a leader wakes its quiesced group.",
+        replace_with(quiesce, "wake_voters", do_nothing),
     ),
     Rule(
         "only-voter-waits-for-disk",

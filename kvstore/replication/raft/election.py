@@ -41,12 +41,13 @@ class Candidacy:
 
 
 def on_election_timeout(replica: "RaftReplica", now: Millis, out: Effects) -> None:
-    """Start a pre-vote: no message from a leader was received in time. A learner only waits for the next one."""
+    """Start a pre-vote: no message from a leader was received in time. A learner only asks for the next message."""
     if membership.may_campaign(replica):
         campaign(replica, now, out, pre=not replica.is_only_voter)
     else:
         replica.become_follower(now, out, replica.hard_state.term, None)
         follower.reset_election_timer(replica, now)
+        quiesce.wake_voters(replica, out)
 
 
 def campaign(replica: "RaftReplica", now: Millis, out: Effects, *, pre: bool, transfer: bool = False) -> None:

@@ -8,11 +8,11 @@ not depend on this module: quiescence can only cause delays.
 
 from typing import TYPE_CHECKING
 
-from kvstore.core.ids import Millis, NodeId
+from kvstore.core.ids import Millis, NodeId, Term
 from kvstore.replication.raft import follower, leader_transfer, lease, membership
 from kvstore.replication.raft.effects import Effects, PeerDown, PeerUp, VoterStatus
 from kvstore.replication.raft.leader import LeaderState
-from kvstore.replication.raft.messages import Heartbeat, HeartbeatReply
+from kvstore.replication.raft.messages import Heartbeat, HeartbeatReply, VoteRequest
 
 if TYPE_CHECKING:
     from kvstore.replication.raft.leader import Progress
@@ -95,6 +95,16 @@ def follow_leader(replica: "RaftReplica", leader: NodeId, message: Heartbeat) ->
     ):
         replica.quiesced = True
         replica.wake_at = None
+
+
+def wake_voters(replica: "RaftReplica", out: Effects) -> None:
+    """Wake the group of a learner that has no leader; a quiesced leader would otherwise never send to it again.
+
+    The message is a pre-vote, which changes no state. The learner does not count the replies.
+    """
+    if replica.me in replica.configuration.learners:
+        request = VoteRequest(Term(replica.term + 1), replica.log.last, pre=True)
+        out.send.extend((voter, request) for voter in replica.voters)
 
 
 # --- both -------------------------------------------------------------------------------------------------------------
