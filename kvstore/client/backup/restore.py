@@ -17,7 +17,7 @@ from kvstore.client.backup.catalog import Catalog, Layer, verify_backups
 from kvstore.client.backup.loaders import LOADERS
 from kvstore.client.backup.manifest import KeyspaceCopy, Manifest, Setting
 from kvstore.client.backup.pages import Row
-from kvstore.client.backup.replay import rows_at
+from kvstore.client.backup.replay import expiry_of, rows_at
 from kvstore.client.backup.results import (
     BackupProgress,
     Location,
@@ -29,6 +29,7 @@ from kvstore.client.backup.results import (
 from kvstore.client.backup.targets import open_target
 from kvstore.client.options import AsOf, Options, snapshot_time_of
 from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring
+from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core import causality
 from kvstore.core.causality import Versions
@@ -45,8 +46,8 @@ PARTITIONS_AT_ONCE: Final = 4
 ATTEMPTS_MAX: Final = 4
 CREATIONS_MAX: Final = 10
 CLEANUP_S: Final = 10.0
-STAMPS_AHEAD_MAX: Final = stamp_at(Millis(AHEAD_MS_MAX // 2))
-"""How far a restored stamp may be ahead of the cluster's clocks."""
+CLOCKS_DIFFER_MAX: Final = stamp_at(Millis(AHEAD_MS_MAX // 2))
+"""How far a backup may be ahead of the cluster's clocks without a warning."""
 SET_LAST: Final = ("ttl_ms", "quota_bytes")
 """Settings that would change or refuse the restored rows. They are set after the rows."""
 
@@ -212,7 +213,7 @@ class RestoreRun:
             self._warnings += await to_thread(_left_out, self._catalog, manifest)
         self._began = await self._calls.cluster_time()
         self._wall_offset_ms = wall_of(Stamp(self._began)) - 1000 * self._runtime.clock()
-        if instant > self._began + STAMPS_AHEAD_MAX:
+        if instant > self._began + CLOCKS_DIFFER_MAX:
             self._warnings.append(
                 f"the backup is of {format_stamp(instant)}, which is ahead of this cluster's clocks: later times of "
                 "writes were lowered, and values with a ttl live longer by the difference"
@@ -376,8 +377,8 @@ class RestoreRun:
         size, pages = _size_of(layers), next(len(each.copy.pages) for each in layers if each.copy.kind != "log")
         while keyspace.id not in self._lost and (chunk := await to_thread(next, chunks, None)) is not None:
             rows, completes_page = chunk
-            if route.is_causal and self._selection.instant > self._began:
-                rows = _fitted_to_clock(rows, self._selection.instant, self._began + STAMPS_AHEAD_MAX)
+            if self._selection.instant > self._began:
+                rows = _fitted_to_clock(rows, route, self._selection.instant, self._began)
             if rows and not route.is_causal and max([len(row[2]) for row in rows]) > route.info.value_bytes_max:
                 await self._lift_value_limit(route.info.name, keyspace.settings["value_bytes_max"])
             for part in _in_requests(rows, route.info.name, self._warnings) if route.is_causal else [rows]:
@@ -394,15 +395,21 @@ class RestoreRun:
             await loader.finish()
 
 
-def _fitted_to_clock(rows: list[Row], instant: int, stamp_max: int) -> list[Row]:
-    """Prepare records for a cluster whose clocks are before the instant of the backup.
+def _fitted_to_clock(rows: list[Row], route: Route, instant: int, stamp_max: int) -> list[Row]:
+    """Prepare rows for a cluster whose clocks are before the instant of the backup.
 
     Values that had expired by then are left out. Stamps are lowered to `stamp_max`, in their order: nodes advance their
     clocks to the stamps that they store, which would let the values of all keyspaces expire early.
     """
+    wall = wall_of(Stamp(instant))
+    if not route.is_causal:
+        return [row for row in rows if not 0 < expiry_of(row) <= wall]
+    is_crdt = route.info.conflicts.startswith("crdt")
     fitted: list[Row] = []
     for key, record in rows:
-        versions = causality.without_expired(causality.decode(record), wall_of(Stamp(instant)))
+        versions = causality.decode(record)
+        if not is_crdt:  # an empty CRDT counts as expired, but its state records what was removed
+            versions = causality.without_expired(versions, wall)
         stamps = sorted({each.stamp for each in versions.siblings}, reverse=True)
         lowered = {stamp: min(stamp, stamp_max - rank) for rank, stamp in enumerate(stamps)}
         if siblings := tuple(replace(each, stamp=lowered[each.stamp]) for each in versions.siblings):

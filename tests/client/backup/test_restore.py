@@ -60,6 +60,7 @@ def before(tmp_path_factory):
 @pytest.fixture(scope="module")
 def after(before):
     with SimCluster(2, seed="after") as cluster:
+        cluster.sleep(5)  # its clocks begin at 0 again
         db = cluster.client()
         yield cluster, db, db.restore(before["target"])
 
@@ -274,20 +275,39 @@ def test_later_writes_win_although_the_clocks_of_the_old_cluster_were_ahead(mode
         assert cluster.client().get_many(cluster.nodes) == {}
 
 
-@pytest.mark.parametrize("mode", CAUSAL)
-def test_a_backup_from_the_future_neither_advances_the_clocks_nor_revives_expired_values(mode, tmp_path):
+@pytest.mark.parametrize("incremental", [False, True])
+@pytest.mark.parametrize("mode", ["leader", *CAUSAL])
+def test_a_backup_from_the_future_neither_advances_the_clocks_nor_revives_expired_values(mode, incremental, tmp_path):
     with SimCluster(1) as cluster:
         cluster.inject(ClockJump("n1", 3_600_000))
         db = cluster.client()
         db.create_keyspace("old", mode=mode, partitions=1)
         db.keyspace("old").put("kept", b"1")
-        db.keyspace("old").put("expired", b"1", ttl=1)
-        cluster.sleep(2)
+        db.keyspace("old").put("expired", b"1", ttl=5)
         db.backup(tmp_path, keyspaces=["old"])
+        cluster.sleep(7)
+        db.backup(tmp_path, keyspaces=["old"], incremental=incremental)
     with SimCluster(1, seed="after") as cluster:
         db = cluster.client()
-        db.put("session", b"1", ttl=1_800)
+        db.put("session", b"1", ttl=4)
         assert "ahead of this cluster's clocks" in "".join(db.restore(tmp_path).warnings)
+        assert db.keyspace("old").get_many(["kept", "expired"]) == {"kept": b"1"}
+        db.keyspace("old").delete("kept")  # a leaderless replica observes the stamps of a key when it writes it
         db.put("later", b"1")
         assert db.get("session") == b"1"
-        assert db.keyspace("old").get_many(["kept", "expired"]) == {"kept": b"1"}
+
+
+def test_a_backup_from_the_future_keeps_the_removal_that_emptied_a_crdt(tmp_path):
+    with SimCluster(3, mode="leaderless", conflicts="crdt", partitions=1) as cluster:
+        cluster.client().set("tags").add("removed")
+        cluster.sleep(2)
+        cluster.partition(["n1"])
+        one, other = (cluster.client(near=node, write="one", read="one").set("tags") for node in ("n1", "n2"))
+        one.remove("removed")
+        other.add("kept")
+        cluster.heal()
+        cluster.sleep(10)
+        cluster.client().backup(tmp_path)
+    with SimCluster(1, seed="after") as cluster:
+        cluster.client().restore(tmp_path)
+        assert cluster.client().set("tags").value() == {"kept"}
