@@ -36,7 +36,7 @@ from kvstore.core.causality import (
     write_order,
 )
 from kvstore.core.commands import Command, Kind
-from kvstore.core.crdt.deltas import EMPTY_CONTEXT, between, changed, covering_context, with_single_dot
+from kvstore.core.crdt.deltas import EMPTY_CONTEXT, between, changed, covering_context, with_single_dot, without
 from kvstore.core.crdt.deltas import decode as decode_delta
 from kvstore.core.crdt.deltas import encode as encode_delta
 from kvstore.core.crdt.maps import Fields, fields_value, merged_fields
@@ -225,6 +225,14 @@ def concurrent(ours: Versions, seen: Context, theirs: Versions, their_seen: Cont
     here, there = {each.dot for each in ours.siblings}, {each.dot for each in theirs.siblings}
     left = [each for each in ours.siblings if each.dot in there or their_seen.get(each.actor, 0) < each.counter]
     return left + [each for each in theirs.siblings if each.dot not in here and seen.get(each.actor, 0) < each.counter]
+
+
+def applied_part(policy: Policy, versions: Versions, applied: Context) -> Versions:
+    """Return the versions without the writes that this vector does not cover."""
+    if policy is not CRDT:
+        return build_versions([each for each in versions.siblings if covers(applied, each.dot)])
+    fields = _fields_in(versions)
+    return build_crdt_versions(without(fields, merged_fields(fields, EMPTY_CONTEXT, {}, applied)))
 
 
 def _with_exported(key: bytes, before: Fields, exported: Fields, applied: Context, dot: tuple[int, int]) -> Fields:

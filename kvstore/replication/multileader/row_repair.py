@@ -18,11 +18,11 @@ from functools import reduce
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from kvstore.core.causality import EMPTY_VERSIONS, Context, decode, decode_context, descends, joined
+from kvstore.core.causality import EMPTY_VERSIONS, Context, Versions, decode, decode_context, descends, joined
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.core.ranges import is_within
-from kvstore.replication.multileader.conflict_policies import CRDT, encode_record
+from kvstore.replication.multileader.conflict_policies import CRDT, applied_part, encode_record
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.messages import FetchState, StateFetched
 from kvstore.replication.multileader.step_log import observe_writes
@@ -100,15 +100,16 @@ class RowRepair:
     def _is_damaged_everywhere(self, replica: "MultileaderReplica", key: bytes) -> bool:
         return key in self._required_vectors and _sources(replica).issubset(self._also_damaged_at.get(key, ()))
 
-    def _readable_records(self, replica: "MultileaderReplica", key: bytes) -> list[bytes]:
-        """Return the rows of all leaders, except for those with writes that no leader has applied: no vector could
-        show that these were replaced.
+    def _readable_records(self, replica: "MultileaderReplica", key: bytes) -> list[Versions]:
+        """Return the rows of all leaders, without the writes that no leader has applied: no vector could show that
+        these were replaced.
         """
         records = [record for record, _ in self._also_damaged_at.get(key, {}).values()]
         with suppress(Corruption):
             records.append(replica.table.record(key))
         applied = self._applied_anywhere(replica, key)
-        return [record for record in records if record and descends(applied, decode(record).context)]
+        parts = (applied_part(replica.settings.policy, decode(record), applied) for record in records if record)
+        return [versions for versions in parts if versions.siblings]
 
     def _applied_anywhere(self, replica: "MultileaderReplica", key: bytes) -> Context:
         vectors = (vector for _, vector in self._also_damaged_at.get(key, {}).values())
@@ -124,7 +125,7 @@ class RowRepair:
         if not is_first or not self._is_damaged_everywhere(replica, key) or self.is_lost(replica, key):
             return
         policy, merged = replica.settings.policy, EMPTY_VERSIONS
-        for versions in map(decode, self._readable_records(replica, key)):
+        for versions in self._readable_records(replica, key):
             ours, theirs = (merged.context, versions.context) if policy is CRDT else ({}, {})
             merged = policy.merged(merged, ours, versions, theirs)
         self.restore(replica, key, encode_record(merged), self._applied_anywhere(replica, key))

@@ -2,8 +2,11 @@
 
 import pytest
 
+from kvstore.core.crdt.state import decode, value_of
+from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.ids import NodeId
 from kvstore.replication.events import RowDamaged
+from kvstore.replication.multileader.conflict_policies import CRDT, SIBLINGS
 from kvstore.replication.multileader.effects import Refused
 from kvstore.replication.multileader.messages import Commits
 from tests.replication.multileader.cluster import MultileaderCluster
@@ -23,13 +26,9 @@ def read(cluster, name, key):
     return None if isinstance(cluster.answers[handle], Refused) else cluster.found(handle).values
 
 
-@pytest.fixture
-def cluster(monkeypatch):
-    """Leader n1 has the record of `k` from n3, whose commits are lost until the patches are undone."""
-    cluster = MultileaderCluster(3, 1)
+def lose_commits(cluster, monkeypatch):
+    """Cut off n2, and lose the commits that n3 sends."""
     cluster.check = lambda name: None  # it compares the rows with the vector
-    cluster.write(N3, b"k", b"old")
-    cluster.run(500)
     cluster.cut_off_pair(N2, N3)
     cluster.cut_off_pair(N1, N2)
     deliver = cluster.deliver
@@ -42,6 +41,28 @@ def cluster(monkeypatch):
             deliver()
 
     monkeypatch.setattr(cluster, "deliver", without_commits)
+
+
+def leave_only_records_ahead(cluster, monkeypatch):
+    """Repair n2 from n3 as well, and then wipe n3."""
+    cluster.heal_between(N2, N3)
+    damage(cluster, N2)
+    cluster.run(1_500)
+    assert cluster.tables[N2].known(b"k") == cluster.tables[N3].known(b"k")
+    cluster.wipe(N3)
+    monkeypatch.undo()
+    cluster.start(N3)
+    cluster.heal()
+    cluster.run(30_000)
+
+
+@pytest.fixture
+def cluster(monkeypatch):
+    """Leader n1 has the record of `k` from n3, whose commits are lost until the patches are undone."""
+    cluster = MultileaderCluster(3, 1)
+    cluster.write(N3, b"k", b"old")
+    cluster.run(500)
+    lose_commits(cluster, monkeypatch)
     cluster.write(N3, b"cause", b"1")
     cluster.write(N3, b"k", b"effect", dict(cluster.replicas[N3].vector))
     cluster.settle()
@@ -78,16 +99,30 @@ def test_it_is_repaired_again_if_its_causes_are_lost(cluster, monkeypatch):
 
 
 def test_the_key_is_lost_if_only_such_records_are_left(cluster, monkeypatch):
-    cluster.heal_between(N2, N3)
-    damage(cluster, N2)
-    cluster.run(1_500)
-    assert cluster.tables[N2].known(b"k").values == [b"effect"]
-    cluster.wipe(N3)
-    monkeypatch.undo()
-    cluster.start(N3)
-    cluster.heal()
-    cluster.run(30_000)
+    leave_only_records_ahead(cluster, monkeypatch)
     assert cluster.replicas[N1].row_repair.is_lost(cluster.replicas[N1], b"k")
     cluster.write(N1, b"k", None)
     cluster.run(5_000)
     assert [read(cluster, name, b"k") for name in (N1, N2, N3)] == [[]] * 3
+
+
+@pytest.mark.parametrize("policy", [SIBLINGS, CRDT])
+def test_the_applied_writes_of_such_records_are_kept(policy, monkeypatch):
+    cluster = MultileaderCluster(3, 1, policy=policy)
+
+    def add(name, element):
+        if policy is CRDT:
+            cluster.update(name, b"k", Update(Type.SET, Verb.ADD, (element,)))
+        else:
+            cluster.write(name, b"k", element)
+        cluster.run(500)
+
+    add(N1, b"applied")
+    lose_commits(cluster, monkeypatch)
+    add(N3, b"ahead")
+    damage(cluster, N1)
+    cluster.run(1_500)
+    leave_only_records_ahead(cluster, monkeypatch)
+    for name in (N1, N2, N3):
+        [value] = read(cluster, name, b"k")
+        assert (value_of(decode(value)) if policy is CRDT else {value}) == {b"applied"}
