@@ -170,7 +170,7 @@ class OutgoingPeerConnection(asyncio.Protocol):
             if refused:
                 self._try_next_after(address)
             wait_s = min(2 * wait_s, REDIAL_S_MAX) if refused else REDIAL_S_MIN
-            await asyncio.sleep(wait_s)
+            await self._pause(wait_s)
 
     async def _pause(self, seconds: float) -> None:
         """Wait after a failed attempt, but only briefly if the peer greets."""
