@@ -17,6 +17,7 @@ from typing import Final
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.ring import Ring
+from kvstore.placement.ring_plan import single_partitions
 from kvstore.placement.target_layout import PARTITION_BYTES, Bundle, Goal, Item, final_replicas, plan_layout
 from kvstore.placement.target_leaders import LeaderChoice
 
@@ -135,7 +136,10 @@ def fragile_groups(ring: Ring) -> set[GroupId]:
     """
     used = {len(group.replicas) for group in ring.groups if group.size}
     safe = min(3, sum(node.may_hold_replicas for node in ring.nodes.values()))
-    return {group.id for group in ring.groups if len(group.replicas) < safe and len(group.replicas) not in used}
+    small = [group for group in ring.groups if len(group.replicas) < safe and len(group.replicas) not in used]
+    if small:  # they may be the targets of a migration
+        used = {len(partition.replicas) for _, partition in single_partitions(ring.keyspaces)}
+    return {group.id for group in small if len(group.replicas) not in used}
 
 
 def _swapped(row: Sequence[NodeId], leaving: NodeId | None, arriving: NodeId | None) -> Row:

@@ -438,3 +438,14 @@ def test_a_damaged_header_of_the_archive_does_not_hold_a_hand_over_up():
     begin(cluster)
     cluster.run(2_000)
     assert metadata(cluster).hand_over is None and carriers(cluster) != before
+
+
+def test_an_old_keyspace_with_one_replica_migrates_to_groups_that_were_empty():
+    cluster = founded(single_groups=True)
+    assert cluster.answer("n1", CreateKeyspaceRequest(Settings("small", replicas=1, partitions=2))) == AdminResult()
+    cluster.run(3_000)
+    cluster.raise_level()
+    first = metadata(cluster).next_group
+    cluster.run(20_000)
+    assert all(each.carrier for each in metadata(cluster).keyspaces.get("small").partitions)
+    assert metadata(cluster).next_group - first <= 2 * len(cluster.nodes)

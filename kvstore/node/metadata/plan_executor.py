@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from kvstore.core.ids import METADATA_GROUP, KeyspaceId, Millis, NodeId
 from kvstore.node.cluster_requests import NodeReport
 from kvstore.node.metadata.plan_actions import goal_of
-from kvstore.node.metadata.plan_state import Activity, PlanState, SetPlan
+from kvstore.node.metadata.plan_state import Activity, DropGroup, PlanState, SetPlan
 from kvstore.node.metadata.plan_tasks import OutdatedPlanError, TaskList
 from kvstore.node.metadata.replica_state import CancelChange
 from kvstore.node.metadata.state import Change, Metadata
@@ -71,6 +71,7 @@ class PlanExecutor:
             _futile_change(metadata)
             or self._next_node_state(now, metadata, down)
             or self._next_activity(now, metadata, down)
+            or _removal_of_fragile_group(metadata)
         )
         if command is not None or not metadata.plan.activity:
             return command
@@ -136,8 +137,6 @@ class PlanExecutor:
             self._uneven_checks = self._uneven_checks + 1 if self._is_uneven(metadata, down) else 0
             if self._uneven_checks >= UNEVEN_CHECKS:
                 return SetPlan(replace(plan, activity=Activity.BALANCE))
-            if plan.is_balancing and not _balancing_waits_for(metadata, down) and fragile_groups(metadata.ring()):
-                return SetPlan(replace(plan, activity=Activity.REPAIR))
         return None
 
     def _is_uneven(self, metadata: Metadata, down: Collection[NodeId]) -> bool:
@@ -211,6 +210,13 @@ def _futile_change(metadata: Metadata) -> CancelChange | None:
         if each.present_step.can_cancel and (departing.intersection(each.arriving) or each.lacks_new_majority(dead))
     )
     return next((CancelChange(change.number) for change in futile), None)
+
+
+def _removal_of_fragile_group(metadata: Metadata) -> DropGroup | None:
+    """Return the removal of a small group that a drop or a recovery has left empty. Plans remove such groups, too."""
+    if metadata.plan.activity or metadata.changes or metadata.hand_over:
+        return None
+    return next(map(DropGroup, sorted(fragile_groups(metadata.ring()))), None)
 
 
 def _inputs(metadata: Metadata) -> object:

@@ -480,12 +480,13 @@ def test_leaders_move_away_from_a_node_that_leads_two_busy_groups():
 
 def test_the_empty_group_of_a_dropped_keyspace_with_one_replica_is_removed():
     cluster = cluster_with()
+    cluster.act(SetBalancing(False))
     cluster.create("scratch", replicas=1)
-    cluster.step(plan_executor.CHECK_INTERVAL_MS)
+    cluster.step(100)
     assert cluster.show().is_settled and min(len(group.replicas) for group in cluster.metadata.groups) == 1
     cluster.apply(state.DropKeyspace("scratch"))
-    cluster.step(plan_executor.CHECK_INTERVAL_MS)
-    cluster.settle()
+    for _ in range(3):
+        cluster.step(100)
     assert {len(group.replicas) for group in cluster.metadata.groups} == {3}
 
 
