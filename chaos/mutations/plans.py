@@ -11,6 +11,7 @@ from kvstore.node.metadata import plan_actions, plan_executor, plan_tasks
 from kvstore.node.metadata.plan_actions import Commit
 from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_tasks import TaskList
+from kvstore.placement import target_load
 from kvstore.placement.failure_domains import FailureDomains, Overlap
 from kvstore.placement.nodes import MembershipState
 
@@ -113,5 +114,10 @@ RULES = (
         "balancing-ignores-noise",
         "Automatic balancing begins only at a lasting difference that is wider than the one that it leaves.",
         combine(replace_with(plan_executor, "WIDE_TOLERANCE", 0.0), replace_with(plan_executor, "UNEVEN_CHECKS", 1)),
+    ),
+    Rule(
+        "load-moves-keep-bytes-even",
+        "A move that balances the load keeps the bytes of both nodes balanced.",
+        replace_with(target_load._Pool, "stays_balanced", return_true),
     ),
 )

@@ -29,6 +29,7 @@ changes.
     cluster_plan.py      staged changes of the cluster, and the plan that operators see
     failure_domains.py   machines and zones; the fair share of each node
     target_layout.py     the nodes that each partition should have after a change of the cluster
+    target_load.py       exchanges in that layout that balance the operations
     target_leaders.py    the preferred leaders of that layout
     move_plan.py         the tasks that lead there; the voters of group 0
     plan_review.py       what refuses a plan, what it loses, and what is less safe

@@ -20,6 +20,7 @@ from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import single_partitions
 from kvstore.placement.target_layout import PARTITION_BYTES, Bundle, Goal, Item, final_replicas, plan_layout
 from kvstore.placement.target_leaders import LeaderChoice
+from kvstore.placement.target_load import balance_load
 
 VOTERS_MAX: Final = 5
 Row = tuple[NodeId, ...]
@@ -91,7 +92,7 @@ def bytes_of(items: Iterable[Item]) -> int:
 def plan_cluster(ring: Ring, goal: Goal) -> MovePlan:
     """Plan the tasks that follow the changes in progress. The same input gives the same plan."""
     domains = FailureDomains(ring.nodes.values())
-    bundles = plan_layout(ring, goal, domains)
+    bundles = balance_load(ring, goal, domains, plan_layout(ring, goal, domains))
     leaders = LeaderChoice(ring, goal, bundles)
     leaders.choose()
     tasks = _Tasks(ring, goal, domains)

@@ -8,6 +8,7 @@ Bundles of one kind and one number of replicas form a *pool*, in which each node
 (`failure_domains.py`). Replicas only move from nodes above their share directly to nodes below it, so hardly more is
 copied than the latter gain. A partition costs the mean size of its keyspace's partitions, plus `PARTITION_BYTES`. Moves
 take from all keyspaces alike: keys are hashed, so a node that has its share of each keyspace has its share of the load.
+`target_load.py` corrects the layout where that is not so.
 """
 
 from collections import Counter
@@ -25,10 +26,14 @@ PARTITION_BYTES: Final = 1 << 20
 """The cost of an empty partition. It makes small partitions count by their number."""
 TOLERANCE: Final = 0.05
 """A node is balanced if it is within this fraction of its share."""
+NEGLIGIBLE: Final = TOLERANCE / 2
+"""Shared groups below this fraction of a share do not fill a gap that large partitions leave."""
 NEW_NODE_SHARE: Final = 0.25
 """A node with less than this fraction of its share counts as new."""
 GROUPS_PER_NODE_MAX: Final = 3
 """Bundles are not split for balance beyond this number in a pool: every group has a log, which costs CPU."""
+BUSY_OPERATIONS: Final = 1_000
+"""Operations per second from which a group or a node counts as busy."""
 _EPSILON: Final = 1e-3
 
 
@@ -47,6 +52,11 @@ class Goal:
     """Mean bytes of a partition."""
     load: Mapping[KeyspaceId, float] = field(default_factory=dict)
     """Operations per second."""
+
+    def partition_rates(self, ring: Ring) -> dict[KeyspaceId, float]:
+        """Return the operations per second of one partition of each keyspace that has any."""
+        keyspaces = filter(None, map(ring.keyspace_by_id, self.load))
+        return {keyspace.id: self.load[keyspace.id] / len(keyspace.partitions) for keyspace in keyspaces}
 
     def receivers(self, ring: Ring) -> list[NodeId]:
         """Return the nodes that hold replicas in the end."""
@@ -140,11 +150,21 @@ def plan_layout(ring: Ring, goal: Goal, domains: FailureDomains) -> list[Bundle]
             if goal.balance:
                 pool.spread_over_domains()
                 pool.balance()
-            pool.join_equal_bundles()
+            join_equal_bundles(bundles)
         else:
             for bundle in bundles:
                 _add_receivers(ring, bundle.row, receivers, count)
     return [bundle for bundles in pools.values() for bundle in bundles]
+
+
+def join_equal_bundles(bundles: list[Bundle]) -> None:
+    """Undo the splits in a pool whose parts have got the same nodes."""
+    first: dict[tuple[GroupId, frozenset[NodeId]], Bundle] = {}
+    for bundle in bundles:
+        kept = first.setdefault((bundle.origin, frozenset(bundle.row)), bundle)
+        if kept is not bundle:
+            kept.items, kept.cost = kept.items + bundle.items, kept.cost + bundle.cost
+    bundles[:] = first.values()
 
 
 def _add_receivers(ring: Ring, row: list[NodeId], receivers: list[NodeId], count: int) -> None:
@@ -318,6 +338,7 @@ class _Pool:
         fitting = amount + TOLERANCE * min(give, take)
         limit = 2 * (self._load[giver] / give - self._load[taker] / take) / (1 / give + 1 / take)
         limit *= 1 - self._goal.tolerance  # a move that only exchanges the roles gains nothing
+        least = min(amount / 2, NEGLIGIBLE * min(give, take))
 
         def order(bundle: Bundle) -> tuple[bool, bool, float, int]:
             keyspace = bundle.items[0].keyspace
@@ -326,7 +347,7 @@ class _Pool:
 
         for bundle in sorted((each for each in self._bundles if self._may_swap(each, giver, taker)), key=order):
             items = bundle.choose(amount) if bundle.cost > fitting and self._can_split(bundle) else bundle.items
-            if sum(item.cost for item in items) < limit:
+            if least * bundle.is_shared <= sum(item.cost for item in items) < limit:
                 self._move(self._part(bundle, items), giver, taker)
                 return True
         return False
@@ -339,12 +360,3 @@ class _Pool:
         if (giver in before and self._copies[giver] > 0) or (taker not in before and self._copies[taker] < 0):
             return False
         return self._overlap({*row, taker} - {giver}) <= self._overlap(row)
-
-    def join_equal_bundles(self) -> None:
-        """Undo splits whose parts have got the same nodes."""
-        first: dict[tuple[GroupId, frozenset[NodeId]], Bundle] = {}
-        for bundle in self._bundles:
-            kept = first.setdefault((bundle.origin, frozenset(bundle.row)), bundle)
-            if kept is not bundle:
-                kept.items, kept.cost = kept.items + bundle.items, kept.cost + bundle.cost
-        self._bundles[:] = first.values()

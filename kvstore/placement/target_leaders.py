@@ -9,13 +9,12 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
-from kvstore.core.ids import KeyspaceId, NodeId
+from kvstore.core.ids import NodeId
 from kvstore.placement.ring import Ring
-from kvstore.placement.target_layout import GROUPS_PER_NODE_MAX, TOLERANCE, Bundle, Goal, Item
+from kvstore.placement.target_layout import BUSY_OPERATIONS, GROUPS_PER_NODE_MAX, TOLERANCE, Bundle, Goal, Item
 
 IDLE_OPERATIONS: Final = 10
 """Operations per second that are added for each partition, so that idle partitions count by their number."""
-BUSY_OPERATIONS: Final = 1_000
 
 
 class LeaderChoice:
@@ -24,10 +23,7 @@ class LeaderChoice:
     def __init__(self, ring: Ring, goal: Goal, bundles: list[Bundle]) -> None:
         self._ring, self._goal, self._all = ring, goal, bundles
         self._nodes = goal.receivers(ring)
-        self._rates: dict[KeyspaceId, float] = {
-            keyspace.id: goal.load[keyspace.id] / len(keyspace.partitions)
-            for keyspace in filter(None, map(ring.keyspace_by_id, goal.load))
-        }
+        self._rates = goal.partition_rates(ring)
         self._load = {bundle: self._load_of(bundle.items) for bundle in bundles if bundle.is_shared}
         self._led: dict[NodeId, float] = dict.fromkeys(ring.nodes, 0.0)
         self._siblings: dict[frozenset[NodeId], list[Bundle]] = {}

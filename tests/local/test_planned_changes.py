@@ -1,4 +1,4 @@
-"""Real nodes: a node joins and a founder leaves in one plan, while a client writes in all modes."""
+"""Real nodes: a join and a leave in one plan, and the balancing of load, in all modes."""
 
 import re
 from urllib.request import urlopen
@@ -43,3 +43,33 @@ def test_a_new_node_takes_over_from_one_that_leaves(tmp_path):
             assert re.search(r'kvstore_members\{.*state="gone".*\} 1', response.read().decode())
         cluster.kill("n2")
         assert wait_until(lambda: all(space.get_many(list(rows)) == rows for space in spaces), TIMEOUT_S)
+
+
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+def test_balancing_exchanges_a_busy_partition_for_an_idle_one(mode, tmp_path):
+    with (
+        ProcessCluster.create(Topology.plain(4, name="load"), folder=tmp_path / "load") as cluster,
+        Client(cluster.url, timeout=TIMEOUT_S) as db,
+    ):
+        db.drop_keyspace("default")
+        rows = {f"key:{number}": b"value" for number in range(1_000)}
+        for name, nodes in (("busy", ["n1", "n2"]), ("idle", ["n3", "n4"])):
+            db.create_keyspace(name, mode=mode, replicas=2, partitions=2)
+            for partition, row in zip(db.keyspace(name).partitions(), (nodes, nodes[::-1]), strict=True):
+                if list(partition.replicas) != row:
+                    db.cluster.move(partition.group, row)
+                    db.cluster.wait(timeout=TIMEOUT_S)
+            db.keyspace(name).put_many(rows, **({} if mode == "leader" else {"write": "all"}))
+        busy = db.keyspace("busy")
+
+        def plan_after_reads():
+            assert busy.get_many(list(rows)) == rows
+            return db.cluster.plan()
+
+        assert not any(move.group for move in db.cluster.rebalance().moves)  # group 0 loses its fourth voter
+        assert wait_until(lambda: any(move.group for move in plan_after_reads().moves), TIMEOUT_S)
+        db.cluster.commit()
+        assert wait_until(lambda: plan_after_reads().is_settled, TIMEOUT_S)
+        for space in (busy, db.keyspace("idle")):
+            assert sorted(node for each in space.partitions() for node in each.replicas) == ["n1", "n2", "n3", "n4"]
+            assert space.get_many(list(rows)) == rows

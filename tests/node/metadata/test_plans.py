@@ -452,9 +452,7 @@ def run_a_day(cluster, before_step):
 @pytest.mark.parametrize("enabled", [True, False])
 def test_an_uneven_cluster_is_balanced_once_in_a_day_of_noise(enabled):
     cluster, rng = cluster_with(5), Random(1)
-    for keyspace in list(cluster.metadata.keyspaces):
-        for group in {each.carrier or each.group for each in keyspace.partitions}:
-            cluster.move(group, ("n1", "n2", "n3"))
+    pile_up(cluster, "leader", ("n1", "n2", "n3"))
     cluster.act(SetBalancing(enabled))
 
     def add_noise(minute):
@@ -476,6 +474,56 @@ def test_leaders_move_away_from_a_node_that_leads_two_busy_groups():
         cluster.step(plan_executor.CHECK_INTERVAL_MS)
     cluster.settle()
     assert len({cluster.ring.keyspace(name).partitions[0].replicas[0] for name in "ab"}) == 2
+
+
+def pile_up(cluster, name, row):
+    for group in {each.carrier or each.group for each in cluster.ring.keyspace(name).partitions}:
+        cluster.move(group, row)
+
+
+def two_halves(mode, *, zones=1):
+    """Six nodes with even bytes. Three of them have the keyspace `busy`."""
+    cluster = ModelCluster(6, zones=zones)
+    cluster.create("busy", mode=mode, replicas=3)
+    pile_up(cluster, "busy", ("n1", "n2", "n3"))
+    if mode == "leader":
+        cluster.apply(state.CreateGroups((("n4", "n5", "n6"),) * 8))  # a new keyspace gets the empty groups
+    cluster.create("idle", mode=mode, replicas=3)
+    pile_up(cluster, "idle", ("n4", "n5", "n6"))
+    assert len(set(cluster.held().values())) == 1
+    cluster.begun.clear()
+    return cluster
+
+
+@pytest.mark.parametrize("zones", [1, 3])
+@pytest.mark.parametrize("mode", MODES)
+def test_a_busy_keyspace_spreads_over_all_nodes_and_stays_there_at_night(mode, zones):
+    cluster, rng = two_halves(mode, zones=zones), Random(1)
+
+    def busy_by_day(minute):
+        cluster.load = {1: rng.uniform(3_000, 6_000)} if minute // 240 % 2 == 0 else {}
+
+    assert len(run_a_day(cluster, busy_by_day)) == 1
+    assert set(cluster.held("busy").values()) == set(cluster.held("idle").values()) == {4}
+    overlap = FailureDomains(cluster.metadata.nodes).overlap
+    assert {overlap(row).zones for row in cluster.ring.keyspace("busy").rows()} == {0 if zones == 3 else 3}
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_light_load_moves_no_replica(mode):
+    cluster = two_halves(mode)
+    cluster.load = {1: 900.0}
+    cluster.commit(Rebalance())
+    cluster.settle()
+    assert cluster.held("busy") == {"n1": 8, "n2": 8, "n3": 8}
+
+
+def test_a_join_copies_only_to_the_new_node_although_the_load_is_uneven():
+    cluster = two_halves("leaderless")
+    cluster.load = {1: 5_000.0}
+    new = cluster.join()
+    cluster.settle()
+    assert set(cluster.copied) == {new}
 
 
 def test_the_empty_group_of_a_dropped_keyspace_with_one_replica_is_removed():

@@ -1,0 +1,179 @@
+"""Balances the operations of a target layout whose bytes are balanced already (pure).
+
+A node's *load* is the rate of operations on the partitions of which it has a replica. A busy node gives busy partitions
+to a quiet one, and takes idle ones in return if the bytes require that. So the bytes stay balanced, and nothing moves
+back when the load ends.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from itertools import product
+from typing import Final, NamedTuple
+
+from kvstore.core.ids import NodeId
+from kvstore.placement.failure_domains import FailureDomains
+from kvstore.placement.ring import Ring
+from kvstore.placement.target_layout import (
+    BUSY_OPERATIONS,
+    GROUPS_PER_NODE_MAX,
+    NEGLIGIBLE,
+    TOLERANCE,
+    Bundle,
+    Goal,
+    Item,
+    join_equal_bundles,
+)
+
+LOAD_TOLERANCE: Final = 0.1
+"""A node within this fraction of its share gives nothing away: rates vary more than sizes."""
+EXCHANGES_PER_NODE_MAX: Final = 8
+"""Limits the time for one plan. The next plan continues."""
+
+
+class _Part(NamedTuple):
+    """Partitions of a bundle that could move together."""
+
+    bundle: Bundle
+    items: list[Item]
+    cost: int
+    rate: float
+
+
+class _Pool:
+    """The bundles of one kind and number of replicas, and how far the cost on each node exceeds its share."""
+
+    def __init__(self, bundles: list[Bundle], fractions: dict[NodeId, float]) -> None:
+        self.bundles, is_shared, cost = bundles, bundles[0].is_shared, sum(bundle.cost for bundle in bundles)
+        self.excess = {node: -fraction * cost for node, fraction in fractions.items()}
+        for bundle in bundles:
+            for node in bundle.row:
+                self.excess[node] += bundle.cost
+        self._excess_max = {
+            node: max(TOLERANCE * fraction * cost, abs(self.excess[node]) + NEGLIGIBLE * fraction * cost * is_shared)
+            for node, fraction in fractions.items()
+        }
+
+    def stays_balanced(self, node: NodeId, gained: int) -> bool:
+        """Return whether a node that gains this cost is within the tolerance, or hardly further from it than before."""
+        return abs(self.excess[node] + gained) <= self._excess_max[node]
+
+
+def balance_load(ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle]) -> list[Bundle]:
+    """Return the bundles after the exchanges. There are none while nodes join or leave: that copies enough."""
+    if not goal.balance or sum(goal.load.values()) < BUSY_OPERATIONS:
+        return bundles
+    after = {node for each in bundles for node in each.row}
+    if after != {node for each in bundles for node in each.before} or not after <= set(goal.receivers(ring)):
+        return bundles
+    return _Exchanges(ring, goal, domains, bundles).run()
+
+
+class _Exchanges:
+    """Changes bundles in place, and splits those of shared groups."""
+
+    def __init__(self, ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle]) -> None:
+        self._nodes, self._rates, self._overlap = goal.receivers(ring), goal.partition_rates(ring), domains.overlap
+        self._level_max = 1 + max(LOAD_TOLERANCE, goal.tolerance)
+        self._load: defaultdict[NodeId, float] = defaultdict(float)
+        self._share: defaultdict[NodeId, float] = defaultdict(float)
+        self._pools: list[_Pool] = []
+        for is_shared, count in Counter((bundle.is_shared, len(bundle.row)) for bundle in bundles):
+            members = [each for each in bundles if (each.is_shared, len(each.row)) == (is_shared, count)]
+            self._add_pool(members, domains.shares(self._nodes, count))
+
+    def _add_pool(self, bundles: list[Bundle], fractions: dict[NodeId, float]) -> None:
+        self._pools.append(_Pool(bundles, fractions))
+        for bundle in bundles:
+            if rate := self._part(bundle, bundle.items).rate:
+                for node in self._nodes:
+                    self._load[node] += rate * (node in bundle.row)
+                    self._share[node] += rate * fractions[node]
+
+    def run(self) -> list[Bundle]:
+        for _ in range(EXCHANGES_PER_NODE_MAX * len(self._nodes)):
+            if not any(self._exchange(pool, *pair) for pair, pool in product(self._uneven_pairs(), self._pools)):
+                break
+        return [bundle for pool in self._pools for bundle in pool.bundles]
+
+    def _level(self, node: NodeId, more: float = 0.0) -> float:
+        return (self._load[node] + more) / max(1.0, self._share[node])
+
+    def _uneven_pairs(self) -> Iterable[tuple[NodeId, NodeId]]:
+        """Return each busy node above the tolerance with each node below its share, the most uneven first."""
+        nodes = sorted(self._nodes, key=self._level)
+        busy = [node for node in nodes if self._load[node] >= BUSY_OPERATIONS and self._level(node) > self._level_max]
+        return product(reversed(busy), [node for node in nodes if self._level(node) < 1])
+
+    def _exchange(self, pool: _Pool, giver: NodeId, taker: NodeId) -> bool:
+        """Move load between two nodes, with the fewest bytes for each operation. Return False if that is impossible."""
+        amount = min(self._load[giver] - self._share[giver], self._share[taker] - self._load[taker])
+        parts = _distinct(self._busy_part(pool, each, amount) for each in self._movable(pool, giver, taker))
+        for busy in sorted((part for part in parts if part.rate), key=lambda part: part.cost / part.rate):
+            for idle in self._returns(pool, busy, giver, taker):
+                cost, rate = (busy.cost - idle.cost, busy.rate - idle.rate) if idle else (busy.cost, busy.rate)
+                is_balanced = pool.stays_balanced(giver, -cost) and pool.stays_balanced(taker, cost)
+                if is_balanced and self._is_better(giver, taker, rate):
+                    self._move(pool, busy, giver, taker)
+                    if idle:
+                        self._move(pool, idle, taker, giver)
+                    join_equal_bundles(pool.bundles)
+                    return True
+        return False
+
+    def _returns(self, pool: _Pool, busy: _Part, giver: NodeId, taker: NodeId) -> Iterator[_Part | None]:
+        """Yield what the giver could get for a part: nothing first, then parts with ever more operations."""
+        yield None
+        parts = _distinct(self._idle_part(pool, each, busy) for each in self._movable(pool, taker, giver))
+        yield from sorted(parts, key=lambda part: (part.rate, part.cost))
+
+    def _is_better(self, giver: NodeId, taker: NodeId, rate: float) -> bool:
+        """Return whether both nodes end clearly below the present level of the giver."""
+        return max(self._level(giver, -rate), self._level(taker, rate)) < self._level(giver) - TOLERANCE
+
+    def _movable(self, pool: _Pool, giver: NodeId, taker: NodeId) -> Iterator[Bundle]:
+        for bundle in pool.bundles:
+            row = set(bundle.row)
+            if giver in row and taker not in row and self._overlap(row - {giver} | {taker}) <= self._overlap(row):
+                yield bundle
+
+    def _part(self, bundle: Bundle, items: list[Item]) -> _Part:
+        return _Part(bundle, items, sum(item.cost for item in items), sum(map(self._rate, items)))
+
+    def _rate(self, item: Item) -> float:
+        return self._rates.get(item.keyspace, 0.0)
+
+    def _can_split(self, pool: _Pool, bundle: Bundle) -> bool:
+        return len(bundle.items) > 1 and len(pool.bundles) + 2 <= GROUPS_PER_NODE_MAX * len(self._nodes)
+
+    def _busy_part(self, pool: _Pool, bundle: Bundle, amount: float) -> _Part:
+        """Return the busiest partitions of a bundle, with about this many operations together."""
+        if not self._can_split(pool, bundle):
+            return self._part(bundle, bundle.items)
+        chosen: list[Item] = []
+        for item in sorted(filter(self._rate, bundle.items), key=self._rate, reverse=True):
+            if chosen and self._rate(item) / 2 > amount:
+                break
+            chosen.append(item)
+            amount -= self._rate(item)
+        return self._part(bundle, chosen)
+
+    def _idle_part(self, pool: _Pool, bundle: Bundle, busy: _Part) -> _Part:
+        """Return partitions of a bundle that cost about as much as a busy part, and have far fewer operations."""
+        idle = [item for item in bundle.items if 2 * self._rate(item) / item.cost < busy.rate / busy.cost]
+        if not idle or not self._can_split(pool, bundle):
+            return self._part(bundle, bundle.items)
+        return self._part(bundle, Bundle(bundle.origin, True, bundle.before, [], idle).choose(busy.cost))
+
+    def _move(self, pool: _Pool, part: _Part, giver: NodeId, taker: NodeId) -> None:
+        bundle = part.bundle
+        if len(part.items) < len(bundle.items):
+            pool.bundles.append(bundle := bundle.split_off(part.items))
+        bundle.row[bundle.row.index(giver)] = taker
+        for node, sign in ((giver, -1), (taker, 1)):
+            pool.excess[node] += sign * part.cost
+            self._load[node] += sign * part.rate
+
+
+def _distinct(parts: Iterable[_Part]) -> Iterable[_Part]:
+    """Return one part for each cost and rate. The others would have the same effect."""
+    return {(part.cost, part.rate): part for part in parts}.values()
