@@ -100,7 +100,7 @@ def follow_leader(replica: "RaftReplica", leader: NodeId, message: Heartbeat) ->
 def wake_voters(replica: "RaftReplica", out: Effects) -> None:
     """Wake the group of a learner that has no leader; a quiesced leader would otherwise never send to it again.
 
-    The message is a pre-vote, which changes no state. The learner does not count the replies.
+    The message is a pre-vote, which changes no state. Only the leader reacts, and the learner does not count its reply.
     """
     if replica.me in replica.configuration.learners:
         request = VoteRequest(Term(replica.term + 1), replica.log.last, pre=True)
