@@ -387,6 +387,8 @@ class Options:
             return WriteMode(WRITE_ACKS[self._acks(keyspace)], session=self.session)
         self._reject_options(keyspace, QUORUM_WRITES, acks=self.acks)
         sloppy = False if self.session is not None else self.sloppy
+        if self.write == Quorum.ALL:  # the node counts them: its ring may be newer or older than the client's
+            return WriteMode(WRITE_ACKS[Acks.ALL], sloppy=SLOPPY[sloppy], session=self.session)
         quorum = _replicas(self.write, "write", keyspace)
         return WriteMode(quorum=quorum, sloppy=SLOPPY[sloppy], session=self.session)
 

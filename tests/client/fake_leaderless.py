@@ -30,6 +30,11 @@ from tests.client.virtual_client import CLIENT
 SIBLINGS_MAX = 5
 
 
+def disks_asked(write: pb.Write) -> int:
+    """Return the number of replicas that a write asks for; 0: the setting of the keyspace."""
+    return write.write_quorum or 3 * (write.acks == pb.ACKS_ALL)
+
+
 @dataclass
 class LeaderlessGroup(FakeGroup):
     """The records of a partition, shared by its replicas."""
@@ -125,7 +130,7 @@ class FakeLeaderlessCluster(FakeCluster):
         reply = pb.Reply(receipt=receipt)
         match call.WhichOneof("body"):
             case "write":
-                receipt.acknowledged = receipt.on_disk = call.write.write_quorum or 2
+                receipt.acknowledged = receipt.on_disk = disks_asked(call.write) or 2
                 reply.results = encode_results(group.take(self._actor(node), call.write.commands, self._policy(group)))
                 written = decode_batch(call.write.commands).keys
                 receipt.siblings = max(len(group.known[key].siblings) for key in written)

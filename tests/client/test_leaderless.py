@@ -27,7 +27,7 @@ from kvstore.core.versions import CausalVersion, Version
 from kvstore.v1 import kv_pb2 as pb
 from tests.client import virtual_client
 from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_leaderless import SIBLINGS_MAX, FakeLeaderlessCluster, LeaderlessGroup
+from tests.client.fake_leaderless import SIBLINGS_MAX, FakeLeaderlessCluster, LeaderlessGroup, disks_asked
 
 Scenario = Callable[[FakeLeaderlessCluster, AsyncClient], Awaitable[Any]]
 
@@ -306,7 +306,7 @@ def test_a_context_is_refused_in_leader_mode() -> None:
 
 def quorums_asked(cluster: FakeLeaderlessCluster, kind: str) -> list[int]:
     calls = [call for node in cluster.nodes for call in cluster.calls(node) if call.WhichOneof("body") == kind]
-    return [call.write.write_quorum if kind == "write" else getattr(call, kind).read_quorum for call in calls]
+    return [disks_asked(call.write) if kind == "write" else getattr(call, kind).read_quorum for call in calls]
 
 
 @pytest.mark.parametrize(("level", "count"), [(None, 0), ("one", 1), ("quorum", 2), ("all", 3), (2, 2), ("3", 3)])

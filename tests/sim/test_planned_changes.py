@@ -95,3 +95,17 @@ def test_a_node_that_leaves_takes_no_hints():
         db.cluster.cancel()
         cluster.sleep(0.5)
         db.put("key", b"value")
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_writes_to_all_replicas_continue_while_their_number_falls(mode):
+    with SimCluster(4, seed=1, partitions=1) as cluster:
+        db = cluster.client()
+        db.create_keyspace("carts", mode=mode, replicas=4, partitions=8)
+        db.cluster.set_replicas("carts", 3)
+        db.cluster.commit()
+        disks = []
+        for number in range(200):
+            disks.append(db.keyspace("carts").write(f"k{number}", b"v", write="all").receipt.on_disk)
+            cluster.sleep(0.05)
+        assert (disks[0], min(disks), disks[-1]) == (4, 3, 3)

@@ -58,7 +58,7 @@ class SessionTracker:
             if batch.route.info.mode != "leader" or not isinstance(call, pb.Write):
                 call.after = encode_context(self.state.positions.get(batch.group, {}))
         elif isinstance(call, pb.Write):
-            if self.state.keys_evicted:
+            if self.state.keys_evicted and call.acks != pb.ACKS_ALL:
                 info = batch.route.info
                 call.write_quorum = max(call.write_quorum or info.write_quorum, majority_of(info.replicas))
         else:
