@@ -102,7 +102,8 @@ def on_vote_request(replica: "RaftReplica", now: Millis, sender: NodeId, request
     """
     if not replica.configuration.is_voter(sender) and request.log_end < replica.log.last:
         return  # a removed node must not raise the term, or wake the group (§4.2.3)
-    if sender in replica.configuration.learners and request.log_end == replica.log.last and not replica.is_leader:
+    is_from_learner = request.pre and sender in replica.configuration.learners and request.log_end == replica.log.last
+    if is_from_learner and not replica.is_leader:
         return  # `quiesce.wake_voters`: followers that wake without their leader would begin an election
     has_leader = follower.has_live_leader(replica, now) and not request.transfer
     if replica.quiesced:
