@@ -26,8 +26,6 @@ PARTITION_BYTES: Final = 1 << 20
 """The cost of an empty partition. It makes small partitions count by their number."""
 TOLERANCE: Final = 0.05
 """A node is balanced if it is within this fraction of its share."""
-NEGLIGIBLE: Final = TOLERANCE / 2
-"""Shared groups below this fraction of a share do not fill a gap that large partitions leave."""
 NEW_NODE_SHARE: Final = 0.25
 """A node with less than this fraction of its share counts as new."""
 GROUPS_PER_NODE_MAX: Final = 3
@@ -338,7 +336,6 @@ class _Pool:
         fitting = amount + TOLERANCE * min(give, take)
         limit = 2 * (self._load[giver] / give - self._load[taker] / take) / (1 / give + 1 / take)
         limit *= 1 - self._goal.tolerance  # a move that only exchanges the roles gains nothing
-        least = min(amount / 2, NEGLIGIBLE * min(give, take))
 
         def order(bundle: Bundle) -> tuple[bool, bool, float, int]:
             keyspace = bundle.items[0].keyspace
@@ -347,7 +344,7 @@ class _Pool:
 
         for bundle in sorted((each for each in self._bundles if self._may_swap(each, giver, taker)), key=order):
             items = bundle.choose(amount) if bundle.cost > fitting and self._can_split(bundle) else bundle.items
-            if least * bundle.is_shared <= sum(item.cost for item in items) < limit:
+            if sum(item.cost for item in items) < limit:
                 self._move(self._part(bundle, items), giver, taker)
                 return True
         return False

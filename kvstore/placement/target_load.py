@@ -7,7 +7,7 @@ back when the load ends.
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
-from itertools import product
+from itertools import filterfalse, product
 from typing import Final, NamedTuple
 
 from kvstore.core.ids import NodeId
@@ -16,7 +16,6 @@ from kvstore.placement.ring import Ring
 from kvstore.placement.target_layout import (
     BUSY_OPERATIONS,
     GROUPS_PER_NODE_MAX,
-    NEGLIGIBLE,
     TOLERANCE,
     Bundle,
     Goal,
@@ -43,27 +42,24 @@ class _Pool:
     """The bundles of one kind and number of replicas, and how far the cost on each node exceeds its share."""
 
     def __init__(self, bundles: list[Bundle], fractions: dict[NodeId, float]) -> None:
-        self.bundles, is_shared, cost = bundles, bundles[0].is_shared, sum(bundle.cost for bundle in bundles)
+        self.bundles, cost = bundles, sum(bundle.cost for bundle in bundles)
+        self._slack = {node: TOLERANCE * fraction * cost for node, fraction in fractions.items()}
         self.excess = {node: -fraction * cost for node, fraction in fractions.items()}
         for bundle in bundles:
             for node in bundle.row:
                 self.excess[node] += bundle.cost
-        self._excess_max = {
-            node: max(TOLERANCE * fraction * cost, abs(self.excess[node]) + NEGLIGIBLE * fraction * cost * is_shared)
-            for node, fraction in fractions.items()
-        }
 
     def stays_balanced(self, node: NodeId, gained: int) -> bool:
-        """Return whether a node that gains this cost is within the tolerance, or hardly further from it than before."""
-        return abs(self.excess[node] + gained) <= self._excess_max[node]
+        """Return whether a node that gains this cost is within the tolerance, or no further from it than now."""
+        return abs(self.excess[node] + gained) <= max(self._slack[node], abs(self.excess[node]))
 
 
 def balance_load(ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle]) -> list[Bundle]:
-    """Return the bundles after the exchanges. There are none while nodes join or leave: that copies enough."""
-    if not goal.balance or sum(goal.load.values()) < BUSY_OPERATIONS:
+    """Return the bundles after the exchanges. There are none if the layout needs other copies, as for a join."""
+    if not goal.balance or sum(goal.load.values()) < BUSY_OPERATIONS or ring.changes:
         return bundles
-    after = {node for each in bundles for node in each.row}
-    if after != {node for each in bundles for node in each.before} or not after <= set(goal.receivers(ring)):
+    nodes = set(goal.receivers(ring))
+    if not all(set(bundle.before) == set(bundle.row) <= nodes for bundle in bundles):
         return bundles
     return _Exchanges(ring, goal, domains, bundles).run()
 
@@ -90,8 +86,14 @@ class _Exchanges:
                     self._share[node] += rate * fractions[node]
 
     def run(self) -> list[Bundle]:
+        failed: set[tuple[NodeId, NodeId]] = set()
         for _ in range(EXCHANGES_PER_NODE_MAX * len(self._nodes)):
-            if not any(self._exchange(pool, *pair) for pair, pool in product(self._uneven_pairs(), self._pools)):
+            for pair in filterfalse(failed.__contains__, self._uneven_pairs()):
+                if any(self._exchange(pool, *pair) for pool in self._pools):
+                    failed = {each for each in failed if set(pair).isdisjoint(each)}
+                    break
+                failed.add(pair)
+            else:
                 break
         return [bundle for pool in self._pools for bundle in pool.bundles]
 
@@ -107,8 +109,10 @@ class _Exchanges:
     def _exchange(self, pool: _Pool, giver: NodeId, taker: NodeId) -> bool:
         """Move load between two nodes, with the fewest bytes for each operation. Return False if that is impossible."""
         amount = min(self._load[giver] - self._share[giver], self._share[taker] - self._load[taker])
-        parts = _distinct(self._busy_part(pool, each, amount) for each in self._movable(pool, giver, taker))
-        for busy in sorted((part for part in parts if part.rate), key=lambda part: part.cost / part.rate):
+        bundles = (each for each in self._movable(pool, giver, taker) if any(map(self._rate, each.items)))
+        parts = _distinct(self._busy_part(pool, each, amount) for each in bundles)
+        useful = (part for part in parts if self._is_better(giver, taker, part.rate))
+        for busy in sorted(useful, key=lambda part: part.cost / part.rate):
             for idle in self._returns(pool, busy, giver, taker):
                 cost, rate = (busy.cost - idle.cost, busy.rate - idle.rate) if idle else (busy.cost, busy.rate)
                 is_balanced = pool.stays_balanced(giver, -cost) and pool.stays_balanced(taker, cost)
@@ -131,9 +135,8 @@ class _Exchanges:
         return max(self._level(giver, -rate), self._level(taker, rate)) < self._level(giver) - TOLERANCE
 
     def _movable(self, pool: _Pool, giver: NodeId, taker: NodeId) -> Iterator[Bundle]:
-        for bundle in pool.bundles:
-            row = set(bundle.row)
-            if giver in row and taker not in row and self._overlap(row - {giver} | {taker}) <= self._overlap(row):
+        for bundle in [each for each in pool.bundles if giver in each.row and taker not in each.row]:
+            if self._overlap({*bundle.row, taker} - {giver}) <= self._overlap(bundle.row):
                 yield bundle
 
     def _part(self, bundle: Bundle, items: list[Item]) -> _Part:

@@ -522,8 +522,20 @@ def test_a_join_copies_only_to_the_new_node_although_the_load_is_uneven():
     cluster = two_halves("leaderless")
     cluster.load = {1: 5_000.0}
     new = cluster.join()
+    while not cluster.moves():
+        cluster.step()
+    cluster.change_leader()
     cluster.settle()
     assert set(cluster.copied) == {new}
+
+
+def test_a_new_node_gets_a_large_partition_from_a_group_that_also_has_small_ones():
+    cluster = ModelCluster(8)
+    for name, size in (("small", MB), ("large", 1_000 * MB)):
+        cluster.create(name, replicas=2, size=size)
+    new = cluster.join()
+    cluster.settle()
+    assert cluster.held()[new] >= 1_000 * MB
 
 
 def test_the_empty_group_of_a_dropped_keyspace_with_one_replica_is_removed():
