@@ -123,13 +123,14 @@ def check_owners(ring: Ring) -> None:
 
 
 def rows_of_removed_replicas(ring: Ring, machine: Machine) -> list[str]:
-    """Return what the disk still has of groups whose replicas are on other nodes."""
+    """Return what the disk still has of groups that were removed, or whose replicas are on other nodes."""
     engine = machine.disk.engine
     stored = dict(load_all_metadata(engine))
     carriers = {row.group for _, row in load_partitions(engine)}
     left = []
-    for group, replicas in replica_sets(ring):
-        if group == METADATA_GROUP or machine.name in replicas.nodes:
+    is_here = dict.fromkeys(stored, False) | {group: machine.name in each.nodes for group, each in replica_sets(ring)}
+    for group in is_here:
+        if group == METADATA_GROUP or is_here[group]:
             continue
         if group in stored and stored[group].voter_status in (HINTS_ONLY, KEPT, EMPTIED):
             continue
