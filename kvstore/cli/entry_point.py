@@ -3,6 +3,7 @@
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
+from importlib import import_module
 from typing import Any, TypeVar
 
 import click
@@ -24,70 +25,45 @@ from kvstore.cli.execute import FAILED, INTERRUPTED, execute
 from kvstore.cli.global_options import GLOBAL_OPTIONS, GlobalOptions
 from kvstore.cli.help import ALIASES
 from kvstore.cli.registry import Availability, CliCommand, Parsed, Registry
-from kvstore.cli.shell import backslash
 from kvstore.cli.terminal import Terminal
-from kvstore.cli.verbs import (
-    alter,
-    backup,
-    cert,
-    conflicts,
-    crdt,
-    data,
-    edits,
-    export_keys,
-    history,
-    import_keys,
-    inspect,
-    keyspaces,
-    local,
-    lock,
-    maintenance,
-    members,
-    meta,
-    nodes,
-    recover,
-    roles,
-    top,
-    transactions,
-    users,
-    watch,
-)
 from kvstore.core.errors import KvError
 
 T = TypeVar("T")
 TAB_TIMEOUT_S = 0.3
-COMMANDS = (
-    *data.COMMANDS,
-    *edits.COMMANDS,
-    *watch.COMMANDS,
-    *history.COMMANDS,
-    *conflicts.COMMANDS,
-    *crdt.COMMANDS,
-    *transactions.COMMANDS,
-    *lock.COMMANDS,
-    *import_keys.COMMANDS,
-    *export_keys.COMMANDS,
-    *inspect.COMMANDS,
-    *top.COMMANDS,
-    *members.COMMANDS,
-    *recover.COMMANDS,
-    *maintenance.COMMANDS,
-    *backup.COMMANDS,
-    *keyspaces.COMMANDS,
-    *alter.COMMANDS,
-    *users.COMMANDS,
-    *roles.COMMANDS,
-    *nodes.COMMANDS,
-    *cert.COMMANDS,
-    *local.COMMANDS,
-    *backslash.COMMANDS,
-    *meta.COMMANDS,
+COMMAND_MODULES = (
+    "verbs.data",
+    "verbs.edits",
+    "verbs.watch",
+    "verbs.history",
+    "verbs.conflicts",
+    "verbs.crdt",
+    "verbs.transactions",
+    "verbs.lock",
+    "verbs.import_keys",
+    "verbs.export_keys",
+    "verbs.inspect",
+    "verbs.top",
+    "verbs.members",
+    "verbs.recover",
+    "verbs.maintenance",
+    "verbs.backup",
+    "verbs.keyspaces",
+    "verbs.alter",
+    "verbs.users",
+    "verbs.roles",
+    "verbs.nodes",
+    "verbs.cert",
+    "verbs.local",
+    "shell.backslash",
+    "verbs.meta",
 )
+"""The modules that define `COMMANDS`, in the order in which help lists them."""
 
 
-def make_registry() -> Registry:
-    """Return the registry with all commands, in the order in which help lists them."""
-    return Registry(COMMANDS, GLOBAL_OPTIONS, names_for_tab, ALIASES)
+def make_registry(modules: Sequence[str] = COMMAND_MODULES) -> Registry:
+    """Return the registry with the commands of these modules."""
+    commands = [command for module in modules for command in import_module(f"kvstore.cli.{module}").COMMANDS]
+    return Registry(commands, GLOBAL_OPTIONS, names_for_tab, ALIASES)
 
 
 def names_for_tab(given: Mapping[str, Any]) -> NameSources:
@@ -152,7 +128,8 @@ def run_program(
 
     click's own `main` is not used because it ends the process.
     """
-    registry = make_registry()
+    is_node = list(words[:2]) == ["node", "run"]  # a node would keep the other commands in memory, some 3 MB
+    registry = make_registry(["verbs.nodes"] if is_node else COMMAND_MODULES)
     variables = os.environ if environment is None else environment
 
     def invoke(command: CliCommand, parsed: Parsed, given: dict[str, Any]) -> int:
