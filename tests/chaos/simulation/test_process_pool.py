@@ -8,7 +8,7 @@ from chaos.simulation.process_pool import map_in_processes
 
 LONG_WORK = """
 from chaos.simulation.process_pool import map_in_processes
-list(map_in_processes(exec, ["print('begun', flush=True); import time; time.sleep(100)"] * 2, 2))
+list(map_in_processes(exec, ["import os, time; os.write(1, b'+'); time.sleep(100)"] * 2, 2))
 """
 
 
@@ -21,6 +21,6 @@ def test_workers_exit_when_their_parent_is_killed() -> None:
         [sys.executable, "-c", LONG_WORK], cwd=Path(__file__).parents[3], stdout=subprocess.PIPE
     ) as parent:
         assert parent.stdout is not None
-        assert [parent.stdout.readline() for _ in range(2)] == [b"begun\n"] * 2
+        assert parent.stdout.read(2) == b"++"  # both workers have begun
         parent.kill()
         assert parent.communicate(timeout=50) == (b"", None)  # it ends when no process can write any more
