@@ -62,7 +62,7 @@ COMMAND_MODULES = (
 
 def make_registry(modules: Sequence[str] = COMMAND_MODULES) -> Registry:
     """Return the registry with the commands of these modules."""
-    commands = [command for module in modules for command in import_module(f"kvstore.cli.{module}").COMMANDS]
+    commands = tuple(command for module in modules for command in import_module(f"kvstore.cli.{module}").COMMANDS)
     return Registry(commands, GLOBAL_OPTIONS, names_for_tab, ALIASES)
 
 

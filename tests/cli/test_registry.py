@@ -8,14 +8,14 @@ import pytest
 from kvstore.cli import help as help_module
 from kvstore.cli.commandline import Verbs, parse_words
 from kvstore.cli.completion import NameSources, candidates
-from kvstore.cli.entry_point import COMMANDS, make_registry
+from kvstore.cli.entry_point import make_registry
 from kvstore.cli.global_options import GLOBAL_OPTIONS
 from kvstore.cli.lexer import Word, split
 from kvstore.cli.registry import ArgumentType, Availability, CliCommand, Option, Parsed, Registry
 from kvstore.cli.results import CliResult
 
 REGISTRY = make_registry()
-ALL = pytest.mark.parametrize("command", COMMANDS, ids=lambda command: command.name)
+ALL = pytest.mark.parametrize("command", REGISTRY.commands, ids=lambda command: command.name)
 IN_CLI = pytest.mark.parametrize("command", list(REGISTRY.at(Availability.CLI)), ids=lambda command: command.name)
 IN_SHELL = pytest.mark.parametrize("command", list(REGISTRY.at(Availability.SHELL)), ids=lambda command: command.name)
 
@@ -121,7 +121,7 @@ def test_every_global_option_has_a_variable() -> None:
 
 
 def test_unimplemented_verbs_are_absent() -> None:
-    heads = {command.path[0] for command in COMMANDS}
+    heads = {command.path[0] for command in REGISTRY.commands}
     assert not heads & {"trace", "chaos", "demo", "bench"}
 
 

@@ -69,6 +69,12 @@ def test_a_shell_script_loads_no_prompt() -> None:
     assert loaded(GET.format(words=words)) & HEAVY == set()
 
 
+def test_a_node_loads_no_other_verbs() -> None:
+    script = NO_CLUSTER.format(words=["node", "run", "--help"], code=0)
+    script += 'print(*(name.rpartition(".")[2] for name in sys.modules if name.startswith("kvstore.cli.verbs.")))'
+    assert loaded(script) == {"nodes"}
+
+
 def test_a_node_chooses_grpcs_loop_before_it_loads_grpc() -> None:
     script = """
 import os, sys
