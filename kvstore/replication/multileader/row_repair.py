@@ -122,10 +122,11 @@ class RowRepair:
         replaced. All are kept, except in a CRDT, where an older part of a counter would count twice.
         """
         is_first = not replica.is_offline_leader and all(replica.me < peer for peer in _sources(replica))
-        if not is_first or not self._is_damaged_everywhere(replica, key) or self.is_lost(replica, key):
+        records = self._readable_records(replica, key) if is_first and self._is_damaged_everywhere(replica, key) else []
+        if not records:
             return
         policy, merged = replica.settings.policy, EMPTY_VERSIONS
-        for versions in self._readable_records(replica, key):
+        for versions in records:
             ours, theirs = (merged.context, versions.context) if policy is CRDT else ({}, {})
             merged = policy.merged(merged, ours, versions, theirs)
         self.restore(replica, key, encode_record(merged), self._applied_anywhere(replica, key))
