@@ -16,6 +16,7 @@ from bench.load import (
     output_option,
     partitions_option,
     store_folder,
+    warmup_option,
 )
 from bench.report import (
     Row,
@@ -139,9 +140,7 @@ KEY_COUNTS = {"etcd": KEY_COUNT_DEFAULT, "valkey": KEY_COUNT_DEFAULT, "pouchdb":
     help="Concurrent calls; comma list.",
 )
 @click.option("--seconds", type=click.FloatRange(0.1), default=8.0, show_default=True, help="The measured window.")
-@click.option(
-    "--warmup", "warmup_s", type=click.FloatRange(0.0), default=1.5, show_default=True, help="Seconds before."
-)
+@warmup_option
 @click.option("--keys", "key_count", type=click.IntRange(100), help="Default: 100,000, with PouchDB 5,000.")
 @partitions_option
 @click.option(

@@ -64,6 +64,14 @@ rate_option = click.option(
     default=0,
     help="Calls per second in an open loop, with at most --outstanding in progress; default: a closed loop.",
 )
+warmup_option = click.option(
+    "--warmup",
+    "warmup_s",
+    type=click.FloatRange(0.0),
+    default=8.0,
+    show_default=True,
+    help="Seconds of load before the window. With less, it includes the flush of the keys that were loaded first.",
+)
 output_option = click.option("-o", "--output", type=click.Choice(OUTPUTS), default="table", show_default=True)
 
 
@@ -191,9 +199,7 @@ def exit_on_failure(command_name: str) -> Iterator[None]:
     help="Not in leader mode: number of runs; the median is shown.",
 )
 @click.option("--seconds", type=click.FloatRange(0.1), default=10.0, show_default=True, help="The measured window.")
-@click.option(
-    "--warmup", "warmup_s", type=click.FloatRange(0.0), default=1.5, show_default=True, help="Seconds before."
-)
+@warmup_option
 @click.option("--keys", "key_count", type=click.IntRange(100), default=KEY_COUNT_DEFAULT, show_default=True)
 @partitions_option
 @folder_option
