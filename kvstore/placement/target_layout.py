@@ -26,6 +26,10 @@ PARTITION_BYTES: Final = 1 << 20
 """The cost of an empty partition. It makes small partitions count by their number."""
 TOLERANCE: Final = 0.05
 """A node is balanced if it is within this fraction of its share."""
+NEGLIGIBLE: Final = TOLERANCE / 2
+"""Partitions below this fraction of a share do not fill a gap that large ones leave. All of a small keyspace, and its
+load, would end on the few nodes that lack a large partition.
+"""
 NEW_NODE_SHARE: Final = 0.25
 """A node with less than this fraction of its share counts as new."""
 GROUPS_PER_NODE_MAX: Final = 3
@@ -85,7 +89,7 @@ class Bundle:
     cost: int = 0
 
     def __post_init__(self) -> None:
-        self.cost = sum(item.cost for item in self.items)
+        self.cost = _cost_of(self.items)
 
     def choose(self, amount: float) -> list[Item]:
         """Return partitions of about this cost, at least one, and of each keyspace in proportion."""
@@ -103,6 +107,10 @@ class Bundle:
         part, taken = Bundle(self.origin, self.is_shared, self.before, list(self.row), items), set(items)
         self.items, self.cost = [item for item in self.items if item not in taken], self.cost - part.cost
         return part
+
+
+def _cost_of(items: list[Item]) -> int:
+    return sum(item.cost for item in items)
 
 
 def final_replicas(ring: Ring) -> dict[GroupId, tuple[NodeId, ...]]:
@@ -336,15 +344,21 @@ class _Pool:
         fitting = amount + TOLERANCE * min(give, take)
         limit = 2 * (self._load[giver] / give - self._load[taker] / take) / (1 / give + 1 / take)
         limit *= 1 - self._goal.tolerance  # a move that only exchanges the roles gains nothing
+        least = min(amount / 2, NEGLIGIBLE * min(give, take))
+
+        def surplus(bundle: Bundle) -> float:
+            """Return how many more partitions of its keyspace the giver has, for their shares; 0 for a shared group."""
+            keyspace = bundle.items[0].keyspace
+            return self._held[keyspace, giver] / give - self._held[keyspace, taker] / take
 
         def order(bundle: Bundle) -> tuple[bool, bool, float, int]:
-            keyspace = bundle.items[0].keyspace
-            surplus = self._held[keyspace, giver] / give - self._held[keyspace, taker] / take
-            return bundle.cost > fitting, giver in bundle.before, -surplus, -bundle.cost
+            return bundle.cost > fitting, giver in bundle.before, -surplus(bundle), -bundle.cost
 
         for bundle in sorted((each for each in self._bundles if self._may_swap(each, giver, taker)), key=order):
             items = bundle.choose(amount) if bundle.cost > fitting and self._can_split(bundle) else bundle.items
-            if sum(item.cost for item in items) < limit:
+            if _cost_of(items) < least and self._can_split(bundle):
+                items = [max(bundle.items, key=lambda item: item.cost)]
+            if (least <= _cost_of(items) or surplus(bundle) > 0) and _cost_of(items) < limit:
                 self._move(self._part(bundle, items), giver, taker)
                 return True
         return False

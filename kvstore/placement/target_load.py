@@ -111,7 +111,7 @@ class _Exchanges:
         amount = min(self._load[giver] - self._share[giver], self._share[taker] - self._load[taker])
         bundles = (each for each in self._movable(pool, giver, taker) if any(map(self._rate, each.items)))
         parts = _distinct(self._busy_part(pool, each, amount) for each in bundles)
-        useful = (part for part in parts if self._is_better(giver, taker, part.rate))
+        useful = (part for part in parts if self._level(giver, -part.rate) < self._level(giver) - TOLERANCE)
         for busy in sorted(useful, key=lambda part: part.cost / part.rate):
             for idle in self._returns(pool, busy, giver, taker):
                 cost, rate = (busy.cost - idle.cost, busy.rate - idle.rate) if idle else (busy.cost, busy.rate)

@@ -538,6 +538,34 @@ def test_a_new_node_gets_a_large_partition_from_a_group_that_also_has_small_ones
     assert cluster.held()[new] >= 1_000 * MB
 
 
+@pytest.mark.parametrize("mode", MODES)
+def test_a_small_keyspace_does_not_fill_the_gaps_that_large_partitions_leave(mode):
+    cluster = ModelCluster(8)
+    for name, size in (("small", MB), ("large", 1_000 * MB)):
+        cluster.create(name, mode=mode, replicas=3, partitions=8, size=size)
+    cluster.join()
+    cluster.settle()
+    for _ in range(3):
+        cluster.commit(Rebalance())
+        cluster.settle()
+    held = cluster.held("small")
+    assert len(held) == 9
+    assert max(held.values()) <= 4
+
+
+def test_a_busy_partition_is_exchanged_for_one_with_half_of_its_load():
+    cluster = ModelCluster(2)
+    for name, node in (("a", "n1"), ("b", "n1"), ("c", "n2"), ("d", "n2")):
+        cluster.create(name, mode="leaderless", replicas=1, partitions=1)
+        if cluster.held(name) != {node: 1}:
+            pile_up(cluster, name, (node,))
+    cluster.load = {1: 5_000.0, 2: 5_000.0, 3: 2_600.0, 4: 2_600.0}
+    cluster.commit(Rebalance())
+    cluster.settle()
+    assert cluster.held("a") != cluster.held("b")
+    assert cluster.held("c") != cluster.held("d")
+
+
 def test_the_empty_group_of_a_dropped_keyspace_with_one_replica_is_removed():
     cluster = cluster_with()
     cluster.act(SetBalancing(False))
