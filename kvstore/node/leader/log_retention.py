@@ -6,7 +6,7 @@ log needs no archive. So the writes of the busiest keyspaces, which cause the cu
 """
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -30,8 +30,9 @@ LOG_SHARES_MAX = 8
 CUTS_PER_LOG = 16
 """Places where a log of the largest size may be cut after a start."""
 ENTRIES_AT_ONCE = 256
+SHARES_AT_ONCE = 1_000
 BYTES_AT_ONCE = 1 << 20
-"""Limits for the entries that one step archives, which takes a few milliseconds."""
+"""Limits for the entries that one step archives, which takes some 10 ms. Each run of a batch becomes a share."""
 
 
 class LogLimits:
@@ -148,10 +149,9 @@ class SharedLogCompaction(LogCompaction):
             busy, has_quiet = self._usage.before_cut(start, cut, lambda keyspace: len(self._stored_of(keyspace)))
             unarchived = [each for keyspace in sorted(busy) for each in self._stored_of(keyspace)]
             if has_quiet:
-                entries = next_piece(self._raft.log.between(start, cut))
-                if entries[-1].index < cut:
-                    cut, self.cut_wanted = entries[-1].index, cut
-                self._archive_quiet(out.batch, entries, busy)
+                archived = self._archive_quiet(out.batch, start, cut, busy)
+                if archived < cut:
+                    cut, self.cut_wanted = archived, cut
         for partition in unarchived:
             self._group.archive.discard(
                 out.batch, partition, unless_upto=None if whole else cut + self._group.offset_of(partition)
@@ -165,16 +165,20 @@ class SharedLogCompaction(LogCompaction):
         rows = ((each, self._rows.get(each)) for each in numbers)
         return [each for each, row in rows if row and row.data != NO_DATA and row.settings.keyspace == keyspace]
 
-    def _archive_quiet(self, batch: DiskBatch, entries: list[Entry], busy: set[int]) -> None:
+    def _archive_quiet(self, batch: DiskBatch, after: Index, upto: Index, busy: set[int]) -> Index:
+        """Archive the first of the entries between two indexes. Return the index of the last one."""
+
         def position_of(partition: GroupId, index: Index) -> int | None:
             row = self._rows.get(partition)
             if row is None or row.data == NO_DATA or row.settings.keyspace in busy or index < row.adopted_at:
                 return None
             return index + row.offset
 
-        for partition, writes in writes_by_partition(self._group.group, entries, position_of).items():
-            after = self._group.log_start_of(partition) + self._group.offset_of(partition)
-            self._group.archive.add(batch, partition, after, writes[-1].position, writes)
+        found, last = _next_piece(self._group, after, upto, position_of)
+        for partition, writes in found.items():
+            start = self._group.log_start_of(partition) + self._group.offset_of(partition)
+            self._group.archive.add(batch, partition, start, writes[-1].position, writes)
+        return last
 
 
 class LogUsage:
@@ -224,29 +228,27 @@ class LogUsage:
         return 2 * shares >= logs * self._limits.entries_max or 2 * size >= logs * self._limits.bytes_max
 
 
-def next_piece(entries: list[Entry]) -> list[Entry]:
-    """Return as many of the first entries as one step may archive."""
-    size = 0
-    for count, entry in enumerate(entries[:ENTRIES_AT_ONCE], 1):
-        size += len(entry.payload)
-        if size >= BYTES_AT_ONCE:
-            return entries[:count]
-    return entries[:ENTRIES_AT_ONCE]
+def _next_piece(
+    group: "PartitionGroup", after: Index, upto: Index, position_of: Callable[[GroupId, Index], int | None]
+) -> tuple[dict[GroupId, list[LoggedWrites]], Index]:
+    """Return the writes in as many entries between two indexes as one step may archive, and the last of these indexes.
 
-
-def writes_by_partition(
-    group: GroupId, entries: Iterable[Entry], position_of: Callable[[GroupId, Index], int | None]
-) -> dict[GroupId, list[LoggedWrites]]:
-    """Return the writes in entries of a group. `position_of` returns None for partitions that are to be left out."""
+    `position_of` returns None for partitions that are to be left out.
+    """
 
     def has_position(index: Index, partition: GroupId) -> bool:
         return position_of(partition, index) is not None
 
     found: dict[GroupId, list[LoggedWrites]] = {}
-    for entry in entries:
+    last, size_bytes, share_count = after, 0, 0
+    for entry in group.raft.log.between(after, Index(min(upto, after + ENTRIES_AT_ONCE))):
+        if size_bytes >= BYTES_AT_ONCE or share_count >= SHARES_AT_ONCE:
+            break
+        last = entry.index
         if not entry.payload:
             continue
-        first_stamp, shares = shares_of(entry.payload, group, partial(has_position, entry.index))
+        first_stamp, shares = shares_of(entry.payload, group.group, partial(has_position, entry.index))
+        size_bytes, share_count = size_bytes + len(entry.payload), share_count + len(shares)
         for share in shares:
             position = position_of(share.partition, entry.index)
             assert position is not None, "the others were left out"
@@ -255,7 +257,7 @@ def writes_by_partition(
                 writes[-1].shares.append(share)
             else:
                 writes.append(LoggedWrites(position, first_stamp, [share]))
-    return found
+    return found, last
 
 
 def archive_next_piece(batch: DiskBatch, group: "PartitionGroup", partition: GroupId, upto: int) -> bool:
@@ -264,9 +266,10 @@ def archive_next_piece(batch: DiskBatch, group: "PartitionGroup", partition: Gro
     if not group.carries_partitions:  # such a group cuts its log without regard to the archive
         group.archive.discard(batch, partition, unless_upto=start)
     after = Index(max(start, group.archive.upto(partition) - offset))
-    entries = next_piece(group.raft.log.between(after, Index(max(after, upto - offset))))
-    end = (entries[-1].index if entries else after) + offset
-    found = writes_by_partition(group.group, entries, lambda each, at: at + offset if each == partition else None)
+    found, last = _next_piece(
+        group, after, Index(max(after, upto - offset)), lambda each, at: at + offset if each == partition else None
+    )
+    end = last + offset
     group.archive.add(batch, partition, start + offset, end, found.get(partition, ()))
     return end >= upto
 

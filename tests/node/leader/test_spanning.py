@@ -18,6 +18,7 @@ from kvstore.core.transaction_messages import (
 )
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import ClientRequest
+from kvstore.node.leader import log_retention
 from kvstore.node.leader.memtable import ROW_OVERHEAD_BYTES
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.requests import (
@@ -159,6 +160,31 @@ def test_a_watch_gets_the_writes_of_its_partition(cluster, entries_after):
     found = cluster.answer(cluster.leader, FeedRequest(group, position))
     keys = [change.key for _, changes in decode_changes(found.feed) for change in changes]
     assert keys == [key for key in KEYS if cluster.group_of(key) == group]
+
+
+def test_one_step_archives_a_limited_number_of_runs(cluster, monkeypatch):
+    monkeypatch.setattr(log_retention, "SHARES_AT_ONCE", 30)
+    group, next_piece, pieces = cluster.group_of(cluster.other_key), log_retention._next_piece, []
+
+    def counted(*arguments):
+        found, last = next_piece(*arguments)
+        pieces.append(sum(len(each.shares) for writes in found.values() for each in writes))
+        return found, last
+
+    monkeypatch.setattr(log_retention, "_next_piece", counted)
+    position = cluster.answer(cluster.leader, FeedRequest(group)).position
+    for _ in range(3):
+        cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v")))
+    for name in ("a", "b", "busy"):  # the third one shares the group of the first keyspace
+        cluster.answer("n1", CreateKeyspaceRequest(Settings(name, partitions=8 if name != "busy" else 1)))
+    for _ in range(60):
+        batch = encode(batch_of(77, 0, puts(cluster, b"x", [b"k"])))
+        cluster.answer(cluster.leader, WriteRequest(cluster.group_of(b"k", "busy"), batch))
+    cluster.run(2_000)
+    assert 30 <= max(pieces) < 30 + len(KEYS)
+    found = cluster.answer(cluster.leader, FeedRequest(group, position))
+    keys = [change.key for _, changes in decode_changes(found.feed) for change in changes]
+    assert keys == 3 * [key for key in KEYS if cluster.group_of(key) == group]
 
 
 def test_a_partition_in_another_group_refuses_the_whole_request(cluster):
