@@ -5,12 +5,13 @@ nothing. Only those with values that expire, open transactions or a seal are ope
 """
 
 from collections.abc import Callable
+from heapq import heappop, heappush
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import AdoptPartition, LogPosition, OpenPartitions, Seal
 from kvstore.node.leader.flush import GroupMeta, load_meta
-from kvstore.node.leader.memtable import PutBuffer
+from kvstore.node.leader.memtable import NEVER, PutBuffer
 from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.storage.amortized import DeferredFree
@@ -23,6 +24,42 @@ from kvstore.storage.keys import EXPIRY, TRANSACTION, table_range
 def rows_missing(partition: GroupId) -> Corruption:
     """Return the error for a partition that cannot be adopted. A snapshot repairs that, as it does damage."""
     return Corruption(f"partition {partition} was handed over, and this node lacks its rows", is_missing=True)
+
+
+class ExpiryQueue:
+    """The partitions with values that expire, in the order of a time before which none of theirs does."""
+
+    def __init__(self) -> None:
+        self.times: dict[GroupId, Millis] = {}
+        self._heap: list[tuple[Millis, GroupId]] = []
+        """Also has times that were replaced."""
+
+    def add(self, partition: GroupId, time: Millis) -> None:
+        """Record that a value of a partition may expire at this time."""
+        if time < self.times.get(partition, NEVER):
+            self.times[partition] = time
+            heappush(self._heap, (time, partition))
+            if len(self._heap) > 2 * len(self.times):
+                self._heap = sorted((time, partition) for partition, time in self.times.items())
+
+    def next_after(self, now: Millis, next_of: Callable[[GroupId], Millis]) -> Millis:
+        """Return the first time after `now`, or NEVER. `next_of` returns that of a partition.
+
+        Once the first time has passed, the following ones are checked, too, until one still holds: their values may
+        have been overwritten, and each would cause a log entry.
+        """
+        is_checking = False
+        while self._heap:
+            time, partition = self._heap[0]
+            if self.times.get(partition) != time:
+                heappop(self._heap)
+                continue
+            is_checking |= time <= now
+            if not is_checking or (actual := next_of(partition)) == time:
+                return time
+            del self.times[partition]
+            self.add(partition, actual)
+        return NEVER
 
 
 class CarriedPartitions:
@@ -51,9 +88,7 @@ class CarriedPartitions:
         """The states that are in use. They may lack the latest entries."""
         self.dirty: dict[GroupId, PartitionState] = {}
         """Those with writes that are in no flush yet."""
-        self.expiring: dict[GroupId, PartitionState] = {}
-        self.next_expiry = Millis(0)
-        """No value expires before this time."""
+        self.expiring = ExpiryQueue()
         self._sealed: dict[GroupId, PartitionState] = {}
         self._with_transactions: dict[GroupId, PartitionState] = {}
         self._dropped = {partition: row.dropped_at for partition, row in rows.items() if row.dropped_at}
@@ -122,15 +157,14 @@ class CarriedPartitions:
         if state.seal is not None:
             self._sealed[partition] = state
         if state.is_expiring:
-            self.expiring[partition] = state
-            self.next_expiry = min(self.next_expiry, state.next_expiry())
+            self.expiring.add(partition, state.next_expiry())
         if state.open:
             self._with_transactions[partition] = state
 
     def close(self, partition: GroupId) -> None:
         self.buffer.uncheck(partition)
         self.buffer.puts.pop(partition, None)
-        for states in (self.states, self.dirty, self.expiring, self._with_transactions, self._sealed):
+        for states in (self.states, self.dirty, self.expiring.times, self._with_transactions, self._sealed):
             states.pop(partition, None)
 
     def with_open_transactions(self) -> list[GroupId]:

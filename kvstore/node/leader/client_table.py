@@ -391,9 +391,8 @@ class ClientTable:
                 self._run_queue.append((client, 0))
             if recent.single or not self._has_run_table:
                 self._queue.append((client, recent.parts(with_runs=not self._has_run_table)))
-        self._dirty = {}
-        if len(self._windows) > WINDOWS_MAX:
-            self._windows = {}  # only a cache: the rows have the same
+        # Windows are only a cache: the rows have the same. So those of clients that have not written are dropped.
+        self._windows, self._dirty = self._dirty if len(self._dirty) <= WINDOWS_MAX else {}, {}
 
     @property
     def has_slices(self) -> bool:

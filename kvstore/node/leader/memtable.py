@@ -180,7 +180,7 @@ class PutBuffer:
     the client has in all such partitions. The group has to `uncheck` a partition when it applies anything else to it.
     """
 
-    __slots__ = ("_checked", "_sequence_max", "clients_of", "puts")
+    __slots__ = ("_active", "_checked", "_sequence_max", "clients_of", "puts")
 
     def __init__(self) -> None:
         self.puts: defaultdict[GroupId, BufferedPuts] = defaultdict(list)
@@ -189,6 +189,8 @@ class PutBuffer:
         self.clients_of: defaultdict[GroupId, list[int]] = defaultdict(list)
         """The same, by partition."""
         self._sequence_max: dict[int, int] = {}
+        self._active: set[int] = set()
+        """The clients of the puts since `take_all`."""
 
     def count(self, partition: GroupId) -> int:
         return len(self.puts.get(partition, ())) // 4
@@ -225,10 +227,13 @@ class PutBuffer:
             if len(own) >= 4 * BUFFERED_PUTS_MAX:
                 self.uncheck(partition)  # the next check uses its state, which then takes the puts
         self._sequence_max[batch.client] = batch.last
+        self._active.add(batch.client)
 
     def take_all(self) -> dict[GroupId, BufferedPuts]:
-        """Remove and return all puts."""
-        if len(self._checked) > BUFFERING_CLIENTS_MAX:
+        """Remove and return all puts. Drop the checks if most of them are for clients that have no puts."""
+        active = sum(len(self._checked[client]) for client in self._active)
+        self._active.clear()
+        if len(self._checked) > BUFFERING_CLIENTS_MAX or sum(map(len, self._checked.values())) > 2 * active:
             self._checked.clear()
             self.clients_of.clear()
             self._sequence_max.clear()

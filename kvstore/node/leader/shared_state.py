@@ -47,6 +47,8 @@ from kvstore.storage.keys import HISTORY
 
 RECLAIMED_AT_ONCE = 8
 """Partitions whose outdated rows one call of `reclaim` removes."""
+RECLAIMED_AT_ONCE_IF_FULL = 256
+"""The same on a full disk. It takes 2 ms if they have no such rows."""
 SPARSE_PARTITIONS_MIN = 256
 SPARSE_ROWS_MAX = 32
 """The flush of a partition takes as long as that of this many rows, before it has written any."""
@@ -145,15 +147,15 @@ class SharedState:
 
     @property
     def is_expiring(self) -> bool:
-        return bool(self.partitions.expiring)
+        return bool(self.partitions.expiring.times)
 
     def next_expiry(self) -> Millis:
         """Return when the next value of any partition may expire, by the log's time; `memtable.NEVER` if none does."""
-        partitions = self.partitions
-        if partitions.next_expiry <= self.log_time:
-            states = map(self.partition, list(partitions.expiring))
-            partitions.next_expiry = min((state.next_expiry() for state in states if state is not None), default=NEVER)
-        return partitions.next_expiry
+        return self.partitions.expiring.next_after(self.log_time, self._next_expiry_of)
+
+    def _next_expiry_of(self, partition: GroupId) -> Millis:
+        state = self.partition(partition)
+        return NEVER if state is None else state.next_expiry()
 
     @property
     def expired_rows(self) -> int:
@@ -267,11 +269,15 @@ class SharedState:
     # ── outdated rows ────────────────────────────────────────────────────────────────────────────────────────────
 
     def reclaim(self, batch: DiskBatch, *, everything: bool, wall: Millis | None = None) -> bool:
-        """As `PartitionState.reclaim`, for the next few partitions; with `everything` for all."""
-        waits_for_time = False
-        if everything or not self._to_reclaim:
+        """As `PartitionState.reclaim`, for the next few partitions.
+
+        With `everything` these are more, and each keeps its turn as long as it has rows to remove.
+        """
+        waits_for_time, count = False, RECLAIMED_AT_ONCE_IF_FULL if everything else RECLAIMED_AT_ONCE
+        if not self._to_reclaim or (everything and len(self.partitions.rows) <= count):
             self._to_reclaim = deque(self.partitions.rows)
-        for _ in range(len(self._to_reclaim) if everything else min(RECLAIMED_AT_ONCE, len(self._to_reclaim))):
+        unfinished = []
+        for _ in range(min(count, len(self._to_reclaim))):
             partition = self._to_reclaim.popleft()
             if not self.partitions.is_here(partition, self.applied.index):
                 continue
@@ -280,7 +286,11 @@ class SharedState:
             state = self.partition(partition)
             if state is not None:
                 state.advance_flushed(*self.partitions.flushed[:3])
+                before = len(batch.operations)
                 waits_for_time |= state.reclaim(batch, everything=everything, wall=wall)
+                if everything and len(batch.operations) > before:
+                    unfinished.append(partition)
+        self._to_reclaim.extendleft(unfinished)
         return waits_for_time
 
 

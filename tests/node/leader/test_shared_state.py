@@ -39,7 +39,9 @@ from kvstore.core.transaction_messages import Check, Decision, PrepareRequest, d
 from kvstore.node.leader import memtable, shared_state
 from kvstore.node.leader.client_table import WINDOW_STAMPS
 from kvstore.node.leader.flush import load_meta
+from kvstore.node.leader.mvcc_store import COLLECTED_ROWS_MIN
 from kvstore.node.leader.shared_state import SharedState
+from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.storage.flush_scheduler import PIECE_ROWS_MAX
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import DiskBatch
@@ -51,7 +53,7 @@ from kvstore.storage.group_metadata import (
     put_metadata,
     put_partition,
 )
-from kvstore.storage.keys import STATE_TABLES
+from kvstore.storage.keys import HISTORY, STATE_TABLES
 from kvstore.storage.memory_engine import MemoryEngine
 from tests.node.partition_model import PartitionModel, whole
 
@@ -382,6 +384,82 @@ def test_scattered_puts_reach_a_partition_at_its_next_use_or_when_they_are_many(
     _apply(replica)
     state = shared.partition(GroupId(1))
     assert (state.read(b"a"), state.last_change) == ((6 * SECOND, b"9"), 6)
+
+
+def test_nothing_stays_in_memory_for_clients_that_have_left() -> None:
+    replica = _two_partitions()
+    for client in range(100, 110):
+        batch, runs = _puts(1)
+        _apply(replica, Share(GroupId(1), 0, [encode(replace(batch, client=client))], 0, runs))
+    replica.flush()
+    _apply(replica, _share_of_puts(1))
+    replica.flush()
+    partitions = replica.state.partitions
+    assert [list(state.client_table._windows) for state in partitions.states.values()] == [[7], [7]]
+    assert not partitions.buffer.clients_of
+    batch, runs = _puts(1)
+    first = replica.state.partition(GroupId(1)).outcome(100, 1)
+    (retried,) = _apply(replica, Share(GroupId(1), 0, [encode(replace(batch, client=100))], 0, runs))
+    assert retried[0] == whole(first) and replica.state.dirty_rows == 0
+
+
+def _many_partitions(count: int) -> Replica:
+    replica = Replica()
+    _apply(replica, changes=[OpenPartitions(1, count, PartitionSettings(1, 4, 3_600, 1 << 20))])
+    return replica
+
+
+def _put_of(partition: int, sequence: int, key: bytes = b"k", ttl_ms: int = 0) -> Share:
+    command = Command(sequence, Kind.PUT, key, b"v", ttl_ms=ttl_ms)
+    return Share(GroupId(partition), 0, [encode(batch_of(7, 0, [command]))])
+
+
+def test_an_expiry_does_not_visit_the_partitions_whose_values_expire_later(monkeypatch: pytest.MonkeyPatch) -> None:
+    replica = _many_partitions(50)
+    _apply(replica, *(_put_of(each, each, ttl_ms=1_000_000 + each) for each in range(1, 51)))
+    visited, next_expiry = set(), PartitionState.next_expiry
+    monkeypatch.setattr(PartitionState, "next_expiry", lambda state: visited.add(state) or next_expiry(state))
+    for sequence in range(100, 400, 2):
+        _apply(replica, _put_of(1, sequence, b"brief", ttl_ms=500))
+        assert replica.state.next_expiry() == replica.state.log_time + 500
+        _apply(replica)
+        assert replica.state.next_expiry() == 2_000 + 1_000_001
+    assert len(visited) == 1
+    assert len(replica.state.partitions.expiring._heap) <= 100
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_no_value_expires_before_the_next_expiry_of_the_group(seed: int) -> None:
+    rng, replica, expires = Random(seed), _many_partitions(6), dict[tuple[int, bytes], int]()
+    for sequence in range(1, 300):
+        partition, key, ttl_ms = rng.randint(1, 6), rng.choice(KEYS), rng.choice((0, 500, 3_000, 20_000))
+        _apply(replica, _put_of(partition, sequence, key, ttl_ms))
+        now = replica.state.log_time
+        expires[partition, key] = now + ttl_ms
+        if rng.random() < 0.1:
+            replica.flush()
+            if rng.random() < 0.3:
+                replica.open()
+        if rng.random() < 0.7:
+            first = min((each for each in expires.values() if each > now), default=memtable.NEVER)
+            assert now < replica.state.next_expiry() <= first
+
+
+def test_a_full_disk_frees_the_history_of_many_partitions_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(shared_state, "RECLAIMED_AT_ONCE_IF_FULL", 4)
+    replica, keys = _many_partitions(20), [b"%d" % each for each in range(5 * COLLECTED_ROWS_MIN)]
+    for first in (1, 1 + len(keys)):
+        _apply(replica, Share(GroupId(1), 0, [encode(PutBatch(8, 0, first, keys, keys))]))
+        _apply(replica, *(_put_of(each, first) for each in range(2, 21)))
+    replica.flush()
+    left = []
+    for _ in range(12):
+        batch = DiskBatch()
+        replica.state.reclaim(batch, everything=True)
+        replica.engine.commit(batch)
+        left.append([each for each in range(1, 21) if replica.state.partitions.has_rows(GroupId(each), HISTORY)])
+    assert left[0] == [1, *range(5, 21)]
+    assert 1 not in left[4] and not left[-1]
 
 
 def test_puts_are_not_buffered_for_a_partition_that_is_sealed_or_dropped() -> None:
