@@ -1,7 +1,9 @@
 """gRPC transport: a Session stream and the Admin calls over one channel."""
 
+import gc
 import logging
-from asyncio import CancelledError, Future, Task, current_task, gather, get_running_loop, timeout
+import threading
+from asyncio import AbstractEventLoop, CancelledError, Future, Task, current_task, gather, get_running_loop, timeout
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
@@ -200,7 +202,25 @@ def _channel_to(address: str, certificates: Certificates | None) -> Any:
 
         return PlainChannel(address, dict(OPTIONS), certificates.client_context(HTTP2) if certificates else None)
     with without_fork_handlers():
-        return open_channel(address, certificates, OPTIONS)
+        channel = open_channel(address, certificates, OPTIONS)
+    _release_closed_loops()
+    return channel
+
+
+def _release_closed_loops() -> None:
+    """Remove closed event loops from gRPC's poller, which keeps each loop that had a channel while any channel exists.
+
+    Every synchronous client has a loop of its own, of 250 KB. gRPC has no call for this, so its table is found by way
+    of the poller's thread. A channel must exist meanwhile: gRPC iterates over the table when the last one is freed.
+    """
+    for thread in threading.enumerate():
+        poller = getattr(getattr(thread, "_target", None), "__self__", None)
+        if type(poller).__name__ != "PollerCompletionQueue":
+            continue
+        for table in filter(lambda each: type(each) is dict, gc.get_referents(poller)):
+            for loop in list(table):
+                if isinstance(loop, AbstractEventLoop) and loop.is_closed():
+                    table.pop(loop, None)
 
 
 def error_in_trailers(error: grpc.aio.AioRpcError) -> KvError | None:

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from weakref import WeakSet
 
 import pytest
 
@@ -282,6 +283,19 @@ def test_closing_a_client_causes_no_errors_in_other_clients(caplog: pytest.LogCa
                 db.put("a", b"1")
             other.put("b", b"2")
     assert [record.getMessage() for record in caplog.records if record.name == "asyncio"] == []
+
+
+def test_the_event_loops_of_closed_clients_are_freed() -> None:
+    """gRPC keeps them as long as the process has any channel."""
+    loops = WeakSet()
+    with served(FakeCluster()) as cluster, Client(cluster.url, timeout=60) as other:
+        other.put("a", b"1")
+        for _ in range(6):
+            with Client(cluster.url, timeout=60) as db:
+                db.put("a", b"1")
+                loops.add(db._thread._running.loop)
+        gc.collect()
+        assert len(loops) <= 2
 
 
 PAIRS = [
