@@ -16,7 +16,7 @@ machines are never compared.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from secrets import token_hex
 from types import TracebackType
@@ -45,6 +45,7 @@ if TYPE_CHECKING:
 # ── partition assignment ─────────────────────────────────────────────────────────────────────────────────────────────
 
 Positions = dict[Source, bytes]
+ByPartition = dict[GroupId, Positions]
 
 
 class PartitionLease(msgspec.Struct, array_like=True, frozen=True):
@@ -67,8 +68,22 @@ class ObservedLease(NamedTuple):
     since: float
 
 
+class Renewal(NamedTuple):
+    """The version that the last write of a partition's row has created, and when that write was started."""
+
+    version: Version
+    began: float
+
+
+async def _complete_all(writes: Iterable[Awaitable[object]]) -> None:
+    """Run writes at the same time. Raise the first error when all have ended."""
+    for result in await asyncio.gather(*writes, return_exceptions=True):
+        if isinstance(result, BaseException):
+            raise result
+
+
 class PartitionAssignment:
-    """The partitions of one consumer. `handled` returns the position of an owned partition, `here` the start of a
+    """The partitions of one consumer. `handled` returns the positions of the owned partitions, `here` the start of a
     new one.
     """
 
@@ -79,53 +94,76 @@ class PartitionAssignment:
         groups: list[GroupId],
         me: str,
         lease_s: float,
-        handled: Callable[[GroupId], Positions],
+        handled: Callable[[], ByPartition],
         here: Callable[[GroupId], Awaitable[Positions]],
     ) -> None:
         self._rows, self._clock, self._groups = rows, clock, groups
-        self._consumer, self._lease_s, self._handled_position, self._start_position = me, lease_s, handled, here
-        self.owned: dict[GroupId, Version] = {}
-        """The owned partitions, with the version of the last renewal."""
-        self._renewed_at: dict[GroupId, float] = {}
-        """When the last renewal of each was started."""
+        self._consumer, self._lease_s, self._handled_positions, self._start_position = me, lease_s, handled, here
+        self.owned: dict[GroupId, Renewal] = {}
         self._observed: dict[GroupId, ObservedLease] = {}
 
-    async def renew(self, take: Callable[[GroupId, Positions], None], leave: Callable[[GroupId], None]) -> None:
+    async def renew(self, take: Callable[[ByPartition], None], leave: Callable[[set[GroupId]], None]) -> None:
         """Renew the owned partitions, hand over those assigned to others, and take those assigned to this consumer.
         Raises KvError.
+
+        All rows are written at the same time: thousands, one after the other, would take longer than a lease.
         """
         await self._rows.put(f"member/{self._consumer}", b"", ttl=self._lease_s)
         found = {record.key.decode(): record async for record in self._rows.scan_records()}
         members = sorted({key.removeprefix("member/") for key in found if key.startswith("member/")} | {self._consumer})
-        for nth, group in enumerate(self._groups):
-            record = found.get(f"partition/{group}")
-            is_ours = members[nth % len(members)] == self._consumer
-            if group in self.owned:
-                # The last renewal may have been executed without a response; only this consumer writes its own name.
-                is_known = record is not None and self._owner(record) == self._consumer
-                before = record.version if record is not None and is_known else self.owned[group]
-                if not await self._write(
-                    group, self._consumer if is_ours else "", self._handled_position(group), before
-                ):
-                    is_ours = False
-                if not is_ours:
-                    self.owned.pop(group, None)
-                    leave(group)
-            elif is_ours and self._is_free(group, record):
-                before = None if record is None else record.version
-                positions = self._positions_in(group, record) or await self._start_position(group)
-                if await self._write(group, self._consumer, positions, before):
-                    take(group, positions)
+        handled, before = self._handled_positions(), set(self.owned)
+        taken: dict[GroupId, tuple[Positions, Renewal]] = {}
 
-    def overdue(self) -> list[GroupId]:
-        """Return the owned partitions that could not be renewed for a lease: another consumer may own them by now."""
+        async def claim(group: GroupId, record: Record[bytes] | None) -> None:
+            positions = self._positions_in(group, record) or await self._start_position(group)
+            if renewal := await self._write(
+                group, self._consumer, positions, None if record is None else record.version
+            ):
+                taken[group] = positions, renewal
+
+        writes = []
+        for nth, group in enumerate(self._groups):
+            record, is_ours = found.get(f"partition/{group}"), members[nth % len(members)] == self._consumer
+            if group in self.owned:
+                writes.append(self._rewrite(group, record, handled.get(group, {}), keeps=is_ours))
+            elif is_ours and self._is_free(group, record):
+                writes.append(claim(group, record))
+        try:
+            await _complete_all(writes)
+        finally:
+            if left := before.difference(self.owned):
+                leave(left)
+            if taken:  # they count as owned only together with their positions, which `release` writes
+                self.owned.update({group: renewal for group, (_, renewal) in taken.items()})
+                take({group: positions for group, (positions, _) in taken.items()})
+
+    async def _rewrite(
+        self, group: GroupId, record: Record[bytes] | None, positions: Positions, *, keeps: bool
+    ) -> None:
+        """Renew an owned partition, or release it."""
+        # The last renewal may have been executed without a response; only this consumer writes its own name.
+        is_known = record is not None and self._owner(record) == self._consumer
+        before = record.version if record is not None and is_known else self.owned[group].version
+        renewal = await self._write(group, self._consumer if keeps else "", positions, before)
+        if renewal is not None and keeps:
+            self.owned[group] = renewal
+        else:
+            self.owned.pop(group, None)
+
+    def pop_overdue(self) -> set[GroupId]:
+        """Give up the partitions that could not be renewed for a lease: another consumer may own them by now."""
         now = self._clock()
-        return [group for group in self.owned if now - self._renewed_at[group] >= self._lease_s]
+        overdue = {group for group, renewal in self.owned.items() if now - renewal.began >= self._lease_s}
+        for group in overdue:
+            del self.owned[group]
+        return overdue
 
     async def release(self) -> None:
         """Release all partitions, so that others need not wait for the lease to expire. Raises KvError."""
-        for group, version in list(self.owned.items()):
-            await self._write(group, "", self._handled_position(group), version)
+        handled = self._handled_positions()
+        await _complete_all(
+            self._write(group, "", handled.get(group, {}), renewal.version) for group, renewal in self.owned.items()
+        )
         self.owned.clear()
         await self._rows.delete(f"member/{self._consumer}")
 
@@ -150,8 +188,8 @@ class PartitionAssignment:
         )
         return {(group, node): position for node, position in claim.positions}
 
-    async def _write(self, group: GroupId, owner: str, positions: Positions, before: Version | None) -> bool:
-        """Write a partition's row. Returns False if another consumer has changed it."""
+    async def _write(self, group: GroupId, owner: str, positions: Positions, before: Version | None) -> Renewal | None:
+        """Write a partition's row. Returns None if another consumer has changed it."""
         began = self._clock()
         claim = PartitionLease(
             owner, [(node, position) for (_, node), position in positions.items()], int(began * 1_000)
@@ -160,9 +198,8 @@ class PartitionAssignment:
         try:
             version = await self._rows.put(f"partition/{group}", data, if_version=before, if_absent=before is None)
         except PreconditionFailed:
-            return False
-        self.owned[group], self._renewed_at[group] = version, began
-        return True
+            return None
+        return Renewal(version, began)
 
 
 # ── group watch ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -200,6 +237,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._last_handled: Event[V] | None = None
         """The last handled event; None: none since `_base_positions`."""
         self._base_positions: Positions = {}
+        self._since_positions = _by_partition({} if self._since is None else self._since.positions)
         self._assignment: PartitionAssignment | None = None
         self._renewal_task: asyncio.Task[None] | None = None
 
@@ -217,9 +255,9 @@ class AsyncGroupWatch(AsyncWatch[V]):
         rows = await self._open_group_state(f"{route.info.id}/{self._group_name}/")
         me = token_hex(8)
         here = partial(self._start_position, polls)
-        claims = PartitionAssignment(rows, self._runtime.clock, groups, me, self.lease_s, self._positions_of, here)
+        claims = PartitionAssignment(rows, self._runtime.clock, groups, me, self.lease_s, self._handled_positions, here)
         self._polls = polls
-        joining = asyncio.get_running_loop().create_task(claims.renew(self._add_partition, self._remove_partition))
+        joining = asyncio.get_running_loop().create_task(claims.renew(self._add_partitions, self._remove_partitions))
         try:
             await asyncio.shield(joining)
         # cancelled, for example: release the partitions, so that others need not wait for the lease
@@ -244,14 +282,14 @@ class AsyncGroupWatch(AsyncWatch[V]):
     async def _start_position(self, polls: LongPolls, group: GroupId) -> Positions:
         """Return the start position of a partition that the group has never consumed."""
         if self._since is not None:
-            return {source: position for source, position in self._since.positions.items() if source[0] == group}
+            return self._since_positions.get(group, {})
         return await polls.current_positions(group)
 
     async def _keep_renewing(self, claims: PartitionAssignment) -> None:
         while True:
             await asyncio.sleep(self.lease_s / RENEWALS_PER_LEASE)
             try:
-                await claims.renew(self._add_partition, self._remove_partition)
+                await claims.renew(self._add_partitions, self._remove_partitions)
             except ClientClosed:
                 return
             except InvalidRequest as error:  # the keyspace with the positions was dropped
@@ -260,9 +298,8 @@ class AsyncGroupWatch(AsyncWatch[V]):
                 return
             except KvError as error:
                 log.debug("the leases of group %s could not be renewed: %s", self._group_name, error)
-            for group in claims.overdue():
-                del claims.owned[group]
-                self._remove_partition(group)
+            if overdue := claims.pop_overdue():
+                self._remove_partitions(overdue)
 
     def _stop_renewing(self) -> None:
         self._runtime.before_close.pop(self._stop_renewing, None)
@@ -271,34 +308,33 @@ class AsyncGroupWatch(AsyncWatch[V]):
 
     # --- assigned partitions ------------------------------------------------------------------------------------------
 
-    def _add_partition(self, group: GroupId, positions: Positions) -> None:
+    def _add_partitions(self, taken: ByPartition) -> None:
         assert self._polls is not None and self._cursor is not None, "it has begun"
-        owned = {source[0] for source in self._polls.sources}
-        self._base_positions = {
-            source: at for each in owned for source, at in self._positions_of(each).items()
-        } | positions
-        self._last_handled = None
+        owned, positions = {source[0] for source in self._polls.sources}, _merged(taken.values())
+        handled = (each for group, each in self._handled_positions().items() if group in owned)
+        self._base_positions, self._last_handled = _merged(handled) | positions, None
         self._cursor = self._cursor._replace(positions=self._cursor.positions | positions)
-        self._polls.add_partition(group)
+        for group in taken:
+            self._polls.add_partition(group)
 
-    def _remove_partition(self, group: GroupId) -> None:
+    def _remove_partitions(self, groups: set[GroupId]) -> None:
         assert self._polls is not None and self._cursor is not None, "it has begun"
-        self._polls.remove_partition(group)
-        left = {source: at for source, at in self._cursor.positions.items() if source[0] != group}
+        self._polls.remove_partitions(groups)
+        left = {source: at for source, at in self._cursor.positions.items() if source[0] not in groups}
         self._cursor = self._cursor._replace(positions=left)
         route, prefix = self._route_found, self._prefix
-        for event in [event for event in self._events if event.key and route.group_of(prefix + event.key) == group]:
+        for event in [event for event in self._events if event.key and route.group_of(prefix + event.key) in groups]:
             self._events.remove(event)
 
-    def _positions_of(self, group: GroupId) -> Positions:
-        """Return the handled position of an owned partition."""
+    def _handled_positions(self) -> ByPartition:
+        """Return the handled positions of the owned partitions."""
         assert self._polls is not None and self._cursor is not None, "it has begun"
         handled = self._base_positions
         if not self._events and self._last_event is None:
             handled = self._cursor.positions
         elif self._last_handled is not None and self._last_handled.place is not None:
             handled = self._base_positions | self._last_handled.place().positions
-        return {source: position for source, position in handled.items() if source[0] == group}
+        return _by_partition(handled)
 
     async def _restart(self, polls: LongPolls, error: FeedCompacted) -> None:
         """Report the lost changes of a partition with a COMPACTED event, and continue at its current position."""
@@ -345,3 +381,14 @@ class AsyncGroupWatch(AsyncWatch[V]):
             log.debug("the group %s could not be left: %s", self._group_name, failed)
         finally:
             self.close()
+
+
+def _by_partition(positions: Positions) -> ByPartition:
+    found: ByPartition = {}
+    for source, position in positions.items():
+        found.setdefault(source[0], {})[source] = position
+    return found
+
+
+def _merged(positions: Iterable[Positions]) -> Positions:
+    return {source: position for each in positions for source, position in each.items()}

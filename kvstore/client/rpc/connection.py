@@ -16,6 +16,7 @@ import logging
 from asyncio import TimerHandle
 from copy import copy
 from enum import Enum
+from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -146,7 +147,7 @@ class NodeConnection:
         messages.
         """
         since, unanswered = self._clock() - STUCK_S, 0
-        for batch in reversed(self.in_flight.values()):
+        for batch in islice(reversed(self.in_flight.values()), 256):  # a watch may have thousands of polls
             if batch.last_sent < since:
                 break
             if not batch.poll_s:  # a long poll: it does not wait for this client

@@ -63,6 +63,8 @@ class LongPolls:
         self._last_requests: dict[Source, tuple[float, FeedCall]] = {}
         """The last request to each source, and when it was sent."""
         self._ready: deque[Source] = deque()
+        self._last_read: Source | None = None
+        """The source of the last response that was read, unless it was removed since."""
         self._unread = 0
         """Size in bytes of the buffered responses."""
         self._changed = asyncio.Event()
@@ -102,13 +104,13 @@ class LongPolls:
         self._epoch = None
         self._changed.set()
 
-    def remove_partition(self, group: GroupId) -> None:
-        """Remove a partition."""
-        for source in [each for each in self.sources if each[0] == group]:
+    def remove_partitions(self, groups: Collection[GroupId]) -> None:
+        for source in [each for each in self.sources if each[0] in groups]:
             self._sources.remove(source)
             self._cancel(source)
 
     def _cancel(self, source: Source) -> None:
+        self._last_read = None
         future = self._pending.pop(source, None)
         if future is not None:
             self._unread -= _size_of(future)
@@ -165,13 +167,20 @@ class LongPolls:
         """Send requests to all sources that have none in flight, unless too much is unread."""
         if self._epoch != self._runtime.cluster_map.epoch:
             self._follow_replicas(cursor.positions)
-        for source in self.sources if self._unread < UNREAD_BYTES_MAX else ():
-            if source in self._pending or source in self._sources.lost:
-                continue
+        for source in self._without_request() if self._unread < UNREAD_BYTES_MAX else ():
             position = self._sources.position_for(source, cursor.positions, self._runtime.clock())
             wait_s = POLL_S_MAX if self._sources.on_request(source, position, self._runtime.clock()) else 0.0
             self._pending[source] = future = self._send_request(source, position, wait_s)
             future.add_done_callback(partial(self._on_response, source))
+
+    def _without_request(self) -> list[Source]:
+        """Return the sources that need a request. Usually that is one at most, of thousands."""
+        pending, lost, last = self._pending, self._sources.lost, self._last_read
+        if not lost and len(pending) == len(self.sources):
+            return []
+        if not lost and len(pending) + 1 == len(self.sources) and last is not None and last not in pending:
+            return [last]
+        return [source for source in self.sources if source not in pending and source not in lost]
 
     def for_cursor(self, source: Source, position: bytes) -> bytes:
         """Return a position of a response as a cursor must store it."""
@@ -197,6 +206,7 @@ class LongPolls:
         """
         if self._error is not None:
             raise self._error
+        self._last_read = None
         while self._ready:
             source = self._ready.popleft()
             answered = self._pending.pop(source, None)
@@ -213,6 +223,7 @@ class LongPolls:
             else:
                 self._unread -= response.size
                 self._sources.on_response(source)
+                self._last_read = source
                 return source, response
         lost = self._sources.pop_restartable(FeedCompacted(), self._runtime.clock())
         return None if lost is None else (lost, None)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.client.aio.group_watch import AsyncGroupWatch
+from kvstore.client.aio.group_watch import AsyncGroupWatch, PartitionAssignment
 from kvstore.client.results import EventKind
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Transport
@@ -80,6 +80,28 @@ def test_each_event_goes_to_one_consumer() -> None:
             await each.stop()
 
     play(scenario)
+
+
+def test_a_group_renews_the_leases_of_many_partitions_in_time() -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        write = PartitionAssignment._write
+
+        async def slow(*arguments: Any) -> Any:
+            await asyncio.sleep(LEASE_S / 50)
+            return await write(*arguments)
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(PartitionAssignment, "_write", slow)
+            consumers = [Consumer(db) for _ in range(2)]
+            await asyncio.sleep(2 * LEASE_S)
+            for key in KEYS:
+                cluster.write((key, b"x"))
+            await asyncio.sleep(1)
+            assert sorted(key for each in consumers for key in each.handled) == KEYS
+            for each in consumers:
+                await each.stop()
+
+    virtual_client.play(scenario, FeedCluster(partitions=256))  # type: ignore[arg-type]
 
 
 def test_events_from_a_time_without_consumers_come_first() -> None:
