@@ -19,6 +19,7 @@ single partition may have entries of this kind, too, but only to seal, unseal an
 At that level, the log of any Raft group may also have configurations (`replication/raft/configuration_log.py`).
 """
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 
@@ -230,6 +231,26 @@ def shares_of(payload: bytes, group: GroupId, is_wanted: Callable[[GroupId], boo
                 shares.append(Share(partition, share.first_stamp + start, [encode(batch.part(start, start + count))]))
             start += count
     return first_stamp, shares
+
+
+class SplitEntry:
+    """An entry for readers of many of its partitions. `shares_of` would examine all runs for each of them."""
+
+    def __init__(self, payload: bytes, group: GroupId) -> None:
+        """Raises VersionSkew."""
+        self.payload, (self.first_stamp, logged) = payload, _logged_shares(payload, group)
+        self._parts: defaultdict[GroupId, list[tuple[Share, WriteBatch | None, int, int]]] = defaultdict(list)
+        for share in logged:
+            start, batch = 0, decode_batch(share.batches[0]) if share.runs else None
+            for partition, count in share.runs or [(share.partition, 0)]:
+                self._parts[partition].append((share, batch, start, start + count))
+                start += count
+
+    def shares_of(self, partition: GroupId) -> list[Share]:
+        return [
+            share if batch is None else Share(partition, share.first_stamp + start, [encode(batch.part(start, end))])
+            for share, batch, start, end in self._parts.get(partition, ())
+        ]
 
 
 def batches_of(payload: bytes) -> Iterable[bytes]:

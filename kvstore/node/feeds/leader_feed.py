@@ -23,7 +23,7 @@ from kvstore.core.commands import Command, Condition, Kind, Status, WriteBatch
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NoLeader, NotLeader
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index, Millis, NodeId
-from kvstore.core.log_entries import Entry, shares_of
+from kvstore.core.log_entries import Entry, SplitEntry
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
@@ -51,7 +51,11 @@ CountedChanges = tuple[int, ChangeBatch]
 class LogFeed:
     """The feed of one partition. Only a leader serves it, because it is the first to know what is committed."""
 
-    def __init__(self, partition: LeaderPartition, me: NodeId, where: Place) -> None:
+    def __init__(
+        self, partition: LeaderPartition, me: NodeId, where: Place, entries: "DecodedEntries[SplitEntry] | None" = None
+    ) -> None:
+        """`entries` is a cache that the feeds of one log share."""
+        self._entries = entries or DecodedEntries()
         self.partition, self._me, self._partition_place = partition, me, where
         self._cache: DecodedEntries[list[CountedChanges]] = DecodedEntries()
         self._has_lease = False
@@ -125,8 +129,10 @@ class LogFeed:
         position = logged.index + carrier.offset_of(group)
         known = self._cache.get(logged.index) if logged.payload else []
         if known is None:
-            first_stamp, shares = shares_of(logged.payload, carrier.group, lambda each: each == group)
-            own = LoggedWrites(position, first_stamp, shares)
+            entry = self._entries.get(logged.index)
+            if entry is None or entry.payload is not logged.payload:  # a recovery may have replaced the log
+                entry = self._entries.put(logged.index, SplitEntry(logged.payload, carrier.group), len(logged.payload))
+            own = LoggedWrites(position, entry.first_stamp, entry.shares_of(group))
             known = self._cache.put(logged.index, list(self._read(own)), len(logged.payload))
         return position, known
 
@@ -240,8 +246,8 @@ class DecodedEntries(Generic[T]):
 
     def put(self, index: Index, made: T, size: int) -> T:
         """Add what was decoded from an entry of this size, and drop the oldest results if there are too many."""
+        self._bytes += size - self._decoded.pop(index, (made, 0))[1]
         self._decoded[index] = made, size
-        self._bytes += size
         while self._bytes > BYTES_MAX and len(self._decoded) > 1:
             self._bytes -= self._decoded.pop(next(iter(self._decoded)))[1]
         return made

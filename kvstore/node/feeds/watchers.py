@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, Protocol
 from msgspec import Raw
 
 from kvstore.core.causality import Context, encode_context
-from kvstore.core.change_feed import FEED_BYTES_MAX, ChangeBatch, encode_feed
+from kvstore.core.change_feed import FEED_BYTES_MAX, ChangeBatch, encode_feed, log_position
 from kvstore.core.errors import KvError, NotReady, WrongMode
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
@@ -21,6 +21,7 @@ from kvstore.core.session_token import LOG, decode_position
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
 from kvstore.node.feeds.expiry_feed import ExpiryFeed, without_foreign_key
 from kvstore.node.feeds.leader_feed import LogFeed
+from kvstore.node.feeds.watched_log import FeedId, WatchedLog
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.liveness import Liveness
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -41,11 +42,12 @@ CUT_OFF_NOTICE_MS = 10_000
 """While this node reaches no majority of the partition's replicas, waiting clients are notified at this interval."""
 IDLE_MS = 10_000
 """A feed without requests for this time is closed."""
+CHECKED_AT_ONCE_MIN = 256
+CHECK_HEARTBEATS_MAX = 20
+"""A heartbeat checks that many watched partitions in turn, or so many that a round takes that many heartbeats."""
 
 EMPTY_FEED: Final = encode_feed([])
 
-FeedId = tuple[GroupId, bool]
-"""A partition, and whether its feed has expirations."""
 KeyFilter = tuple[bytes, bool]
 """What a request waits for: a prefix, or one key if the second value is True."""
 
@@ -83,10 +85,10 @@ class Feed(Protocol):
         ...
 
 
-def feed_of(partition: AnyPartition, me: NodeId, place: Place, *, expirations: bool) -> Feed:
+def feed_of(partition: AnyPartition, me: NodeId, place: Place, log: WatchedLog, *, expirations: bool) -> Feed:
     """Return the feed of a replica, by its mode. Raises WrongMode."""
     if isinstance(partition, LeaderPartition):
-        return (ExpiryFeed if expirations else LogFeed)(partition, me, place)
+        return (ExpiryFeed if expirations else LogFeed)(partition, me, place, log.entries)
     if expirations:
         settings = place.keyspace.settings
         raise WrongMode(
@@ -178,7 +180,7 @@ class Feeds:
     def __init__(self, me: NodeId, liveness: Liveness) -> None:
         self._me, self._liveness = me, liveness
         self._watched: dict[FeedId, WatchedPartition] = {}
-        self._watched_by_log: dict[GroupId, set[FeedId]] = {}
+        self._watched_by_log: dict[GroupId, WatchedLog] = {}
         """Watched partitions by the group whose log has their changes."""
         self.polls: dict[int, WaitingPoll] = {}
         self._due: dict[int, set[int]] = {}
@@ -198,11 +200,13 @@ class Feeds:
         watched = self._watched.get(feed_id)
         if watched is not None and watched.feed.partition is not partition:
             self._fail(out, watched, NotReady("this node has opened the partition again"))
+            self._close(feed_id)
         if watched is None or watched.feed.partition is not partition:
-            feed = feed_of(partition, self._me, place, expirations=request.expirations)
+            log = self._watched_by_log.get(_log_of(partition)) or WatchedLog()
+            feed = feed_of(partition, self._me, place, log, expirations=request.expirations)
             feed.check(now)
             watched = self._watched[feed_id] = WatchedPartition(feed, now, place.partition.replicas)
-            self._watched_by_log.setdefault(_log_of(partition), set()).add(feed_id)
+            self._watched_by_log.setdefault(_log_of(partition), log).add(feed_id)
         watched.requested_at, watched.replicas = now, place.partition.replicas
         self._send_changes(out, watched)
         watched.feed.check(now)
@@ -224,22 +228,21 @@ class Feeds:
     def oldest_cursors(self, log: GroupId) -> dict[GroupId, int]:
         """Return the oldest position that running watches may request, for each watched partition of a Raft group."""
         oldest: dict[GroupId, int] = {}
-        for feed_id in self._watched_by_log.get(log, ()):
-            if (watched := self._watched.get(feed_id)) is not None:
-                group = feed_id[0]
-                waiting = [self.polls[handle].cursor for handles in watched.waiting.values() for handle in handles]
-                oldest[group] = min(
-                    [oldest.get(group, watched.end), *waiting, *(cursor for _, cursor in watched.cursors)]
-                )
+        for feed_id in self._watched_by_log[log].feeds if log in self._watched_by_log else ():
+            watched, group = self._watched[feed_id], feed_id[0]
+            waiting = [self.polls[handle].cursor for handles in watched.waiting.values() for handle in handles]
+            oldest[group] = min([oldest.get(group, watched.end), *waiting, *(cursor for _, cursor in watched.cursors)])
         return oldest
 
     def finish(self, out: StepOutput, groups: Replicas) -> None:
         """At the end of a step: send the changes that it applied."""
-        for log in list(groups.touched):
-            for feed_id in list(self._watched_by_log.get(log, ())):
-                watched = self._watched.get(feed_id)
-                if watched is not None and watched.waiting:
+        for group, host in list(groups.touched.items()):
+            if (log := self._watched_by_log.get(group)) is None:
+                continue
+            for feed_id in log.to_visit(host):
+                if (watched := self._watched[feed_id]).waiting:
                     self._send_changes(out, watched)
+            log.on_visited(host)
 
     def on_heartbeat(self, out: StepOutput, groups: Callable[[GroupId], AnyPartition | None]) -> None:
         """At every heartbeat: answer requests that have waited long enough, or whose partition is gone."""
@@ -247,16 +250,20 @@ class Feeds:
         for second in [second for second in self._due if second < now // 1_000]:
             for handle in list(self._due.get(second, ())):
                 self._end_wait(out, handle)
-        for feed_id, watched in list(self._watched.items()):
+        count = max(CHECKED_AT_ONCE_MIN, len(self._watched) // CHECK_HEARTBEATS_MAX)
+        for feed_id in list(islice(self._watched, count)):
+            watched = self._watched[feed_id] = self._watched.pop(feed_id)  # its next turn is the last
             if groups(feed_id[0]) is not watched.feed.partition:
                 self._fail(out, watched, NotReady("the partition is not on this node any more"))
             self._notify_if_cut_off(out, watched)
             if not watched.waiting and now - watched.requested_at > IDLE_MS:
-                del self._watched[feed_id]
-                log = _log_of(watched.feed.partition)
-                self._watched_by_log[log].discard(feed_id)
-                if not self._watched_by_log[log]:
-                    del self._watched_by_log[log]
+                self._close(feed_id)
+
+    def _close(self, feed_id: FeedId) -> None:
+        log = _log_of(self._watched.pop(feed_id).feed.partition)
+        self._watched_by_log[log].discard(feed_id)
+        if not self._watched_by_log[log].feeds:
+            del self._watched_by_log[log]
 
     def _notify_if_cut_off(self, out: StepOutput, watched: WatchedPartition) -> None:
         """Without a majority: answer all requests with the time for which this node may have missed changes."""
@@ -287,6 +294,8 @@ class Feeds:
             return
         try:
             feed.check(out.now.monotonic)
+            if type(feed) is LogFeed:
+                self._skip_examined(watched, feed.partition)
             if feed.end == watched.end:
                 return
             since, watched.position, watched.end = watched.position, feed.end_position, feed.end
@@ -299,6 +308,12 @@ class Feeds:
                     out.reply(handle, found)
         except KvError as error:
             self._fail(out, watched, error)
+
+    def _skip_examined(self, watched: WatchedPartition, partition: LeaderPartition) -> None:
+        """Advance over the entries that had nothing for a partition. The log may be cut there by now."""
+        log = self._watched_by_log[partition.carrier.group]
+        if (examined := log.examined_position(partition.carrier, partition.group)) > watched.end:
+            watched.end, watched.position = examined, log_position(examined)
 
     def _find_changes(self, feed: Feed, position: Context, key_filter: KeyFilter) -> FeedFound:
         """Return the changes after a position that match. Raises KvError."""

@@ -1,0 +1,102 @@
+"""Watches of many partitions of one group: each write visits only the partitions that it has changed."""
+
+import pytest
+
+from kvstore.core.change_feed import decode_changes
+from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.node.config import RaftConfig, StorageConfig
+from kvstore.node.feeds import leader_feed, watchers
+from kvstore.node.requests import CreateKeyspaceRequest, DropKeyspaceRequest, Failure, FeedRequest, WriteRequest
+from kvstore.placement.keyspaces import Settings
+from tests.node.three_nodes import SteppedCluster
+
+KEYS = [b"key:%d" % i for i in range(40)]
+
+
+class Wide:
+    """A keyspace with a waiting request at each of its partitions."""
+
+    def __init__(self):
+        self.cluster = SteppedCluster(raft=RaftConfig(log_entries_max=16), storage=StorageConfig(flush_interval_ms=300))
+        self.cluster.run(3_000)
+        self.cluster.answer("n1", CreateKeyspaceRequest(Settings("wide", partitions=32)))
+        self.cluster.run(2_000)
+        self.leader = self.cluster.leader_of(KEYS[0], "wide")
+        self.polls = {}
+        for partition in self.cluster.nodes[self.leader].ring.keyspace("wide").partitions:
+            position = self.cluster.answer(self.leader, FeedRequest(partition.group)).position
+            request = FeedRequest(partition.group, position, b"key:", wait_ms=60_000)
+            self.polls[partition.group] = self.cluster.request(self.leader, request, deadline_ms=90_000)
+
+    def group_of(self, key):
+        return self.cluster.group_of(key, "wide")
+
+    def put(self, *keys):
+        first, self.cluster.sequence = self.cluster.sequence + 1, self.cluster.sequence + len(keys)
+        batch = batch_of(77, 0, [Command(first + i, Kind.PUT, key, b"v") for i, key in enumerate(keys)])
+        request = WriteRequest(self.group_of(keys[0]), encode(batch), spans=len(keys) > 1)
+        assert not isinstance(self.cluster.answer(self.leader, request), Failure)
+
+    def answers(self):
+        return {group: self.cluster.answers[each] for group, each in self.polls.items() if each in self.cluster.answers}
+
+    def keys(self):
+        feeds = {group: decode_changes(found.feed) for group, found in self.answers().items()}
+        return {group: [change.key for _, changes in feed for change in changes] for group, feed in feeds.items()}
+
+
+@pytest.fixture
+def wide():
+    return Wide()
+
+
+def test_a_write_visits_only_its_partition(wide, monkeypatch):
+    wide.put(b"other")
+    visited, check = set(), leader_feed.LogFeed.check
+    monkeypatch.setattr(
+        leader_feed.LogFeed, "check", lambda feed, now: visited.add(feed.partition.group) or check(feed, now)
+    )
+    wide.put(KEYS[0])
+    wide.cluster.run(300)
+    assert wide.keys() == {wide.group_of(KEYS[0]): [KEYS[0]]}
+    assert visited == {wide.group_of(KEYS[0])}
+
+
+def test_a_batch_over_many_partitions_is_decoded_once_and_reaches_each(wide, monkeypatch):
+    wide.put(b"other")
+    split, entries = leader_feed.SplitEntry, []
+    monkeypatch.setattr(leader_feed, "SplitEntry", lambda *arguments: entries.append(arguments) or split(*arguments))
+    wide.put(*KEYS)
+    groups = set(map(wide.group_of, KEYS))
+    assert wide.keys() == {group: [key for key in KEYS if wide.group_of(key) == group] for group in groups}
+    assert len(entries) == 1
+
+
+def test_a_request_outlasts_the_log_that_other_partitions_fill(wide, monkeypatch):
+    busy = next(key for key in (b"other:%d" % i for i in range(9)) if wide.group_of(key) != wide.group_of(KEYS[0]))
+    for _ in range(200):
+        wide.put(busy)
+        wide.cluster.run(20)
+    assert wide.cluster.nodes[wide.leader].groups.partition(wide.group_of(busy)).raft.log_start.index > 100
+    writes_after, read = leader_feed.writes_after, []
+    monkeypatch.setattr(
+        leader_feed, "writes_after", lambda *span: read.append(span[3] - span[2]) or writes_after(*span)
+    )
+    wide.put(KEYS[0])
+    assert wide.keys() == {wide.group_of(KEYS[0]): [KEYS[0]]}
+    assert set(read) == {1}, "only the new entry is read"
+
+
+@pytest.mark.parametrize("cause", ["drop", "lost majority"])
+def test_all_requests_fail_when_their_partitions_cannot_be_served(wide, cause, monkeypatch):
+    monkeypatch.setattr(watchers, "CHECKED_AT_ONCE_MIN", 3)
+    wide.put(b"other")
+    if cause == "drop":
+        wide.cluster.answer(wide.leader, DropKeyspaceRequest("wide"))
+    else:
+        for name in set(wide.cluster.names) - {wide.leader}:
+            wide.cluster.crash(name)
+    wide.cluster.run(3_000)
+    assert [type(answer) for answer in wide.answers().values()] == [Failure] * 32
+    wide.cluster.run(watchers.IDLE_MS + 2_000)
+    assert not wide.cluster.nodes[wide.leader].feeds._watched_by_log
