@@ -95,8 +95,8 @@ class ReadWriteSet:
     def _grow(self, operations: int, size: int) -> None:
         if self.operations + operations > OPERATIONS_MAX:
             raise TransactionTooLarge(
-                f"a transaction has at most {OPERATIONS_MAX:,} operations (keys read, ranges read, keys written), and "
-                "this would be one more; nothing was written: split it into several transactions"
+                f"a transaction has at most {OPERATIONS_MAX:,} operations (keys read, keys written, and each partition "
+                "of a scan), and this would be one more; nothing was written: split it into several transactions"
             )
         if self.size + size > REQUEST_BYTES_MAX:
             raise TransactionTooLarge(
