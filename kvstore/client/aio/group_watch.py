@@ -111,44 +111,42 @@ class PartitionAssignment:
         await self._rows.put(f"member/{self._consumer}", b"", ttl=self._lease_s)
         found = {record.key.decode(): record async for record in self._rows.scan_records()}
         members = sorted({key.removeprefix("member/") for key in found if key.startswith("member/")} | {self._consumer})
-        handled, before = self._handled_positions(), set(self.owned)
+        handled, owned = self._handled_positions(), dict(self.owned)
         taken: dict[GroupId, tuple[Positions, Renewal]] = {}
 
         async def claim(group: GroupId, record: Record[bytes] | None) -> None:
             positions = self._positions_in(group, record) or await self._start_position(group)
-            if renewal := await self._write(
-                group, self._consumer, positions, None if record is None else record.version
-            ):
+            before = None if record is None else record.version
+            if renewal := await self._write(group, self._consumer, positions, before):
                 taken[group] = positions, renewal
 
-        writes = []
-        for nth, group in enumerate(self._groups):
-            record, is_ours = found.get(f"partition/{group}"), members[nth % len(members)] == self._consumer
-            if group in self.owned:
-                writes.append(self._rewrite(group, record, handled.get(group, {}), keeps=is_ours))
-            elif is_ours and self._is_free(group, record):
-                writes.append(claim(group, record))
+        async def rewrite(group: GroupId, record: Record[bytes] | None) -> None:
+            # The last renewal may have been executed without a response; only this consumer writes its own name.
+            is_known = record is not None and self._owner(record) == self._consumer
+            before = record.version if record is not None and is_known else owned[group].version
+            renewal = await self._write(group, self._consumer if group in kept else "", handled.get(group, {}), before)
+            if renewal is None:
+                self.owned.pop(group, None)
+            elif group in kept:
+                self.owned[group] = renewal
+
+        ours = self._groups[members.index(self._consumer) :: len(members)]
+        kept = owned.keys() & ours
+        if released := owned.keys() - kept:  # first: a successor may claim a row while other writes are still open
+            self.owned = {group: owned[group] for group in owned if group in kept}
+            leave(released)
+        records = {group: found.get(f"partition/{group}") for group in (*owned, *ours)}
+        free = [group for group in ours if group not in owned and self._is_free(group, records[group])]
         try:
-            await _complete_all(writes)
+            await _complete_all(
+                [*(rewrite(each, records[each]) for each in owned), *(claim(each, records[each]) for each in free)]
+            )
         finally:
-            if left := before.difference(self.owned):
-                leave(left)
+            if lost := kept.difference(self.owned):
+                leave(lost)
             if taken:  # they count as owned only together with their positions, which `release` writes
                 self.owned.update({group: renewal for group, (_, renewal) in taken.items()})
                 take({group: positions for group, (positions, _) in taken.items()})
-
-    async def _rewrite(
-        self, group: GroupId, record: Record[bytes] | None, positions: Positions, *, keeps: bool
-    ) -> None:
-        """Renew an owned partition, or release it."""
-        # The last renewal may have been executed without a response; only this consumer writes its own name.
-        is_known = record is not None and self._owner(record) == self._consumer
-        before = record.version if record is not None and is_known else self.owned[group].version
-        renewal = await self._write(group, self._consumer if keeps else "", positions, before)
-        if renewal is not None and keeps:
-            self.owned[group] = renewal
-        else:
-            self.owned.pop(group, None)
 
     def pop_overdue(self) -> set[GroupId]:
         """Give up the partitions that could not be renewed for a lease: another consumer may own them by now."""
@@ -240,6 +238,8 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._since_positions = _by_partition({} if self._since is None else self._since.positions)
         self._assignment: PartitionAssignment | None = None
         self._renewal_task: asyncio.Task[None] | None = None
+        self._renewal: asyncio.Task[None] | None = None
+        """The latest renewal. A consumer that leaves waits for it: a cancelled write may still change its row."""
 
     async def begin(self) -> None:
         """Join the group."""
@@ -257,16 +257,20 @@ class AsyncGroupWatch(AsyncWatch[V]):
         here = partial(self._start_position, polls)
         claims = PartitionAssignment(rows, self._runtime.clock, groups, me, self.lease_s, self._handled_positions, here)
         self._polls = polls
-        joining = asyncio.get_running_loop().create_task(claims.renew(self._add_partitions, self._remove_partitions))
         try:
-            await asyncio.shield(joining)
+            await self._renew(claims)
         # cancelled, for example: release the partitions, so that others need not wait for the lease
         except BaseException:
-            self._runtime.run_cleanup(self._release(claims, joining))
+            self._runtime.run_cleanup(self._release(claims))
             raise
         self._assignment = claims
         self._renewal_task = asyncio.get_running_loop().create_task(self._keep_renewing(claims))
-        self._runtime.before_close[self._stop_renewing] = None
+        self._runtime.before_close[self._on_client_close] = None
+
+    async def _renew(self, claims: PartitionAssignment) -> None:
+        self._renewal = asyncio.create_task(claims.renew(self._add_partitions, self._remove_partitions))
+        await asyncio.wait([self._renewal])  # which continues if this is cancelled
+        self._renewal.result()
 
     async def _open_group_state(self, prefix: str) -> Any:
         """Return the space of the group's state."""
@@ -289,7 +293,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
         while True:
             await asyncio.sleep(self.lease_s / RENEWALS_PER_LEASE)
             try:
-                await claims.renew(self._add_partitions, self._remove_partitions)
+                await self._renew(claims)
             except ClientClosed:
                 return
             except InvalidRequest as error:  # the keyspace with the positions was dropped
@@ -302,9 +306,14 @@ class AsyncGroupWatch(AsyncWatch[V]):
                 self._remove_partitions(overdue)
 
     def _stop_renewing(self) -> None:
-        self._runtime.before_close.pop(self._stop_renewing, None)
+        self._runtime.before_close.pop(self._on_client_close, None)
         if self._renewal_task is not None:
             self._renewal_task.cancel()
+
+    def _on_client_close(self) -> None:
+        self._stop_renewing()
+        if self._renewal is not None:
+            self._renewal.cancel()
 
     # --- assigned partitions ------------------------------------------------------------------------------------------
 
@@ -372,10 +381,10 @@ class AsyncGroupWatch(AsyncWatch[V]):
         else:
             self.close()
 
-    async def _release(self, claims: PartitionAssignment, joining: "asyncio.Task[None] | None" = None) -> None:
+    async def _release(self, claims: PartitionAssignment) -> None:
         try:
-            if joining is not None:
-                await asyncio.gather(joining, return_exceptions=True)
+            if self._renewal is not None:
+                await asyncio.gather(self._renewal, return_exceptions=True)
             await claims.release()
         except KvError as failed:
             log.debug("the group %s could not be left: %s", self._group_name, failed)

@@ -42,6 +42,7 @@ class Consumer:
         self.handled: list[bytes] = []
         self._slow_s = slow_s
         self._task = asyncio.ensure_future(self._run(db))
+        self._task.add_done_callback(lambda task: task.cancelled() or task.exception())  # else logged in a later test
 
     async def _run(self, db: AsyncClient) -> None:
         async with db.watch(prefix="k", group="mailer") as events:
@@ -102,6 +103,50 @@ def test_a_group_renews_the_leases_of_many_partitions_in_time() -> None:
                 await each.stop()
 
     virtual_client.play(scenario, FeedCluster(partitions=256))  # type: ignore[arg-type]
+
+
+def test_a_slow_write_of_a_lease_does_not_leave_partitions_with_two_consumers(monkeypatch: pytest.MonkeyPatch) -> None:
+    write, slow_rows = PartitionAssignment._write, []
+
+    async def slow(self: PartitionAssignment, group: int, owner: str, *rest: Any) -> Any:
+        if not owner and not slow_rows:
+            slow_rows.append(group)
+            await asyncio.sleep(LEASE_S / 2)
+        return await write(self, group, owner, *rest)
+
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        consumers = [Consumer(db)]
+        await asyncio.sleep(1)
+        consumers.append(Consumer(db))
+        keys = [b"k%03d" % number for number in range(300)]
+        for key in keys:
+            cluster.write((key, b"x"))
+            await asyncio.sleep(0.05)
+        await asyncio.sleep(2 * LEASE_S)
+        assert slow_rows and sorted(key for each in consumers for key in each.handled) == keys
+        for each in consumers:
+            await each.stop()
+
+    monkeypatch.setattr(PartitionAssignment, "_write", slow)
+    play(scenario)
+
+
+def test_a_consumer_that_leaves_during_a_renewal_releases_its_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
+    write = PartitionAssignment._write
+
+    async def answered_late(*arguments: Any) -> Any:
+        renewal = await write(*arguments)
+        await asyncio.sleep(0.5)
+        return renewal
+
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        async with db.watch(prefix="k", group="mailer"):
+            await asyncio.sleep(LEASE_S / 3 + 0.25)
+        async with db.watch(prefix="k", group="mailer") as events:
+            assert len(events._assignment.owned) == 8, "it need not wait for the lease"
+
+    monkeypatch.setattr(PartitionAssignment, "_write", answered_late)
+    play(scenario)
 
 
 def test_events_from_a_time_without_consumers_come_first() -> None:
