@@ -288,7 +288,7 @@ class SharedState:
                 state.advance_flushed(*self.partitions.flushed[:3])
                 before = len(batch.operations)
                 waits_for_time |= state.reclaim(batch, everything=everything, wall=wall)
-                if everything and len(batch.operations) > before:
+                if everything and any(value is None for _, value, _ in batch.operations[before:]):
                     unfinished.append(partition)
         self._to_reclaim.extendleft(unfinished)
         return waits_for_time

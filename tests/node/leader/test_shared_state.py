@@ -454,6 +454,8 @@ def test_a_full_disk_frees_the_history_of_many_partitions_a_few_at_a_time(monkey
     replica.flush()
     left = []
     for _ in range(12):
+        _apply(replica)
+        replica.flush()  # each partition then writes its meta row, which frees nothing
         batch = DiskBatch()
         replica.state.reclaim(batch, everything=True)
         replica.engine.commit(batch)
