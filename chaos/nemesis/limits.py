@@ -76,6 +76,11 @@ class FaultLimits:
         return self.node_with_bit_rot == node and self._others_have_all(node)
 
     def _others_have_all(self, node: NodeId) -> bool:
+        ring, earlier = self._cluster.ring, self._cluster.machines[node].earlier_ring
+        if ring is not None and earlier is not None:
+            unknown = (each for each in earlier.keyspaces if each.id >= ring.next_keyspace)
+            if any(each.settings.mode != "leader" for each in unknown):
+                return False  # the running nodes have not applied its creation yet, so its replicas would be overlooked
         return others_have_all(self._cluster, node) and others_have_applied_all(self._cluster, node)
 
     def _another_is_recovering(self, node: NodeId) -> bool:

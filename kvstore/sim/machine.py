@@ -37,6 +37,7 @@ from kvstore.node.node import Node
 from kvstore.node.requests import Answer, Failure, Request
 from kvstore.node.storage.rollback import recover_if_older
 from kvstore.placement.member_list import MemberList
+from kvstore.placement.ring import Ring
 from kvstore.sim.disk import Disk
 from kvstore.sim.faults import CrashAt, StallAt
 from kvstore.sim.network import Network
@@ -131,6 +132,8 @@ class Machine:
         self.disk = Disk(scheduler, rng, fsync_us, self._on_synced, self._on_rows)
         self.disk.on_failed = lambda reason: self.fail(f"the disk failed: {reason}")
         self.node: Node | None = None
+        self.earlier_ring: Ring | None = None
+        """The newest ring that an ended process had. After a start, a node may have an older one for a while."""
         self.paused = False
         self._failpoints: PendingFailpoints[Failpoint] = PendingFailpoints()
         self._stalled_in: int | None = None
@@ -284,6 +287,9 @@ class Machine:
         self._log("goes back to a copy of its disk")
 
     def _end_process(self) -> None:
+        ring = None if self.node is None else self.node.ring
+        if ring is not None and (self.earlier_ring is None or ring.epoch > self.earlier_ring.epoch):
+            self.earlier_ring = ring
         self.node = None
         self.paused = False
         self._inbox = []

@@ -5,7 +5,7 @@ from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.node.requests import Answer, CreateKeyspaceRequest, Failure, Request, WriteRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
-from kvstore.sim.faults import BitRot, Mend, Restart, WipeDisk, isolated
+from kvstore.sim.faults import BitRot, Crash, Mend, Restart, WipeDisk, isolated
 from kvstore.sim.scheduler import SECOND
 
 
@@ -64,6 +64,23 @@ def test_a_disk_with_the_only_copy_is_not_damaged() -> None:
     assert not limits.may_flip_bits(first) and not limits.may_wipe(first)
     cluster.inject(Mend(cut))
     assert cluster.run_for(30 * SECOND, lambda: limits.may_flip_bits(first) and limits.may_wipe(first))
+
+
+def test_no_disk_is_damaged_while_the_running_nodes_do_not_know_its_keyspace() -> None:
+    cluster = formed()
+    limits, (first, second, _), result = FaultLimits(cluster), cluster.names, list[Answer | None]()
+    cluster.run_for(10 * SECOND)
+    cluster.inject(Crash((second,)))
+    request = CreateKeyspaceRequest(Settings("carts", "leaderless", 3, 1, write_quorum=1))
+    cluster.run_for(3 * SECOND)
+    cluster.machines[first].request(cluster.new_handle(), request, 10_000, result.append)
+    cluster.run_for(3 * SECOND)
+    assert result and not isinstance(result[0], Failure)
+    cluster.inject(Crash(tuple(name for name in cluster.names if name != second)))
+    cluster.inject(Restart((second,)))
+    cluster.run_for(SECOND)
+    assert cluster.ring is not None and [each.name for each in cluster.ring.keyspaces] == ["default"]
+    assert not limits.may_wipe(first) and not limits.may_flip_bits(first)
 
 
 def test_a_machine_with_damaged_group_metadata_has_not_recovered() -> None:
