@@ -244,6 +244,10 @@ class DecodedEntries(Generic[T]):
         found = self._decoded.get(index)
         return None if found is None else found[0]
 
+    def clear(self) -> None:
+        self._decoded.clear()
+        self._bytes = 0
+
     def put(self, index: Index, made: T, size: int) -> T:
         """Add what was decoded from an entry of this size, and drop the oldest results if there are too many."""
         self._bytes += size - self._decoded.pop(index, (made, 0))[1]

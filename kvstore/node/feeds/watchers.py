@@ -250,6 +250,8 @@ class Feeds:
         for second in [second for second in self._due if second < now // 1_000]:
             for handle in list(self._due.get(second, ())):
                 self._end_wait(out, handle)
+        for log in self._watched_by_log.values():
+            log.entries.clear()  # the last one may be large
         count = max(CHECKED_AT_ONCE_MIN, len(self._watched) // CHECK_HEARTBEATS_MAX)
         for feed_id in list(islice(self._watched, count)):
             watched = self._watched[feed_id] = self._watched.pop(feed_id)  # its next turn is the last
