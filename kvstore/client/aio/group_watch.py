@@ -101,6 +101,8 @@ class PartitionAssignment:
         self._consumer, self._lease_s, self._handled_positions, self._start_position = me, lease_s, handled, here
         self.owned: dict[GroupId, Renewal] = {}
         self._observed: dict[GroupId, ObservedLease] = {}
+        self._releasing: dict[GroupId, tuple[Positions, Version]] = {}
+        """Partitions that were given up, with their positions and the version of the row, until the row is written."""
 
     async def renew(self, take: Callable[[ByPartition], None], leave: Callable[[set[GroupId]], None]) -> None:
         """Renew the owned partitions, hand over those assigned to others, and take those assigned to this consumer.
@@ -111,7 +113,9 @@ class PartitionAssignment:
         await self._rows.put(f"member/{self._consumer}", b"", ttl=self._lease_s)
         found = {record.key.decode(): record async for record in self._rows.scan_records()}
         members = sorted({key.removeprefix("member/") for key in found if key.startswith("member/")} | {self._consumer})
-        handled, owned = self._handled_positions(), dict(self.owned)
+        records = {group: found.get(f"partition/{group}") for group in self._groups}
+        ours = self._groups[members.index(self._consumer) :: len(members)]
+        handled, kept = self._handled_positions(), {group: self.owned[group] for group in ours if group in self.owned}
         taken: dict[GroupId, tuple[Positions, Renewal]] = {}
 
         async def claim(group: GroupId, record: Record[bytes] | None) -> None:
@@ -120,29 +124,32 @@ class PartitionAssignment:
             if renewal := await self._write(group, self._consumer, positions, before):
                 taken[group] = positions, renewal
 
-        async def rewrite(group: GroupId, record: Record[bytes] | None) -> None:
-            # The last renewal may have been executed without a response; only this consumer writes its own name.
-            is_known = record is not None and self._owner(record) == self._consumer
-            before = record.version if record is not None and is_known else owned[group].version
-            renewal = await self._write(group, self._consumer if group in kept else "", handled.get(group, {}), before)
+        async def rewrite(group: GroupId) -> None:
+            before = self._own_version(records[group]) or kept[group].version
+            renewal = await self._write(group, self._consumer, handled.get(group, {}), before)
             if renewal is None:
                 self.owned.pop(group, None)
-            elif group in kept:
+            elif group in self.owned:  # else it became overdue meanwhile
                 self.owned[group] = renewal
 
-        ours = self._groups[members.index(self._consumer) :: len(members)]
-        kept = owned.keys() & ours
-        if released := owned.keys() - kept:  # first: a successor may claim a row while other writes are still open
-            self.owned = {group: owned[group] for group in owned if group in kept}
+        given_up = {group: positions for group, (positions, _) in self._releasing.items()}
+        if released := self.owned.keys() - kept:  # first: a successor may claim a row while other writes are open
+            given_up |= {group: handled.get(group, {}) for group in released}
+            self.owned = dict(kept)
             leave(released)
-        records = {group: found.get(f"partition/{group}") for group in (*owned, *ours)}
-        free = [group for group in ours if group not in owned and self._is_free(group, records[group])]
+        # The rows of all others are observed, so that the lease of a failed consumer ends with its membership.
+        free = {group for group in self._groups if group not in kept and self._is_free(group, records[group])}
+        claimed = free.intersection(ours)
+        self._releasing = {
+            group: (positions, version)
+            for group, positions in given_up.items()
+            if group not in claimed and (version := self._own_version(records[group]))
+        }
+        claims = (claim(group, records[group]) for group in ours if group in claimed)
         try:
-            await _complete_all(
-                [*(rewrite(each, records[each]) for each in owned), *(claim(each, records[each]) for each in free)]
-            )
+            await _complete_all([*map(rewrite, kept), *map(self._write_release, self._releasing), *claims])
         finally:
-            if lost := kept.difference(self.owned):
+            if lost := kept.keys() - self.owned:
                 leave(lost)
             if taken:  # they count as owned only together with their positions, which `release` writes
                 self.owned.update({group: renewal for group, (_, renewal) in taken.items()})
@@ -151,19 +158,31 @@ class PartitionAssignment:
     def pop_overdue(self) -> set[GroupId]:
         """Give up the partitions that could not be renewed for a lease: another consumer may own them by now."""
         now = self._clock()
-        overdue = {group for group, renewal in self.owned.items() if now - renewal.began >= self._lease_s}
+        overdue = {group for group, renewal in self.owned.items() if now >= renewal.began + self._lease_s}
         for group in overdue:
             del self.owned[group]
         return overdue
 
+    def seconds_until_overdue(self) -> float | None:
+        """Return the time until `pop_overdue` may find a partition; None if none is owned."""
+        began = min((renewal.began for renewal in self.owned.values()), default=None)
+        return None if began is None else began + self._lease_s - self._clock()
+
     async def release(self) -> None:
         """Release all partitions, so that others need not wait for the lease to expire. Raises KvError."""
         handled = self._handled_positions()
-        await _complete_all(
-            self._write(group, "", handled.get(group, {}), renewal.version) for group, renewal in self.owned.items()
-        )
+        self._releasing |= {group: (handled.get(group, {}), each.version) for group, each in self.owned.items()}
         self.owned.clear()
+        await _complete_all(map(self._write_release, self._releasing))
         await self._rows.delete(f"member/{self._consumer}")
+
+    async def _write_release(self, group: GroupId) -> None:
+        await self._write(group, "", *self._releasing[group])
+        del self._releasing[group]
+
+    def _own_version(self, record: Record[bytes] | None) -> Version | None:
+        """Return the version of a row that names this consumer. Its last write may have had no response."""
+        return record.version if record is not None and self._owner(record) == self._consumer else None
 
     def _is_free(self, group: GroupId, record: Record[bytes] | None) -> bool:
         if record is None or self._owner(record) in ("", self._consumer):
@@ -205,6 +224,7 @@ class PartitionAssignment:
 V = TypeVar("V")
 RENEWALS_PER_LEASE: Final = 3
 """Number of renewals per lease."""
+TIMER_S_MIN: Final = 0.001
 
 log = logging.getLogger("kvstore.client")
 
@@ -240,6 +260,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._renewal_task: asyncio.Task[None] | None = None
         self._renewal: asyncio.Task[None] | None = None
         """The latest renewal. A consumer that leaves waits for it: a cancelled write may still change its row."""
+        self._lease_timer: asyncio.TimerHandle | None = None
 
     async def begin(self) -> None:
         """Join the group."""
@@ -261,6 +282,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
             await self._renew(claims)
         # cancelled, for example: release the partitions, so that others need not wait for the lease
         except BaseException:
+            self._stop_renewing()
             self._runtime.run_cleanup(self._release(claims))
             raise
         self._assignment = claims
@@ -270,7 +292,20 @@ class AsyncGroupWatch(AsyncWatch[V]):
     async def _renew(self, claims: PartitionAssignment) -> None:
         self._renewal = asyncio.create_task(claims.renew(self._add_partitions, self._remove_partitions))
         await asyncio.wait([self._renewal])  # which continues if this is cancelled
+        self._drop_overdue(claims)
         self._renewal.result()
+
+    def _drop_overdue(self, claims: PartitionAssignment) -> None:
+        """Stop consuming partitions whose lease has ended, now and at the end of the next lease.
+
+        This needs a timer of its own: a renewal without a response may take longer than the rest of a lease.
+        """
+        if self._lease_timer is not None:
+            self._lease_timer.cancel()
+        if overdue := claims.pop_overdue():
+            self._remove_partitions(overdue)
+        if (left_s := claims.seconds_until_overdue()) is not None:
+            self._lease_timer = self._runtime.loop.call_later(max(left_s, TIMER_S_MIN), self._drop_overdue, claims)
 
     async def _open_group_state(self, prefix: str) -> Any:
         """Return the space of the group's state."""
@@ -302,13 +337,13 @@ class AsyncGroupWatch(AsyncWatch[V]):
                 return
             except KvError as error:
                 log.debug("the leases of group %s could not be renewed: %s", self._group_name, error)
-            if overdue := claims.pop_overdue():
-                self._remove_partitions(overdue)
 
     def _stop_renewing(self) -> None:
         self._runtime.before_close.pop(self._on_client_close, None)
         if self._renewal_task is not None:
             self._renewal_task.cancel()
+        if self._lease_timer is not None:
+            self._lease_timer.cancel()
 
     def _on_client_close(self) -> None:
         self._stop_renewing()

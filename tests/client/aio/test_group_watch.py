@@ -12,9 +12,10 @@ from kvstore.client.aio.group_watch import AsyncGroupWatch, PartitionAssignment
 from kvstore.client.results import EventKind
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import Transport
-from kvstore.core.errors import InvalidRequest
+from kvstore.core.errors import InvalidRequest, NoLeader
 from kvstore.core.ids import ClientId
 from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.testing import SimCluster
 from tests.client import virtual_client
 from tests.client.fake_feeds import FeedCluster
 
@@ -147,6 +148,61 @@ def test_a_consumer_that_leaves_during_a_renewal_releases_its_partitions(monkeyp
 
     monkeypatch.setattr(PartitionAssignment, "_write", answered_late)
     play(scenario)
+
+
+def test_a_release_that_fails_is_written_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    write, failed = PartitionAssignment._write, set()
+
+    async def failing_once(self: PartitionAssignment, group: int, owner: str, *rest: Any) -> Any:
+        if not owner and group not in failed:
+            failed.add(group)
+            raise NoLeader
+        return await write(self, group, owner, *rest)
+
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        consumers = [Consumer(db)]
+        await asyncio.sleep(1)
+        consumers.append(Consumer(db))
+        keys = [b"k%03d" % number for number in range(160)]
+        for key in keys:
+            cluster.write((key, b"x"))
+            await asyncio.sleep(0.05)
+        await asyncio.sleep(LEASE_S / 10)
+        assert failed and sorted(key for each in consumers for key in each.handled) == keys
+        for each in consumers:
+            await each.stop()
+
+    monkeypatch.setattr(PartitionAssignment, "_write", failing_once)
+    play(scenario)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_consumer_that_is_cut_off_stops_before_its_successor_begins(seed: int) -> None:
+    handled_at: dict[int, list[float]] = {1: [], 2: []}
+
+    async def consume(near: int) -> None:
+        async with cluster.async_client(near=near).watch(prefix="k", group="mailer") as events:
+            async for _ in events:
+                handled_at[near].append(cluster.now)
+                await asyncio.sleep(0.1)
+
+    async def scenario() -> None:
+        consumers = [asyncio.create_task(consume(1))]
+        await asyncio.sleep(2)
+        await cluster.async_client(near=2).put_many({f"k{number:03}": b"x" for number in range(400)})
+        await asyncio.sleep(1.5)
+        cluster.partition([1])
+        cut_at = cluster.now
+        await asyncio.sleep(0.2 + seed * 0.7)
+        consumers.append(asyncio.create_task(consume(2)))
+        await asyncio.sleep(2.5 * LEASE_S)
+        assert handled_at[1][-1] < handled_at[2][0] < cut_at + 1.5 * LEASE_S
+        for each in consumers:
+            each.cancel()
+        await asyncio.gather(*consumers, return_exceptions=True)
+
+    with SimCluster(3, seed=seed, partitions=1) as cluster:
+        cluster.run(scenario())
 
 
 def test_events_from_a_time_without_consumers_come_first() -> None:
