@@ -43,7 +43,7 @@ from kvstore.node.leader.write_batches import as_puts
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.group_metadata import PartitionRow
-from kvstore.storage.keys import HISTORY
+from kvstore.storage.keys import HISTORY, meta_key
 
 RECLAIMED_AT_ONCE = 8
 """Partitions whose outdated rows one call of `reclaim` removes."""
@@ -286,9 +286,9 @@ class SharedState:
             state = self.partition(partition)
             if state is not None:
                 state.advance_flushed(*self.partitions.flushed[:3])
-                before = len(batch.operations)
+                before, meta = len(batch.operations), meta_key(state.data)
                 waits_for_time |= state.reclaim(batch, everything=everything, wall=wall)
-                if everything and any(value is None for _, value, _ in batch.operations[before:]):
+                if everything and any(key != meta for key, _, _ in batch.operations[before:]):
                     unfinished.append(partition)
         self._to_reclaim.extendleft(unfinished)
         return waits_for_time

@@ -53,7 +53,7 @@ from kvstore.storage.group_metadata import (
     put_metadata,
     put_partition,
 )
-from kvstore.storage.keys import HISTORY, STATE_TABLES
+from kvstore.storage.keys import HISTORY, STATE_TABLES, table_range
 from kvstore.storage.memory_engine import MemoryEngine
 from tests.node.partition_model import PartitionModel, whole
 
@@ -462,6 +462,21 @@ def test_a_full_disk_frees_the_history_of_many_partitions_a_few_at_a_time(monkey
         left.append([each for each in range(1, 21) if replica.state.partitions.has_rows(GroupId(each), HISTORY)])
     assert left[0] == [1, *range(5, 21)]
     assert 1 not in left[4] and not left[-1]
+
+
+def test_a_partition_keeps_its_turn_on_a_full_disk_while_it_frees_deleted_values(monkeypatch) -> None:
+    monkeypatch.setattr(shared_state, "RECLAIMED_AT_ONCE_IF_FULL", 4)
+    replica, keys = _many_partitions(20), [b"%d" % each for each in range(4 * COLLECTED_ROWS_MIN)]
+    deletes = [Command(number, Kind.DELETE, key) for number, key in enumerate(keys, 1)]
+    for batch in (PutBatch(8, 0, 1, keys, [bytes(1_000)] * len(keys)), batch_of(9, 0, deletes)):
+        _apply(replica, Share(GroupId(1), 0, [encode(batch)]))
+        replica.flush()
+    for _ in range(4):
+        batch = DiskBatch()
+        replica.state.reclaim(batch, everything=True)
+        replica.engine.commit(batch)
+    history = table_range(HISTORY, replica.state.partition(GroupId(1)).data)
+    assert max(len(record) for _, record in replica.engine.scan(*history)) < 100
 
 
 def test_puts_are_not_buffered_for_a_partition_that_is_sealed_or_dropped() -> None:
