@@ -64,7 +64,7 @@ class CausalFeed(ABC, Generic[P]):
         self.partition: P = partition
         self._merger = None if is_copy else partition.merger
         self._me, self._partition_place = me, where
-        self._cache: DecodedEntries[list[ChangeBatch]] = DecodedEntries()
+        self.decoded: DecodedEntries[list[ChangeBatch]] = DecodedEntries()
 
     def check(self, now: Millis) -> None:
         """Check that this node can serve the feed. Raises MergeFunctionMissing."""
@@ -194,7 +194,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         for entry in self.partition.tail.after(index):
             if entry.index > end:
                 return
-            yield from (self._cache.get(entry.index) or self._read(entry))[delivered:]
+            yield from (self.decoded.get(entry.index) or self._read(entry))[delivered:]
             delivered = 0
 
     def _read(self, entry: Entry) -> list[ChangeBatch]:
@@ -207,7 +207,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
             )
             for nth, (key, record) in enumerate(records, 1)
         ]
-        return self._cache.put(entry.index, made, len(entry.payload))
+        return self.decoded.put(entry.index, made, len(entry.payload))
 
 
 def _read_of(position: Context, actor: int) -> tuple[int, int] | None:
@@ -276,7 +276,7 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
         vector = log.at(Index(index)).vector
         while index < end:
             for number, step in log.after(Index(index), min(ENTRIES_AT_ONCE, end - index)):
-                yield from (self._cache.get(number) or self._read(number, step, vector))[delivered:]
+                yield from (self.decoded.get(number) or self._read(number, step, vector))[delivered:]
                 index, vector, delivered = number, step.vector, 0
 
     def _read(self, number: Index, step: LoggedStep, before: Context) -> list[ChangeBatch]:
@@ -293,7 +293,7 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
             )
             for nth, (key, record, stamp) in enumerate(rows, 1)
         ]
-        return self._cache.put(number, made, sum(len(key) + len(record) for key, record, _ in rows))
+        return self.decoded.put(number, made, sum(len(key) + len(record) for key, record, _ in rows))
 
     def _visible(self, record: bytes, stamp: int) -> bytes:
         """Return a record for the feed. A put that is alone in it is shown although it has expired since."""

@@ -57,7 +57,7 @@ class LogFeed:
         """`entries` is a cache that the feeds of one log share."""
         self._entries = entries or DecodedEntries()
         self.partition, self._me, self._partition_place = partition, me, where
-        self._cache: DecodedEntries[list[CountedChanges]] = DecodedEntries()
+        self.decoded: DecodedEntries[list[CountedChanges]] = DecodedEntries()
         self._has_lease = False
 
     # ── the partition ────────────────────────────────────────────────────────────────────────────────────────────
@@ -127,13 +127,13 @@ class LogFeed:
             return logged.position, list(self._read(logged))
         carrier, group = self.partition.carrier, self.partition.group
         position = logged.index + carrier.offset_of(group)
-        known = self._cache.get(logged.index) if logged.payload else []
+        known = self.decoded.get(logged.index) if logged.payload else []
         if known is None:
             entry = self._entries.get(logged.index)
             if entry is None or entry.payload is not logged.payload:  # a recovery may have replaced the log
                 entry = self._entries.put(logged.index, SplitEntry(logged.payload, carrier.group), len(logged.payload))
             own = LoggedWrites(position, entry.first_stamp, entry.shares_of(group))
-            known = self._cache.put(logged.index, list(self._read(own)), len(logged.payload))
+            known = self.decoded.put(logged.index, list(self._read(own)), len(logged.payload))
         return position, known
 
     def _read(self, logged: LoggedWrites) -> Iterator[CountedChanges]:

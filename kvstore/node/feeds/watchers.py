@@ -8,7 +8,7 @@ that watch other keys cost a write nothing. A request that has waited long enoug
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator
 from itertools import islice
-from typing import Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from msgspec import Raw
 
@@ -20,7 +20,7 @@ from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
 from kvstore.node.feeds.expiry_feed import ExpiryFeed, without_foreign_key
-from kvstore.node.feeds.leader_feed import LogFeed
+from kvstore.node.feeds.leader_feed import DecodedEntries, LogFeed
 from kvstore.node.feeds.watched_log import FeedId, WatchedLog
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.liveness import Liveness
@@ -38,6 +38,8 @@ EXPIRY_WAIT_MS_MAX = 10_000
 """A cursor with expirations is valid only as long as the history, so its client gets a new one more often."""
 BEHIND_MS_MAX: Final = (1 << 32) - 1
 """The largest delay that a reply can state: 49 days."""
+DECODED_KEPT_MS: Final = 1_000
+"""Time after the last request for which a feed keeps its decoded entries. The last one may be large."""
 CUT_OFF_NOTICE_MS = 10_000
 """While this node reaches no majority of the partition's replicas, waiting clients are notified at this interval."""
 IDLE_MS = 10_000
@@ -58,6 +60,11 @@ class Feed(Protocol):
     @property
     def partition(self) -> AnyPartition:
         """The replica whose log is read."""
+        ...
+
+    @property
+    def decoded(self) -> DecodedEntries[Any]:
+        """The changes of the entries that were read last."""
         ...
 
     def check(self, now: Millis) -> None:
@@ -258,6 +265,8 @@ class Feeds:
             if groups(feed_id[0]) is not watched.feed.partition:
                 self._fail(out, watched, NotReady("the partition is not on this node any more"))
             self._notify_if_cut_off(out, watched)
+            if now - watched.requested_at > DECODED_KEPT_MS:
+                watched.feed.decoded.clear()
             if not watched.waiting and now - watched.requested_at > IDLE_MS:
                 self._close(feed_id)
 

@@ -72,6 +72,14 @@ def test_a_batch_over_many_partitions_is_decoded_once_and_reaches_each(wide, mon
     assert len(entries) == 1
 
 
+def test_idle_feeds_keep_no_decoded_entries(wide):
+    wide.put(*KEYS)
+    feeds = [each.feed for each in wide.cluster.nodes[wide.leader].feeds._watched.values()]
+    assert any(feed.decoded._decoded for feed in feeds)
+    wide.cluster.run(3_000)
+    assert not any(feed.decoded._decoded or feed._entries._decoded for feed in feeds)
+
+
 def test_a_request_outlasts_the_log_that_other_partitions_fill(wide, monkeypatch):
     busy = next(key for key in (b"other:%d" % i for i in range(9)) if wide.group_of(key) != wide.group_of(KEYS[0]))
     for _ in range(200):
