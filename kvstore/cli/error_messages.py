@@ -87,10 +87,12 @@ def remedy_for(error: KvError, command: CliCommand | None = None) -> str:
 def error_lines(error: KvError, command: CliCommand | None = None, keyspace: str | None = None) -> list[str]:
     """Return the lines to print, the first without its `error:`. `keyspace` is the one given by an option, if any."""
     message, is_write = describe_error(error), command is not None and command.writes
+    if error.facts.get("deleted"):
+        return [message, "  run the command again"]
     outcome = ""
     if is_write and error.maybe_applied:
         outcome = " The write may have happened."
-    elif is_write and not _states_no_write(message):
+    elif is_write and not _states_no_write(message) and not error.facts.get("versions"):
         outcome = " Nothing was written."
     end = "" if message.endswith((".", "?", "!")) else "."
     first = f"{message}{end}{outcome}" if outcome else message

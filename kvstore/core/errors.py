@@ -42,7 +42,8 @@ status of the command line.
 The first line of a class's docstring is its default message.
 """
 
-from typing import Any, ClassVar, Self
+import re
+from typing import Any, ClassVar, Final, Self
 
 
 class KvError(Exception):
@@ -92,6 +93,19 @@ def error_from_wire(code: str, message: str, facts: dict[str, Any]) -> KvError:
     UnknownError.
     """
     return BY_CODE.get(code, UnknownError)(message, **facts)
+
+
+_NO_EFFECT: Final = re.compile(r"^nothing was \w+: |[;,] (and )?nothing was (written|sent|done|changed|deleted)\b.*")
+
+
+def reason_of(error: KvError | str) -> str:
+    """Return a message without its statement that nothing happened and the advice after that, for quotes in errors
+    of which this is not true.
+
+    >>> reason_of("the key is locked; nothing was written: run it again")
+    'the key is locked'
+    """
+    return _NO_EFFECT.sub("", str(error))
 
 
 class UnknownError(KvError, definite=False):

@@ -126,7 +126,7 @@ class OpenRequests:
         if self.stopping:
             raise NotReady("the node is stopping")
         if deadline <= now:
-            raise DeadlineExceeded("the deadline had passed when the request arrived; nothing was written")
+            raise DeadlineExceeded("the deadline had passed when the request arrived")
         if isinstance(request, FeedRequest):
             if len(self._feeds) >= FEEDS_MAX:
                 raise Overloaded(f"{len(self._feeds)} change feed requests are waiting", retry_after_ms=1_000)

@@ -20,7 +20,7 @@ from kvstore.cli.results import (
     ValueResult,
 )
 from kvstore.cli.verbs.history import AS_OF, read_view
-from kvstore.core.errors import NotFound
+from kvstore.core.errors import KvError, NotFound
 
 UNRESOLVED = 4
 COLUMNS = (
@@ -278,7 +278,7 @@ def delete(context: Context, parsed: Parsed) -> CliResult:
         return _delete_prefix(context, context.key(prefix[0]))
     if len(keys) == 1:
         return _delete_one(context, keys[0], version, seen)
-    existing = sum(_erase_all(context, keys))
+    existing = _erase_all(context, keys)
     absent = f", {len(keys) - existing} did not exist" if existing < len(keys) else ""
     return DoneResult(
         message=f"OK  {format_count(existing, 'key')} deleted{absent}",
@@ -306,19 +306,26 @@ def _delete_prefix(context: Context, prefix: bytes) -> CliResult:
             message="no key has this prefix; nothing was deleted", facts={"deleted": 0}, raw="0", notes=notes
         )
     context.confirm(f"Delete {format_count(len(keys), 'key')} with the prefix {context.key_text(prefix)}?")
-    existing = sum(_erase_all(context, keys))
+    existing = _erase_all(context, keys)
     return DoneResult(
         message=f"OK  {format_count(existing, 'key')} deleted", facts={"deleted": existing}, raw=str(existing)
     )
 
 
-def _erase_all(context: Context, keys: list[bytes]) -> Iterator[int]:
-    """Delete keys in batches and yield how many of each batch existed. Raises the first error."""
-    for first in range(0, len(keys), DELETE_BATCH):
-        with context.db.batch() as batch:
-            for key in keys[first : first + DELETE_BATCH]:
-                batch.delete(key)
-        yield sum(version is not None for version in batch.versions.values())
+def _erase_all(context: Context, keys: list[bytes]) -> int:
+    """Delete keys in batches and return how many existed. Raises the first error."""
+    from kvstore.client.aio.range_delete import raise_after_deleting
+
+    deleted = 0
+    try:
+        for first in range(0, len(keys), DELETE_BATCH):
+            with context.db.batch() as batch:
+                for key in keys[first : first + DELETE_BATCH]:
+                    batch.delete(key)
+            deleted += sum(version is not None for version in batch.versions.values())
+    except KvError as error:
+        raise_after_deleting(deleted, error)
+    return deleted
 
 
 COMMANDS = (

@@ -3,11 +3,11 @@
 So no log entry takes longer than a batch, and locks, rights, watches, histories and backups need no rules of their own.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NoReturn
 
 from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.rpc.scan import Range
-from kvstore.core.errors import KvError, WrongMode
+from kvstore.core.errors import KvError, OutcomeUnknown, WrongMode, reason_of
 
 if TYPE_CHECKING:
     from kvstore.client.aio.space import AsyncSpace
@@ -31,9 +31,20 @@ async def delete_in_steps(space: "AsyncSpace[bytes]", what: Range) -> int:
                 deleted, keys = deleted + await _delete(space, keys), []
         return deleted + await _delete(space, keys)
     except KvError as error:
-        error.facts["deleted"] = deleted
-        error.add_note(f"at least {deleted} keys of the range were deleted before this error: delete the range again")
-        raise
+        raise_after_deleting(deleted, error)
+
+
+def raise_after_deleting(count: int, error: KvError) -> NoReturn:
+    """Raise the error of a deletion in batches, after those without an error have deleted `count` keys.
+
+    If any key was deleted it is OutcomeUnknown, because a definite error means that nothing happened.
+    """
+    count += sum(version is not None for version in error.facts.get("versions", {}).values())
+    error.facts["deleted"] = count
+    if not count:
+        raise error
+    reason = reason_of(next(iter(error.facts.get("failed", {}).values()), error))
+    raise OutcomeUnknown(f"only a part of the keys was deleted, at least {count:,}: {reason}", deleted=count) from error
 
 
 async def _delete(space: "AsyncSpace[bytes]", keys: list[bytes]) -> int:

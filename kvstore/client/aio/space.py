@@ -644,8 +644,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
             await db.delete_range("session:")
 
         The keys are deleted in steps of 1,000, and `timeout` applies to each. Watches and histories show each deletion.
-        Readers may see a part of the range deleted, and a key that is created meanwhile may remain. After an error, a
-        part may be deleted (`.facts["deleted"]` keys at least): call it again.
+        Readers may see a part of the range deleted, and a key that is created meanwhile may remain. An error after the
+        first deletion is OutcomeUnknown (`.facts["deleted"]` keys at least are deleted): call it again.
 
         With `atomic=True` one transaction deletes all keys or none, within the limits of a transaction. Raises
         WrongMode in keyspaces without a leader.

@@ -38,6 +38,7 @@ from kvstore.core.errors import (
     OutcomeUnknown,
     PreconditionFailed,
     ValueTooLarge,
+    reason_of,
 )
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.limits import KEY_BYTES_MAX
@@ -408,6 +409,7 @@ def combined_error(failed: Mapping[Any, KvError], versions: Mapping[Any, Version
     error = min(errors, key=lambda one: (one.definite, not one.facts.get("reason", True)))
     more = f" ({len(failed)} of {len(failed) + len(versions)} failed)" if len(failed) + len(versions) > 1 else ""
     facts: dict[str, Any] = {**error.facts, "failed": failed, "versions": versions}
-    extended = type(error)(f"{error}{more}", **facts)
+    message = f"{reason_of(error)}{more}; the other keys were written" if versions else f"{error}{more}"
+    extended = type(error)(message, **facts)
     vars(extended)["failed"] = facts["failed"]
     return extended

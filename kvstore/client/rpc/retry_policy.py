@@ -26,6 +26,7 @@ from kvstore.core.errors import (
     QuorumUnreachable,
     StorageFull,
     TransactionConflict,
+    reason_of,
 )
 from kvstore.placement.keyspaces import REPLICAS_MAX
 
@@ -105,7 +106,8 @@ def as_unknown_outcome(error: KvError, maybe_applied: bool) -> KvError:
     """
     if not maybe_applied or not error.definite:
         return error
-    unknown = OutcomeUnknown(f"an earlier attempt may have been executed; the last one failed: {error}", **error.facts)
+    message = f"an earlier attempt may have been executed; the last one failed: {reason_of(error)}"
+    unknown = OutcomeUnknown(message, **error.facts)
     unknown.__cause__ = error
     return unknown
 
@@ -130,7 +132,7 @@ def expired_error(*, sent: bool, maybe_applied: bool, is_connected: bool, last: 
     `sent`: the request is in flight. `is_connected`: any node is connected. If it cannot have been executed, the last
     definite error is returned, because it is more informative than DeadlineExceeded.
     """
-    why = f"; the last attempt failed: {last}" if last is not None else ""
+    why = f"; the last attempt failed: {reason_of(last)}" if last is not None else ""
     if sent or maybe_applied:
         return DeadlineExceeded(f"no response before the deadline{why}")
     if last is not None and last.definite:

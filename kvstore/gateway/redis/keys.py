@@ -27,7 +27,6 @@ from kvstore.core.commands import Kind, StoredValue
 from kvstore.core.edits import Edit, EditResult
 from kvstore.core.errors import (
     KvError,
-    OutcomeUnknown,
     PermissionDenied,
     TransactionConflict,
     TransactionTooLarge,
@@ -229,12 +228,7 @@ class Keys:
     async def clear(self) -> None:
         """Delete all keys, in several steps."""
         route = await self.database.require_leader()
-        try:
-            await self.database.delete_range(everything=True)
-        except KvError as error:
-            if error.facts.get("deleted") or error.facts.get("versions"):
-                raise OutcomeUnknown(f"a part of the keys was deleted: {error}") from error
-            raise
+        await self.database.delete_range(everything=True)
         keys: dict[int, bytes] = {}
         numbers = count()
         while len(keys) < len(route.groups):

@@ -19,7 +19,14 @@ from typing import Final, NamedTuple
 from msgspec.msgpack import encode
 
 from kvstore.core.commands import Result, Status, decode_results
-from kvstore.core.errors import DeadlineExceeded, KvError, OutcomeUnknown, TransactionConflict, UnknownKeyspace
+from kvstore.core.errors import (
+    DeadlineExceeded,
+    KvError,
+    OutcomeUnknown,
+    TransactionConflict,
+    UnknownKeyspace,
+    reason_of,
+)
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis
 from kvstore.core.transaction_messages import CommitRequest, Decision, DecisionForgotten, DecisionQuery
@@ -119,7 +126,8 @@ class TransactionCoordinators:
             return
         running = self._running.pop(coordinator.id, None)  # participants without the decision will query the anchor
         if running is not None and running.handle:
-            out.reply(running.handle, Failure.of(OutcomeUnknown(f"the transaction may have happened: {error}")))
+            unknown = OutcomeUnknown(f"the transaction may have happened: {reason_of(error)}")
+            out.reply(running.handle, Failure.of(unknown))
 
     def _check_progress(self, out: StepOutput, transaction: TransactionId) -> None:
         """Answer the client as soon as the transaction is decided, and drop it when it is finished."""

@@ -25,6 +25,7 @@ from kvstore.core.errors import (
     OutcomeUnknown,
     Unavailable,
     UnknownKeyspace,
+    reason_of,
 )
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
@@ -204,7 +205,7 @@ class AdminApi(AccessApi, BackupApi):
         except KvError as error:
             if action is None:
                 raise
-            raise OutcomeUnknown(f"the action was executed, but the plan cannot be read: {error}") from error
+            raise OutcomeUnknown(f"the action was executed, but the plan cannot be read: {reason_of(error)}") from error
 
     async def move_replicas(self, request: pb.MoveReplicasRequest, deadline_ms: int) -> None:
         if self._ring().level < GROUPS_LEVEL:

@@ -6,7 +6,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from kvstore.core.errors import InvalidRequest, KvError, NotReady, NotYetAvailable, OutcomeUnknown
+from kvstore.core.errors import InvalidRequest, KvError, NotReady, NotYetAvailable, OutcomeUnknown, reason_of
 from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.cluster_requests import ForceVoterRequest, InventoryRequest, RecoverRequest
@@ -58,7 +58,7 @@ class Recovery:
                     intact_partitions=plan.intact_partitions,
                 )
         except KvError as error:
-            raise OutcomeUnknown(f"the recovery is incomplete ({error}): run it again") from error
+            raise OutcomeUnknown(f"the recovery is incomplete ({reason_of(error)}): run it again") from error
         return plan
 
     async def _run_round(self) -> RecoveryPlan:

@@ -18,7 +18,16 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from kvstore.core.commands import Result
-from kvstore.core.errors import KvError, NoLeader, NotConnected, NotLeader, NotReady, OutcomeUnknown, Unavailable
+from kvstore.core.errors import (
+    KvError,
+    NoLeader,
+    NotConnected,
+    NotLeader,
+    NotReady,
+    OutcomeUnknown,
+    Unavailable,
+    reason_of,
+)
 from kvstore.core.ids import GroupId
 from kvstore.node.requests import Answer, ChangeRequest, Failure, OutcomeFound, OutcomeRequest
 from kvstore.server.clock import seconds
@@ -67,9 +76,8 @@ def _as_unknown_outcome(failure: Failure, maybe_applied: bool) -> Failure:
     """
     if not maybe_applied or not failure.definite:
         return failure
-    return Failure.of(
-        OutcomeUnknown(f"an earlier attempt may have been applied; the last one failed: {failure.message}")
-    )
+    reason = reason_of(failure.message)
+    return Failure.of(OutcomeUnknown(f"an earlier attempt may have been applied; the last one failed: {reason}"))
 
 
 # ── changes of the cluster metadata ───────────────────────────────────────────────────────────────────────────────────

@@ -1,7 +1,7 @@
 """Commands for keys of any type, and for whole databases."""
 
 from kvstore.core.commands import StoredValue
-from kvstore.core.errors import KvError, OutcomeUnknown, UnknownKeyspace
+from kvstore.core.errors import KvError, OutcomeUnknown, UnknownKeyspace, reason_of
 from kvstore.core.rights import Right
 from kvstore.core.typed_values import type_of
 from kvstore.gateway.redis.execution import count_existing
@@ -78,6 +78,6 @@ async def flushall(call: Call, mode: bytes = b"SYNC") -> Reply:
             await Keys(await call.session.database_named(name)).clear()
         except KvError as error:
             if cleared:
-                raise OutcomeUnknown(f"the databases before {name} were cleared: {error}") from error
+                raise OutcomeUnknown(f"the databases before {name} were cleared: {reason_of(error)}") from error
             raise
     return OK
