@@ -85,7 +85,7 @@ REFUSALS: list[tuple[Callable[[OpenRequests], None], type[KvError], str]] = [
     (
         lambda open_requests: open_requests.admit(9, ReadRequest(GROUP, []), NOW, NOW),
         DeadlineExceeded,
-        "nothing was written",
+        "deadline had passed",
     ),
 ]
 
