@@ -61,7 +61,9 @@ class ScannedTable(PageReader, Protocol):
 
 
 TOMBSTONES_MAX: Final = 100_000
-"""Number kept in memory, some 20 MB: those that are due first. The others are found by the next scan."""
+"""Number kept in memory, some 25 MB: those that are due first. The others are found by the next scan."""
+EXAMINED_MAX: Final = 1_000
+"""Entries that one step examines for keys that are due, a few milliseconds."""
 SCAN_RECORDS: Final = 200
 """Records per step of the scan, about half a millisecond."""
 SCAN_INTERVAL_MS: Final = 50
@@ -79,9 +81,9 @@ class Tombstones:
         self._gone_from = gone_from
         self._table, self._after_ms = table, after_ms
         self._due: list[tuple[Millis, bytes]] = []
-        """A heap. Entries may be outdated (the key was written again) or doubled; they are checked when they are
-        due.
-        """
+        """A heap. Entries may be outdated (the key was written again); they are checked when they are due."""
+        self._first_due: dict[bytes, Millis] = {}
+        """The earliest entry of each key. It stands for later ones, so a key that is often written has only one."""
         self._cursor: bytes | None = b""
         """Where the scan over all records continues; None: it is complete."""
         self._all_before = NEVER
@@ -113,13 +115,17 @@ class Tombstones:
             self._put(at, key)
 
     def _put(self, due: Millis, key: bytes) -> None:
-        if due >= self._all_before:
+        if due >= self._all_before or due >= self._first_due.get(key, NEVER):
             return
+        self._first_due[key] = due
         heappush(self._due, (due, key))
         if len(self._due) > TOMBSTONES_MAX:
             kept = TOMBSTONES_MAX * 3 // 4
             self._due.sort(key=itemgetter(0))  # a sorted list is a heap, too
             self._all_before = self._due[kept][0]
+            for dropped_due, dropped in self._due[kept:]:
+                if self._first_due.get(dropped) == dropped_due:
+                    del self._first_due[dropped]
             del self._due[kept:]
 
     def _due_at(self, versions: Versions) -> Millis | None:
@@ -141,12 +147,17 @@ class Tombstones:
     def pop_due(self, wall: Millis, most: int) -> dict[bytes, bytes]:
         """Remove and return keys that may be collected now, with the digests of their records."""
         found: dict[bytes, bytes] = {}
-        while self._due and self._due[0][0] <= wall and len(found) < most:
-            _, key = heappop(self._due)
+        for _ in range(max(most, EXAMINED_MAX)):
+            if not self._due or self._due[0][0] > wall or len(found) == most:
+                break
+            queued, key = heappop(self._due)
+            if self._first_due.get(key) != queued:
+                continue
+            del self._first_due[key]
             try:
                 due = self._due_at(self._table.known(key))
                 if due is not None and due > wall:
-                    heappush(self._due, (due, key))
+                    self._put(due, key)
                 elif due is not None and (digest := self._table.digest(key)):
                     found[key] = digest
             except Corruption:

@@ -103,6 +103,20 @@ def test_many_values_that_expire_late_do_not_keep_tombstones(monkeypatch: pytest
     assert found.next_at is None
 
 
+@pytest.mark.parametrize("step", [1, -1], ids=["later", "earlier"])
+def test_a_key_that_is_often_written_with_a_ttl_is_collected_at_its_last_expiry(step: int) -> None:
+    table = DictTable()
+    found = table_scans.Tombstones(table, Millis(0))
+    for number in range(1, 501):
+        expires = WALL + 1_000 + step * number
+        versions = Versions({1: number}, (Sibling(1, number, stamp_at(Millis(WALL)), b"v", expires=expires),))
+        table.put(b"session", encode(versions))
+        found.record(b"session", versions)
+    assert step < 0 or len(found) == 1
+    assert not found.pop_due(Millis(expires - 1), 3) and found.next_at == expires
+    assert list(found.pop_due(Millis(WALL + 2_000), 3)) == [b"session"] and found.next_at is None
+
+
 def test_the_key_can_be_written_again() -> None:
     cluster = deleted()
     cluster.run(AFTER_MS + 500)
