@@ -192,9 +192,6 @@ class CausalPartition(EventDrivenReplica):
             return 0
         return self.state.flush_slice(rows, rows_max)
 
-    def reclaim(self, out: StepOutput, *, full: bool) -> None:
-        """Do nothing: the flush removes outdated rows."""
-
     def fail_open_requests(self, out: StepOutput, error: KvError) -> None:
         """Answer all open requests, because the partition was dropped."""
         for write, _ in self._collected_writes:

@@ -470,11 +470,11 @@ class ReplicaLifecycle:
             self._activate(out)
 
     def reclaim(self, out: StepOutput, *, full: bool, is_clock_verified: bool) -> None:
-        """Remove old versions of one group, or of all while the disk is full, and a slice of the data to be deleted.
+        """Remove old versions of one Raft group (of all while the disk is full), and a slice of dropped data.
 
         `is_clock_verified`: by the clocks of peers. Stamps never go back, so an idle group takes no doubtful time.
         """
-        hosts = list(self._replicas.all())
+        hosts = list(self._replicas.raft_groups())
         self._reclaimed = (self._reclaimed + 1) % len(hosts)
         for each in hosts if full else hosts[self._reclaimed : self._reclaimed + 1]:
             each.reclaim(out, full=full)
