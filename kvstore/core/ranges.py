@@ -18,3 +18,14 @@ def is_within(key: bytes, start: bytes, end: bytes) -> bool:
     (True, False, True)
     """
     return key >= start and (not end or key < end)
+
+
+def page_limit(left: int, pages: int) -> int:
+    """Return the number of rows to ask a partition for, after it has sent `pages` to a scan that needs `left` more.
+
+    Leaderless replicas count deleted keys as rows, so the number grows with each page. 0 is no limit.
+
+    >>> [page_limit(1, pages) for pages in range(4)], page_limit(0, 5)
+    ([1, 4, 16, 64], 0)
+    """
+    return min(left << 2 * min(pages, 16), (1 << 32) - 1)

@@ -124,6 +124,8 @@ class PageRequest(msgspec.Struct, frozen=True, gc=False):
     """As in `ReadRequest`."""
     as_of: int = 0
     """As in `ReadRequest`."""
+    may_be_empty: bool = False
+    """Whether the sender understands `PageFound.resume`."""
 
 
 class HistoryRequest(msgspec.Struct, frozen=True, gc=False):
@@ -456,6 +458,8 @@ class PageFound(msgspec.Struct, frozen=True, gc=False):
     rows: bytes
     more: bool
     receipt: Receipt
+    resume: bytes = b""
+    """Where the next page starts if this one has no rows, because it has passed many deleted keys."""
 
 
 class OutcomeFound(msgspec.Struct, frozen=True, gc=False):

@@ -73,6 +73,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 page.read_quorum,
                 page.after,
                 page.as_of,
+                page.may_be_empty,
             )
         case "history":
             history = call.history
@@ -122,7 +123,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.page.level = request.level  # type: ignore[assignment]
             call.page.read_quorum = request.read_quorum
             call.page.after = request.after
-            call.page.as_of = request.as_of
+            call.page.as_of, call.page.may_be_empty = request.as_of, request.may_be_empty
         case HistoryRequest():
             call.history.SetInParent()
             call.history.key, call.history.limit, call.history.before = request.key, request.limit, request.before
@@ -207,7 +208,7 @@ def put_reply(to: pb.Reply, number: int, answer: Answer) -> None:
     elif isinstance(answer, Found):
         to.versions = answer.versions
     elif isinstance(answer, PageFound):
-        to.page.rows, to.page.more = answer.rows, answer.more
+        to.page.rows, to.page.more, to.page.resume = answer.rows, answer.more, answer.resume
     elif isinstance(answer, OutcomeFound):
         to.outcome = answer.outcome
     elif isinstance(answer, FeedFound):
@@ -237,7 +238,7 @@ def decode_answer(reply: pb.Reply) -> Answer:
         case "versions":
             return Found(reply.versions, decode_receipt(reply.receipt))
         case "page":
-            return PageFound(reply.page.rows, reply.page.more, decode_receipt(reply.receipt))
+            return PageFound(reply.page.rows, reply.page.more, decode_receipt(reply.receipt), reply.page.resume)
         case "outcome":
             return OutcomeFound(reply.outcome, decode_receipt(reply.receipt))
         case "feed":

@@ -203,7 +203,7 @@ class MultiGetCall(ReadCall):
 
 
 class ScanPageCall(RequestBatch):
-    """One page of a scan in one partition. The future gets the rows and whether there are more."""
+    """One page of a scan in one partition. The future gets the rows and the start of the next page (b"": none)."""
 
     __slots__ = ("any_replica", "page", "session")
 
@@ -218,6 +218,7 @@ class ScanPageCall(RequestBatch):
 
     def fill(self, call: pb.Call) -> None:
         call.page.CopyFrom(self.page)
+        call.page.may_be_empty = True
         if self.session is not None:
             self.session.add_requirements(self, call.page)
 
@@ -233,12 +234,13 @@ class ScanPageCall(RequestBatch):
                 ]
         except msgspec.DecodeError as error:
             raise MalformedFrame(f"invalid page of a scan: {error}") from error
-        if reply.page.more and not rows:
+        resume = (rows[-1][0] + b"\0" if rows else reply.page.resume) if reply.page.more else b""
+        if reply.page.more and not rows and resume <= self.page.start:
             raise MalformedFrame("an empty page, although more rows follow")
         if self.session is not None:
             self.session.on_scanned(self, rows, reply.receipt)
         if self.futures and not self.futures[0].done():
-            self.futures[0].set_result((rows, reply.page.more))
+            self.futures[0].set_result((rows, resume))
 
 
 class HistoryCall(RequestBatch):

@@ -21,6 +21,7 @@ from kvstore.client.siblings import is_present
 from kvstore.core.causality import Versions
 from kvstore.core.commands import StoredVersion
 from kvstore.core.ids import GroupId
+from kvstore.core.ranges import page_limit
 from kvstore.v1 import kv_pb2 as pb
 
 PAGE_BYTES_MAX: Final = 1 << 20
@@ -55,9 +56,8 @@ class PartitionPages:
     async def refill(self) -> None:
         """Wait for the next page if the current one is used up, and request the page after it."""
         while not self.rows and self._next is not None:
-            self.rows, more = await self._next
-            start, self._start = self._start, self.rows[-1][0] + b"\0" if more else b""
-            self._next = self._request(self.group, self._start) if more else None
+            start, (self.rows, self._start) = self._start, await self._next
+            self._next = self._request(self.group, self._start) if self._start else None
             self.on_page(start, self._start)
 
     def on_page(self, start: bytes, end: bytes) -> None:
@@ -99,6 +99,8 @@ class ScanCursor:
         self._left = what.limit
         self._client = runtime.operation_ids.client
         self._partitions: list[PartitionPages] | None = None
+        self._requested: dict[GroupId, int] = {}
+        """Number of pages by partition."""
 
     async def _begin(self) -> list[PartitionPages]:
         self.route = await self._find_route(self._deadline())
@@ -118,7 +120,7 @@ class ScanCursor:
         return pb.Page(
             start=start,
             end=what.end,
-            limit=min(self._left, (1 << 32) - 1),
+            limit=page_limit(self._left, self._requested.get(group, 0) if self.route.is_causal else 0),
             bytes_max=self._page_bytes,
             keys_only=what.keys_only,
             level=self._mode.level,  # type: ignore[arg-type]  # the number of an enum; the stub expects the enum
@@ -129,6 +131,7 @@ class ScanCursor:
 
     def _request_page(self, group: GroupId, start: bytes) -> "Future[Any]":
         batch = ScanPageCall(self.route, group, self._deadline(), self._page(group, start), self._mode.session)
+        self._requested[group] = self._requested.get(group, 0) + 1
         future = batch.create_future(self._runtime.loop)
         future.add_done_callback(_retrieve_error)
         self._runtime.dispatcher.enqueue(batch)

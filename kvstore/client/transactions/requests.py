@@ -248,14 +248,14 @@ async def _validate_range(
     attempt: "Attempt", route: Route, group: GroupId, what: RangeCheck, deadline: float, mode: ReadMode
 ) -> None:
     rows: list[tuple[bytes, int]] = []
-    start, more = what.start, True
-    while more:
+    start: bytes | None = what.start
+    while start is not None:
         page = pb.Page(start=start, end=what.end, keys_only=True, level=mode.level, as_of=mode.as_of)  # type: ignore[arg-type]
         batch = ScanPageCall(route, group, deadline, page)
         future = batch.create_future(attempt.runtime.loop)
         attempt.runtime.dispatcher.enqueue(batch)
-        found, more = await future
+        found, resume = await future
         rows += [(key, row.stamp) for key, row in found]
-        start = found[-1][0] + b"\0" if more else b""
+        start = resume or None
     if digest_of(rows) != what.digest:
         raise TransactionConflict(f"the range from {what.start!r} changed since it was read; nothing was written")

@@ -110,8 +110,7 @@ class RaftSource(Source):
         self._host, self._state, self._writes = host, state, ExecutedWrites(host, me, place)
 
     def _rows(self, start: bytes, end: bytes, bytes_max: int) -> tuple[Sequence[Any], bytes]:
-        rows, more = self._state.page(start, end, 0, bytes_max, keys_only=False)
-        return rows, rows[-1][0] + b"\0" if more else b""
+        return self._state.page(start, end, 0, bytes_max, keys_only=False, may_be_empty=True)
 
     def log(self, after: bytes) -> BackupAnswer:
         self.check_applied(after)

@@ -10,7 +10,7 @@
     flush.py            writes them to the engine                transaction_coordinator.py  two-phase commit
     member_changes.py   moves the group to other nodes           move_sender.py              snapshots for new replicas
     edit_commands.py    checks and executes edits                history_sender.py           recent writes after them
-    edit_replies.py     their replies, for retries
+    edit_replies.py     their replies, for retries               gaps.py                     deleted ranges, for scans
 
 A group that carries many partitions, and their hand-over to another group:
 

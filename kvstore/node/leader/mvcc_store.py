@@ -13,11 +13,12 @@ from itertools import groupby, islice, takewhile
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.commands import Command, Kind, PutBatch
 from kvstore.core.errors import Corruption, HistoryGone
-from kvstore.core.hybrid_clock import COUNTER_BITS, Stamp, stamp_at, wall_of
+from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX, Stamp, stamp_at, wall_of
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import digest_of
 from kvstore.node.leader.flush import AlteredSettings, load_meta
+from kvstore.node.leader.gaps import Gap, Gaps
 from kvstore.node.leader.memtable import NO_WRITES, MemoryTable, TtlIndex, expiry_of_row, key_of_row
 from kvstore.node.leader.row_format import (
     BY_VALUE,
@@ -37,6 +38,12 @@ Row = tuple[int, bytes] | tuple[int, bytes, int]
 PageRow = tuple[bytes, int, bytes] | tuple[bytes, int, bytes, int]
 """The same, after the key."""
 
+UNUSED_BYTES_MAX = 8 << 20
+"""Limit of what one page reads without returning it, so that a step stays short: values of a scan for keys only, or
+keys that are deleted or expired.
+"""
+SKIPPED_KEY_BYTES = 2_048
+"""Skipping a key takes about as long as reading this many bytes."""
 COLLECTED_ROWS_MIN = 256
 DAMAGED_ROW_STAMP = 1
 """Stands for the stamp of a damaged row. No write has so small a stamp."""
@@ -85,6 +92,10 @@ class History:
         )
 
 
+def _ignore(gap: Gap) -> None:
+    pass
+
+
 class PartitionRows:
     """The rows of `data` in the engine, with everything that was applied since they were written."""
 
@@ -111,6 +122,7 @@ class PartitionRows:
         """Rows of expired values that were removed since this was opened."""
         self._prefix = value_prefix(data)
         self._dirty, self._flushing = MemoryTable(), NO_WRITES
+        self._gaps = Gaps()
 
     # ── writes ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -177,32 +189,92 @@ class PartitionRows:
         record = self._engine.get(self._prefix + key)
         return 0 if record is None else read_current(record)[0]
 
+    # ── ranges ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
     def page(
-        self, start: bytes, end: bytes, limit: int, bytes_max: int, keys_only: bool, as_of: int = 0
-    ) -> tuple[list[PageRow], bool]:
-        """Return rows from start to before end (b"": no end) in key order, and whether more remain.
+        self,
+        start: bytes,
+        end: bytes,
+        limit: int,
+        bytes_max: int,
+        keys_only: bool,
+        as_of: int = 0,
+        *,
+        may_be_empty: bool = False,
+        is_trial: bool = False,
+    ) -> tuple[list[PageRow], bytes]:
+        """Return rows from start to before end (b"": no end) in key order, and where the next page starts (b"": none).
 
         The page ends at `limit` rows (0: no limit), once it has `bytes_max` bytes, or before the row that would exceed
-        the size of a message. `as_of`: the state at that stamp. Raises Corruption or HistoryGone.
+        the size of a message. It also ends after `UNUSED_BYTES_MAX`, but without any row only if it `may_be_empty`.
+        `as_of`: the state at that stamp. After a trial, the same call returns the same page. Raises Corruption or
+        HistoryGone.
         """
         rows: list[PageRow] = []
-        size = 0
-        for row in self._rows_at(start, end, as_of) if as_of else self._rows_now(start, end):
+        size = omitted = 0
+        for row in self._rows(start, end, as_of, adds_gaps=not is_trial):
+            if isinstance(row, bytes):
+                if rows or may_be_empty:
+                    return rows, rows[-1][0] + b"\0" if rows else row
+                continue
             row_size = len(row[0]) + 16 + (0 if keys_only else len(row[2]))
-            if (limit and len(rows) >= limit) or size >= bytes_max or (rows and size + row_size > REQUEST_BYTES_MAX):
-                return rows, True
-            rows.append((row[0], row[1], b"", *row[3:]) if keys_only else row)
+            is_full = size >= bytes_max or omitted >= UNUSED_BYTES_MAX or size + row_size > REQUEST_BYTES_MAX
+            if rows and (is_full or len(rows) == limit):
+                return rows, rows[-1][0] + b"\0"
             size += row_size
-        return rows, False
+            if keys_only:
+                omitted += len(row[2])
+                row = (row[0], row[1], b"", *row[3:])
+            rows.append(row)
+        return rows, b""
 
     def digest(self, start: bytes, end: bytes) -> bytes:
         """Return `core.transaction_messages.digest_of` the rows of a range. Raises Corruption."""
-        return digest_of((key, stamp) for key, stamp, *_ in self._rows_now(start, end))
+        return digest_of(row[:2] for row in self._rows(start, end, 0) if not isinstance(row, bytes))
 
-    def _rows_now(self, start: bytes, end: bytes) -> Iterator[PageRow]:
-        for key, (stamp, value, expires) in self._newest(start, end):
-            if value is not None and not 0 < expires <= self.log_time:
-                yield (key, stamp, value, expires) if expires else (key, stamp, value)
+    def _rows(self, start: bytes, end: bytes, as_of: int, *, adds_gaps: bool = True) -> Iterator[PageRow | bytes]:
+        """Yield the rows of a range; and the key to continue at, whenever it has skipped `UNUSED_BYTES_MAX`."""
+        if as_of:
+            self._check_kept(as_of, 0)
+        now, gaps, skipped = self.log_time, self._gaps, 0
+        time, latest = (wall_of(Stamp(as_of)), as_of) if as_of else (now, STAMP_MAX)
+        gaps.follow(self._dirty)
+        add_gap = gaps.add if adds_gaps and self.is_consistent else _ignore
+        for first, last in gaps.outside(start, end, as_of or stamp_at(Millis(now + 1)) - 1):
+            gap_start: bytes | None = first
+            gap_keys, since, key = 0, 0, first
+            for key, (stamp, value, expires) in self._newest(first, last):
+                if gap_start is None and value is not None and not expires and stamp <= latest:
+                    yield key, stamp, value  # the usual case
+                    continue
+                if value is None or 0 < expires <= now:
+                    gap_start = key if gap_start is None else gap_start
+                    gap_keys, since = gap_keys + 1, max(since, stamp, expires << COUNTER_BITS)
+                elif gap_start is not None:
+                    if gap_keys:
+                        add_gap(Gap(gap_start, key, since, gap_keys))
+                    gap_start, gap_keys, since = None, 0, 0
+                if stamp > latest:
+                    if (row := self.read_at(key, as_of)) is not None:
+                        yield (key, *row)
+                        continue
+                elif value is not None and not 0 < expires <= time:
+                    yield (key, stamp, value, expires) if expires else (key, stamp, value)
+                    continue
+                skipped += SKIPPED_KEY_BYTES + len(value or b"")
+                if skipped >= UNUSED_BYTES_MAX and (not end or key + b"\0" < end):
+                    if gap_start is not None:
+                        add_gap(Gap(gap_start, key + b"\0", since, gap_keys))
+                        gap_start, gap_keys, since = key + b"\0", 0, 0
+                    skipped = 0
+                    yield key + b"\0"
+            if gap_start is not None and (gap_keys or last != end):
+                add_gap(Gap(gap_start, key + b"\0" if last == end else last, since, gap_keys))
+
+    @property
+    def is_consistent(self) -> bool:
+        """Whether all rows are of the same time. Until an interrupted flush is redone, some are newer than others."""
+        return self.applied.index >= self._meta.redo_until
 
     def _newest(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, Version]]:
         """Yield the newest version of each key, even if it is a deletion or expired."""
@@ -243,16 +315,6 @@ class PartitionRows:
             newer += 1
         self._check_kept(as_of, newer)
         return None
-
-    def _rows_at(self, start: bytes, end: bytes, as_of: int) -> Iterator[PageRow]:
-        self._check_kept(as_of, 0)
-        for key, (stamp, value, expires) in self._newest(start, end):
-            if stamp > as_of:
-                row = self.read_at(key, as_of)
-                if row is not None:
-                    yield (key, *row)
-            elif value is not None and not 0 < expires <= wall_of(Stamp(as_of)):
-                yield (key, stamp, value, expires) if expires else (key, stamp, value)
 
     def _check_kept(self, as_of: int, newer: int) -> None:
         """Check that a key did not exist at `as_of`, if it has `newer` later versions and no older one here.

@@ -41,7 +41,7 @@ def finds_expired(state: PartitionState, request: AnyRead, wall: Millis) -> bool
             case ReadRequest(keys=keys):
                 found = [row[2] for key in keys if (row := state.read(key)) is not None and len(row) > 2]
             case PageRequest():
-                page, _ = _page(state, request)
+                page, _ = _page(state, request, is_trial=True)
                 found = [row[3] for row in page if len(row) > 3]
             case HistoryRequest() | OutcomeRequest():
                 return False
@@ -64,9 +64,18 @@ def finds_undecided(
     return any(writer is not None and writer.stamp <= as_of for writer in writers)
 
 
-def _page(state: PartitionState, request: PageRequest) -> tuple[list[PageRow], bool]:
+def _page(state: PartitionState, request: PageRequest, *, is_trial: bool = False) -> tuple[list[PageRow], bytes]:
     size = min(request.bytes_max or PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX)
-    return state.page(request.start, request.end, request.limit, size, request.keys_only, request.as_of)
+    return state.page(
+        request.start,
+        request.end,
+        request.limit,
+        size,
+        request.keys_only,
+        request.as_of,
+        may_be_empty=request.may_be_empty,
+        is_trial=is_trial,
+    )
 
 
 def _history(state: PartitionState, request: HistoryRequest) -> tuple[list[Version], bool]:
@@ -91,8 +100,8 @@ def build_answer(state: PartitionState, request: AnyRead, receipt: Receipt) -> F
                 raise RequestTooLarge(f"the {len(keys)} values have more than 16 MiB: ask for fewer keys at once")
             return Found(versions, receipt)
         case PageRequest():
-            rows, more = _page(state, request)
-            return PageFound(encode(rows), more, receipt)
+            rows, upto = _page(state, request)
+            return PageFound(encode(rows), bool(upto), receipt, b"" if rows else upto)
         case HistoryRequest():
             past, more = _history(state, request)
             return PageFound(encode(past), more, receipt)

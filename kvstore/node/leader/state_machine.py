@@ -197,7 +197,7 @@ class PartitionState(PartitionRows):
         window.written(first, end - start, stamp)
         self.last_change = position  # type: ignore[assignment]  # a call of Index would cost a tenth of this method
         if len(table.keys) - table.runs.count >= RUN_WRITES:
-            table.sort_keys()
+            self.end_entry()
         return table.size_bytes - size_bytes
 
     def puts_are_new_after(self, index: int, client: int) -> int | None:
@@ -224,6 +224,7 @@ class PartitionState(PartitionRows):
         """Handle that this was applied: sort the new keys of the memory table for its flush, if there are enough."""
         if len(self._dirty.keys) - self._dirty.runs.count >= RUN_WRITES:
             self._dirty.sort_keys()
+            self._gaps.follow(self._dirty)
 
     def advance(self, applied: LogPosition, stamp: int, closed_timestamp: int) -> None:
         """Advance to a later position of the log, without entries for this partition in between."""
@@ -235,11 +236,6 @@ class PartitionState(PartitionRows):
         position = LogPosition(applied.term, Index(applied.index + self.offset))
         if position.index > self._meta.applied.index:
             self._meta = self._meta._replace(applied=position, stamp=stamp, closed_timestamp=closed_timestamp)
-
-    @property
-    def is_consistent(self) -> bool:
-        """Whether all rows are of the same time. Until an interrupted flush is redone, some are newer than others."""
-        return self.applied.index >= self._meta.redo_until
 
     def has_applied(self, index: int) -> bool:
         return self.applied.index >= index + self.offset
@@ -387,6 +383,7 @@ class PartitionState(PartitionRows):
         self._replay_stamp = min(self._meta.stamp, group_stamp)
         self._expiries.freeze()
         self._flushing_seal = self.seal
+        self._gaps.leave(self._dirty)
         self._flushing = self._dirty
         self._dirty = MemoryTable()
         self.client_table.freeze()

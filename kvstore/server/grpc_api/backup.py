@@ -39,7 +39,9 @@ class BackupApi:
         A snapshot read of the whole partition waits for them, and closes the timestamp. Its rows do not matter.
         """
         if closes:
-            page = PageRequest(group, b"", limit=1, keys_only=True, level=ReadLevel.SNAPSHOT, as_of=closes)
+            page = PageRequest(
+                group, b"", limit=1, keys_only=True, level=ReadLevel.SNAPSHOT, as_of=closes, may_be_empty=True
+            )
             answer = await self._host.request(page, deadline_ms)
             if isinstance(answer, Failure) and answer.code != HistoryGone.code:
                 raise answer.error()

@@ -18,6 +18,7 @@ from kvstore.core.commands import Command, Kind, Result, Status, decode_results,
 from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict, TransactionTooLarge
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, OperationId
+from kvstore.core.ranges import page_limit
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, CommitRequest, PrepareRequest
 from kvstore.core.typed_values import escape_marked
@@ -161,14 +162,13 @@ class Scan:
         groups = [partition.group for partition in self._encoder.keyspace.partitions]
         cursors: dict[GroupId, bytes | None] = dict.fromkeys(groups, self._request.start)
         waiting: dict[GroupId, list[Row]] = {group: [] for group in groups}
-        left = self._request.limit or None
+        left, pages = self._request.limit or None, dict.fromkeys(groups, 0)
         while True:
             for group, cursor in cursors.items():
-                if not waiting[group] and cursor is not None:
-                    page = await self._fetch_page(group, cursor, left)
-                    waiting[group], cursors[group] = self._encoder.page(page.rows), None
-                    if page.more:
-                        cursors[group] = waiting[group][-1][0] + b"\0"
+                while not waiting[group] and cursor is not None:
+                    page = await self._fetch_page(group, cursor, page_limit(left or 0, pages[group]))
+                    waiting[group], pages[group] = self._encoder.page(page.rows), pages[group] + 1
+                    cursors[group] = cursor = page.resume or waiting[group][-1][0] + b"\0" if page.more else None
             known = [waiting[group][-1][0] for group, cursor in cursors.items() if cursor is not None]
             bound = min(known) if known else None
             rows: list[Row] = []
@@ -185,19 +185,20 @@ class Scan:
             if left == 0 or bound is None:
                 return
 
-    async def _fetch_page(self, group: GroupId, start: bytes, left: int | None) -> PageFound:
+    async def _fetch_page(self, group: GroupId, start: bytes, limit: int) -> PageFound:
         request = self._request
         page_request = PageRequest(
             group,
             start,
             request.end,
-            left or 0,
+            limit,
             min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, BUFFER_BYTES // len(self._encoder.keyspace.partitions))),
             keys_only=request.keys_only,
             level=ReadLevel.SNAPSHOT if self._as_of else request.level,
             read_quorum=request.read_quorum,
             after=self._after.get(group, b""),
             as_of=self._as_of,
+            may_be_empty=True,
         )
         answer = await self._request_page(page_request)
         if isinstance(answer, Failure):

@@ -12,7 +12,7 @@ from kvstore.core.errors import HistoryGone
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import CLIENT_ID_MAX, Index, Term
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.node.leader import client_table, flush, state_machine
+from kvstore.node.leader import client_table, flush, gaps, state_machine
 from kvstore.node.leader.client_table import WINDOW_STAMPS
 from kvstore.node.leader.memtable import NEVER
 from kvstore.node.leader.mvcc_store import History, Row
@@ -63,6 +63,7 @@ class PartitionMachine(RuleBasedStateMachine):
         self.patch.setattr(state_machine, "RUN_WRITES", 2 + windows)
         self.patch.setattr(flush, "SLACK", slack)
         self.patch.setattr(flush, "NEW_KEYS_MIN", 1 + windows)
+        self.patch.setattr(gaps, "GAP_KEYS_MIN", slack)
         self.model = PartitionModel()
         self.replicas = [Replica(history), Replica(history)]
         self.log: list[Entry] = []
@@ -196,8 +197,8 @@ class PartitionMachine(RuleBasedStateMachine):
             (key, stamp, b"" if keys_only else value, *more) for key, stamp, value, *more in self.model.rows(start, end)
         ]
         for replica in self.replicas:
-            page, more = replica.state.page(start, end, limit, bytes_max, keys_only)
-            assert page == rows[: len(page)] and more is (len(page) < len(rows))
+            page, upto = replica.state.page(start, end, limit, bytes_max, keys_only)
+            assert page == rows[: len(page)] and bool(upto) is (len(page) < len(rows))
             assert not limit or len(page) <= limit
             size = sum(16 + len(key) + len(value) for key, _, value, *_ in page)
             assert len(page) == len(rows) or len(page) == limit or size >= bytes_max
@@ -213,7 +214,7 @@ class PartitionMachine(RuleBasedStateMachine):
                     assert self._may_be_gone(replica, key, as_of)
             rows = [(key, *row) for key, row in then.items() if row is not None and (not end or key < end)]
             try:
-                assert replica.state.page(b"", end, 0, 1000, False, as_of) == (rows, False)
+                assert replica.state.page(b"", end, 0, 1000, False, as_of) == (rows, b"")
             except HistoryGone:
                 assert any(self._may_be_gone(replica, key, as_of) for key in KEYS)
 
@@ -416,7 +417,7 @@ def test_a_short_page_does_not_examine_every_write_in_memory() -> None:
         batch = PutBatch(1, 0, index * len(keys), keys, [b"%d" % index] * len(keys))
         state.apply(Entry(Term(1), Index(index), encode(EntryPayload(index << 40, [encode(batch)]))))
     rows, more = state.page(Bound(b"2500"), b"", 2, 1 << 20, keys_only=False)
-    assert ([(key, value) for key, _, value in rows], more) == ([(b"2500", b"2"), (b"2501", b"2")], True)
+    assert ([(key, value) for key, _, value in rows], more) == ([(b"2500", b"2"), (b"2501", b"2")], b"2501\0")
     assert 0 < Bound.comparisons < 100
 
 

@@ -9,6 +9,7 @@ import pytest
 
 from kvstore.core import errors
 from kvstore.core.versions import Version
+from kvstore.node.leader import mvcc_store
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster
@@ -257,6 +258,15 @@ async def test_a_scan_of_large_values_is_paged(cluster: InProcessCluster) -> Non
         await kv.Put(pb.PutRequest(key=b"large%02d" % i, value=b"%02d" % i * (MIB // 2)))
     found = await scanned(cluster, start=b"large", end=b"largf")
     assert [record.value[:2] for record in found] == [b"%02d" % i for i in range(24)]
+
+
+async def test_a_scan_continues_after_many_deleted_keys(cluster: InProcessCluster, monkeypatch) -> None:
+    monkeypatch.setattr(mvcc_store, "UNUSED_BYTES_MAX", 2 * mvcc_store.SKIPPED_KEY_BYTES)
+    kv, keys = cluster.kv(), [b"gone%02d" % i for i in range(40)]
+    await kv.PutMany(pb.PutManyRequest(pairs=[pb.Pair(key=key, value=b"v") for key in keys]))
+    for key in keys[:-2]:
+        await kv.Delete(pb.DeleteRequest(key=key))
+    assert [record.key for record in await scanned(cluster, start=b"gone", end=b"gonf")] == keys[-2:]
 
 
 async def test_an_invalid_scan_is_refused(cluster: InProcessCluster) -> None:
