@@ -399,6 +399,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
     async def __anext__(self) -> Event[V]:
         if self._assignment is None:
             raise InvalidRequest("a group watch must be used as a context manager: `with db.watch(group=…) as events`")
+        await asyncio.sleep(0)  # else queued events and a handler that never awaits would keep the leases from renewal
         return await super().__anext__()
 
     async def __aexit__(

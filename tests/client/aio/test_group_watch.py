@@ -205,6 +205,20 @@ def test_a_consumer_that_is_cut_off_stops_before_its_successor_begins(seed: int)
         cluster.run(scenario())
 
 
+def test_a_handler_that_never_awaits_lets_the_event_loop_run() -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        async with db.watch(prefix="k", group="mailer") as events:
+            for _ in range(3):
+                cluster.write((KEYS[0], b"x"))
+            await asyncio.sleep(1)
+            for _ in range(3):
+                turns: list[None] = []
+                asyncio.get_running_loop().call_soon(turns.append, None)
+                assert (await anext(events)).key == KEYS[0] and turns
+
+    play(scenario)
+
+
 def test_events_from_a_time_without_consumers_come_first() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         first = Consumer(db)
