@@ -92,7 +92,7 @@ def error_lines(error: KvError, command: CliCommand | None = None, keyspace: str
     outcome = ""
     if is_write and error.maybe_applied:
         outcome = " The write may have happened."
-    elif is_write and not _states_no_write(message) and not error.facts.get("versions"):
+    elif is_write and not _states_no_write(message) and not any(error.facts.get("versions", {}).values()):
         outcome = " Nothing was written."
     end = "" if message.endswith((".", "?", "!")) else "."
     first = f"{message}{end}{outcome}" if outcome else message

@@ -72,3 +72,6 @@ def test_a_batch_that_failed_in_part_names_the_written_keys(cluster):
         batch.put(KEYS[1], b"y")
     assert str(caught.value).endswith("(1 of 2 failed); the other keys were written")
     assert "nothing was" not in str(caught.value)
+    with pytest.raises(PreconditionFailed, match=r"failed\)$"), cluster.client().batch() as batch:
+        batch.put(KEYS[0], b"y", if_absent=True)
+        batch.delete("absent")

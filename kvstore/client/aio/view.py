@@ -409,7 +409,8 @@ def combined_error(failed: Mapping[Any, KvError], versions: Mapping[Any, Version
     error = min(errors, key=lambda one: (one.definite, not one.facts.get("reason", True)))
     more = f" ({len(failed)} of {len(failed) + len(versions)} failed)" if len(failed) + len(versions) > 1 else ""
     facts: dict[str, Any] = {**error.facts, "failed": failed, "versions": versions}
-    message = f"{reason_of(error)}{more}; the other keys were written" if versions else f"{error}{more}"
+    has_written = any(version is not None for version in versions.values())
+    message = f"{reason_of(error)}{more}; the other keys were written" if has_written else f"{error}{more}"
     extended = type(error)(message, **facts)
     vars(extended)["failed"] = facts["failed"]
     return extended
