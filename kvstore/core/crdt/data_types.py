@@ -50,16 +50,12 @@ def merged_leaves(one: Leaf, seen: Context, other: Leaf, other_seen: Context) ->
 
 def merged_branches(merge: Merge, one: Store, seen: Context, other: Store, other_seen: Context) -> Store:
     """Merge two branches name by name, with `merge` for the stores below. Names with an empty store are dropped."""
-    left = {}
-    for name, store in one.items():
-        both = merge(store, seen, other.get(name, EMPTY_STORE), other_seen)
-        if both:
+    left = dict(one)
+    for name in {**one, **other} if other_seen else other:  # a side that has seen nothing removes nothing
+        if both := merge(one.get(name, EMPTY_STORE), seen, other.get(name, EMPTY_STORE), other_seen):
             left[name] = both
-    for name, store in other.items():
-        if name not in one:
-            both = merge(EMPTY_STORE, seen, store, other_seen)
-            if both:
-                left[name] = both
+        else:
+            left.pop(name, None)
     return left
 
 

@@ -9,6 +9,7 @@ CRDTs Operation-based", 2014.)
 """
 
 from collections.abc import Iterator
+from itertools import chain
 from typing import Final, NamedTuple
 
 import msgspec
@@ -64,7 +65,9 @@ def _store_without(kind: int, store: Store, other: Store) -> Store:
     rest_of = without if kind == Type.MAP else _leaf_without
     left = {}
     for name, below in store.items():
-        rest = rest_of(below, other[name]) if name in other else below
+        if (theirs := other.get(name)) is below:
+            continue  # an update shares all that it has not changed
+        rest = below if theirs is None else rest_of(below, theirs)
         if rest:
             left[name] = rest
     return left
@@ -85,8 +88,7 @@ def dots_in(fields: Fields) -> Iterator[Dot]:
                 for below in store.values():
                     yield from dots_in(below)
             case Type.SET:
-                for leaf in store.values():
-                    yield from leaf
+                yield from chain.from_iterable(store.values())
             case _:
                 yield from store
 

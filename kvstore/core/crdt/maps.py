@@ -6,6 +6,7 @@ created concurrently; then both are kept.
 
 from collections.abc import Callable, Iterable
 from functools import partial
+from itertools import chain
 from types import UnionType
 from typing import Any, NamedTuple, get_args
 
@@ -174,17 +175,16 @@ def _pack_set(store: Store, actor_indexes: ActorIndexes) -> Any:
     first dot, then the other dots, if any, as (index of the element, position, counter).
     """
     elements = data_types.ordered(store)
-    leaves = [store[element] for element in elements]
-    if all(len(leaf) == 1 for leaf in leaves):  # nearly always
-        dots = [dot for leaf in leaves for dot in leaf]
-        return elements, [actor_indexes[actor] for actor, _ in dots], [counter for _, counter in dots], []
-    first = [min(leaf) if len(leaf) > 1 else next(iter(leaf)) for leaf in leaves]
-    more = [
-        (number, actor_indexes[actor], counter)
-        for number, leaf in enumerate(leaves)
-        if len(leaf) > 1
-        for actor, counter in sorted(leaf)[1:]
-    ]
+    leaves = list(map(store.__getitem__, elements))
+    first, more = list(chain.from_iterable(leaves)), []
+    if len(first) > len(leaves):  # rare: concurrent adds of one element
+        first = list(map(min, leaves))
+        more = [
+            (number, actor_indexes[actor], counter)
+            for number, leaf in enumerate(leaves)
+            if len(leaf) > 1
+            for actor, counter in sorted(leaf)[1:]
+        ]
     return elements, [actor_indexes[actor] for actor, _ in first], [counter for _, counter in first], more
 
 
