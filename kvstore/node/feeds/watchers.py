@@ -33,6 +33,8 @@ from kvstore.placement.keyspace_table import Place
 
 EXAMINED_MAX = 2_000
 """Writes that are examined for one answer, which takes some 10 ms."""
+EXPIRY_COST = 4
+"""With expirations a write counts as this many: the version that it has replaced is read, too."""
 WAIT_MS_MAX = 300_000
 EXPIRY_WAIT_MS_MAX = 10_000
 """A cursor with expirations is valid only as long as the history, so its client gets a new one more often."""
@@ -122,6 +124,10 @@ class WaitingPoll(NamedTuple):
     """Its position in the log of a partition in leader mode."""
 
 
+def _examined_max(feed: Feed) -> int:
+    return max(1, EXAMINED_MAX // EXPIRY_COST) if isinstance(feed, ExpiryFeed) else EXAMINED_MAX
+
+
 class WatchedPartition:
     """A partition that clients watch, and the requests that wait for its changes."""
 
@@ -174,7 +180,7 @@ class WatchedPartition:
 
     def filters_with_changes(self, since: Context) -> list[KeyFilter]:
         """Return those that match a change after a position; all, if more values expired than a step may examine."""
-        limit = EXAMINED_MAX if isinstance(self.feed, ExpiryFeed) else None
+        limit = _examined_max(self.feed) if isinstance(self.feed, ExpiryFeed) else None
         keys = [key for together in islice(self.feed.after(since), limit) for key, _ in together.rows]
         if limit is not None and len(keys) >= limit:
             return list(self.waiting)
@@ -330,7 +336,7 @@ class Feeds:
         """Return the changes after a position that match. Raises KvError."""
         prefix, is_key = key_filter
         batches: list[tuple[bytes, list[Raw]]] = []
-        size = 0
+        size, examined_max = 0, _examined_max(feed)
         upto, last = b"", feed.stamp
         for examined, together in enumerate(feed.after(position), 1):
             rows = [row for key, row in together.rows if (key == prefix if is_key else key.startswith(prefix))]
@@ -338,7 +344,7 @@ class Feeds:
                 batches.append((together.position, rows))
                 size += sum(map(len, rows))
                 self.changes_sent += len(rows)
-            if size >= FEED_BYTES_MAX or examined >= EXAMINED_MAX:
+            if size >= FEED_BYTES_MAX or examined >= examined_max:
                 upto, last = together.position, together.stamp
                 if isinstance(feed, ExpiryFeed):
                     upto = without_foreign_key(upto, prefix, is_key=is_key)
