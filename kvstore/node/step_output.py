@@ -42,6 +42,8 @@ class StepOutput(msgspec.Struct, eq=False):
     refusals: list[tuple[int, Answer]] = []
     """Answers to requests that were not admitted."""
     replies_after_fsync: list[tuple[int, Answer]] = []
+    read_effort: int = 0
+    """What the reads of this step have cost, in bytes (`leader/reads.py`)."""
 
     @property
     def rows(self) -> DiskBatch:

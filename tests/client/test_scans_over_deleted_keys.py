@@ -21,7 +21,7 @@ def thin_out(db):
 @pytest.fixture
 def cluster(monkeypatch):
     """Pages end after ten deleted keys, and no gaps shorten later scans."""
-    monkeypatch.setattr(mvcc_store, "UNUSED_BYTES_MAX", 10 * mvcc_store.SKIPPED_KEY_BYTES)
+    monkeypatch.setattr(mvcc_store, "UNUSED_BYTES_MAX", 10 * mvcc_store.ROW_EFFORT)
     monkeypatch.setattr(gaps, "GAP_KEYS_MIN", len(KEYS))
     with SimCluster(3, partitions=2) as cluster:
         thin_out(cluster.client())

@@ -127,6 +127,8 @@ class RequestDispatcher:
         if reply.HasField("failure"):
             error = decode_error(reply.failure)
             is_halved = isinstance(error, RequestTooLarge) and not batch.is_write
+            if is_halved and isinstance(value_bytes := error.facts.get("value_bytes"), int):
+                batch.route.update_value_size(value_bytes)
             if batch.spans and not (is_halved or isinstance(error, NotLeader | Overloaded)):
                 self._send_by_partition(batch, error)
             else:

@@ -39,11 +39,11 @@ PageRow = tuple[bytes, int, bytes] | tuple[bytes, int, bytes, int]
 """The same, after the key."""
 
 UNUSED_BYTES_MAX = 8 << 20
-"""Limit of what one page reads without returning it, so that a step stays short: values of a scan for keys only, or
-keys that are deleted or expired.
+"""Limit of what one page reads without returning it, so that a step stays short: values of a scan for keys only,
+keys that are deleted or expired, and versions that are newer than its snapshot.
 """
-SKIPPED_KEY_BYTES = 2_048
-"""Skipping a key takes about as long as reading this many bytes."""
+ROW_EFFORT = 2_048
+"""Effort is counted in bytes. Examining a row takes about as long as reading this many."""
 COLLECTED_ROWS_MIN = 256
 DAMAGED_ROW_STAMP = 1
 """Stands for the stamp of a damaged row. No write has so small a stamp."""
@@ -123,6 +123,8 @@ class PartitionRows:
         self._prefix = value_prefix(data)
         self._dirty, self._flushing = MemoryTable(), NO_WRITES
         self._gaps = Gaps()
+        self.unused_bytes = 0
+        """Effort of all that reads have examined and not returned. Only differences have a meaning."""
 
     # ── writes ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -211,19 +213,19 @@ class PartitionRows:
         HistoryGone.
         """
         rows: list[PageRow] = []
-        size = omitted = 0
+        size, unused_max = 0, self.unused_bytes + UNUSED_BYTES_MAX
         for row in self._rows(start, end, as_of, adds_gaps=not is_trial):
             if isinstance(row, bytes):
                 if rows or may_be_empty:
                     return rows, rows[-1][0] + b"\0" if rows else row
                 continue
             row_size = len(row[0]) + 16 + (0 if keys_only else len(row[2]))
-            is_full = size >= bytes_max or omitted >= UNUSED_BYTES_MAX or size + row_size > REQUEST_BYTES_MAX
+            is_full = size >= bytes_max or self.unused_bytes >= unused_max or size + row_size > REQUEST_BYTES_MAX
             if rows and (is_full or len(rows) == limit):
                 return rows, rows[-1][0] + b"\0"
             size += row_size
             if keys_only:
-                omitted += len(row[2])
+                self.unused_bytes += len(row[2])
                 row = (row[0], row[1], b"", *row[3:])
             rows.append(row)
         return rows, b""
@@ -236,7 +238,7 @@ class PartitionRows:
         """Yield the rows of a range; and the key to continue at, whenever it has skipped `UNUSED_BYTES_MAX`."""
         if as_of:
             self._check_kept(as_of, 0)
-        now, gaps, skipped = self.log_time, self._gaps, 0
+        now, gaps, pause_at = self.log_time, self._gaps, self.unused_bytes + UNUSED_BYTES_MAX
         time, latest = (wall_of(Stamp(as_of)), as_of) if as_of else (now, STAMP_MAX)
         gaps.follow(self._dirty)
         add_gap = gaps.add if adds_gaps and self.is_consistent else _ignore
@@ -261,12 +263,12 @@ class PartitionRows:
                 elif value is not None and not 0 < expires <= time:
                     yield (key, stamp, value, expires) if expires else (key, stamp, value)
                     continue
-                skipped += SKIPPED_KEY_BYTES + len(value or b"")
-                if skipped >= UNUSED_BYTES_MAX and (not end or key + b"\0" < end):
+                self.unused_bytes += ROW_EFFORT + len(value or b"")
+                if self.unused_bytes >= pause_at and (not end or key + b"\0" < end):
                     if gap_start is not None:
                         add_gap(Gap(gap_start, key + b"\0", since, gap_keys))
                         gap_start, gap_keys, since = key + b"\0", 0, 0
-                    skipped = 0
+                    pause_at = self.unused_bytes + UNUSED_BYTES_MAX
                     yield key + b"\0"
             if gap_start is not None and (gap_keys or last != end):
                 add_gap(Gap(gap_start, key + b"\0" if last == end else last, since, gap_keys))
@@ -313,6 +315,7 @@ class PartitionRows:
                     return None
                 return (stamp, value, expires) if expires else (stamp, value)
             newer += 1
+            self.unused_bytes += 2 * ROW_EFFORT + len(value or b"")  # and the row that leads to the next version
         self._check_kept(as_of, newer)
         return None
 

@@ -238,7 +238,7 @@ class LeaderPartition(LeaderPartitionReads):
 
     # ── reads ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _queue_read(self, handle: int, request: AnyRead) -> None:
+    def queue_read(self, handle: int, request: AnyRead) -> None:
         self._reads.append((handle, request))
         self.carrier.reading[self.group] = self.carrier.active[self.group] = self
 

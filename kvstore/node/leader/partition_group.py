@@ -185,9 +185,14 @@ class PartitionGroup(RaftGroup):
         ):
             if self.reading:
                 self.reads.start(out)
-            if not self.closed_timestamps.needs_entry and (self._state is None or not self._state.is_expiring):
+            if not (self.closed_timestamps.needs_entry or self.reading) and (
+                self._state is None or not self._state.is_expiring
+            ):
                 return False
-        return self._propose(out, may_propose=may_propose)
+        proposes = self._propose(out, may_propose=may_propose)
+        if self.reading:  # more than one step serves
+            self._set_alarm(out.now.monotonic)
+        return proposes
 
     def _propose(self, out: StepOutput, *, may_propose: bool) -> bool:
         """Propose changes, writes, and entries that only advance the time. Return whether writes were proposed.

@@ -1,5 +1,8 @@
 """Builds the answers to reads from a partition's state, and checks whether a read has to wait."""
 
+from collections.abc import Iterable, Sequence
+from itertools import repeat
+
 from msgspec.msgpack import encode
 
 from kvstore.core.errors import Corruption, RequestTooLarge
@@ -7,7 +10,7 @@ from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.node.leader.memtable import NEVER
-from kvstore.node.leader.mvcc_store import PageRow
+from kvstore.node.leader.mvcc_store import ROW_EFFORT, PageRow, Row
 from kvstore.node.leader.row_format import Version
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.requests import (
@@ -20,6 +23,7 @@ from kvstore.node.requests import (
     ReadRequest,
     Receipt,
 )
+from kvstore.node.step_output import StepOutput
 from kvstore.txn.locks import TransactionId
 
 PAGE_BYTES_DEFAULT = 1 << 20
@@ -90,21 +94,44 @@ def _history(state: PartitionState, request: HistoryRequest) -> tuple[list[Versi
     return found, False
 
 
-def build_answer(state: PartitionState, request: AnyRead, receipt: Receipt) -> Found | PageFound | OutcomeFound:
+def encode_rows(out: StepOutput, rows: Iterable[Row | None], count: int) -> bytes:
+    """Read and encode the values of `count` keys, and add the effort to the step's.
+
+    Raises RequestTooLarge as soon as they exceed the size of a message, or what reading them raises.
+    """
+    found, size = [], 0
+    for row in rows:
+        found.append(row)
+        if row is not None and (size := size + len(row[1])) > REQUEST_BYTES_MAX:
+            break
+    out.read_effort += size + ROW_EFFORT * len(found)
+    if size > REQUEST_BYTES_MAX or len(encoded := encode(found)) > REQUEST_BYTES_MAX:
+        message = f"the {count} values have more than 16 MiB: ask for fewer keys at once"
+        raise RequestTooLarge(message, value_bytes=size // len(found))
+    return encoded
+
+
+def _page_found(
+    out: StepOutput, rows: Sequence[object], more: bool, receipt: Receipt, resume: bytes = b""
+) -> PageFound:
+    encoded = encode(rows)
+    out.read_effort += len(encoded) + ROW_EFFORT * len(rows)
+    return PageFound(encoded, more, receipt, resume)
+
+
+def build_answer(
+    out: StepOutput, state: PartitionState, request: AnyRead, receipt: Receipt
+) -> Found | PageFound | OutcomeFound:
     """Return the answer to a read. Raises HistoryGone, OperationExpired, Corruption or RequestTooLarge."""
     match request:
-        case ReadRequest():
-            keys, as_of = request.keys, request.as_of
-            versions = encode([state.read_at(key, as_of) for key in keys] if as_of else list(map(state.read, keys)))
-            if len(versions) > REQUEST_BYTES_MAX:
-                raise RequestTooLarge(f"the {len(keys)} values have more than 16 MiB: ask for fewer keys at once")
-            return Found(versions, receipt)
+        case ReadRequest(keys=keys, as_of=as_of):
+            found = map(state.read_at, keys, repeat(as_of)) if as_of else map(state.read, keys)
+            return Found(encode_rows(out, found, len(keys)), receipt)
         case PageRequest():
             rows, upto = _page(state, request)
-            return PageFound(encode(rows), bool(upto), receipt, b"" if rows else upto)
+            return _page_found(out, rows, bool(upto), receipt, b"" if rows else upto)
         case HistoryRequest():
-            past, more = _history(state, request)
-            return PageFound(encode(past), more, receipt)
+            return _page_found(out, *_history(state, request), receipt)
         case OutcomeRequest(client=client, sequence=sequence):
             if TransactionId(client, sequence) in state.open.locks.prepared:
                 return OutcomeFound(encode(None), receipt)  # accepted here, and decided elsewhere

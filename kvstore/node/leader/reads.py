@@ -9,9 +9,12 @@
 A leader may have to wait before it can answer: for the log's time, if a value has expired by its clock (see
 `proposals.py`); for a prepared transaction that may have taken effect already (`txn/locks.py`); for writes in
 progress, if the read is a snapshot read (`proposals.py`). Such reads are tried again after every entry.
+
+A leader serves reads in one step only up to `STEP_EFFORT_MAX`, and the others in the next steps. So many large reads
+delay neither its heartbeats nor its other clients for long.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.msgpack import encode
@@ -47,6 +50,8 @@ if TYPE_CHECKING:
     from kvstore.node.leader.partition import LeaderPartition
     from kvstore.node.leader.partition_group import PartitionGroup
 
+STEP_EFFORT_MAX = 16 << 20
+"""In bytes, as `mvcc_store.ROW_EFFORT`: 8,000 small values. It applies to new reads, and to those queued in a group."""
 UNPROVEN_MS = 0xFFFF_FFFF
 """The largest value that fits into a receipt."""
 _LEADER, _FOLLOWER, _SNAPSHOT = ReadLevel.LEADER, ReadLevel.FOLLOWER, ReadLevel.SNAPSHOT  # quicker to look up
@@ -96,7 +101,7 @@ class LeaderPartitionReads:
         """Return whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
         raise NotImplementedError
 
-    def _queue_read(self, handle: int, request: AnyRead) -> None:
+    def queue_read(self, handle: int, request: AnyRead) -> None:
         """Queue a read until the end of the step, when the group confirms that it leads."""
         raise NotImplementedError
 
@@ -133,12 +138,13 @@ class LeaderPartitionReads:
                 return
         if raft.is_leader and state is not None:
             is_plain = isinstance(request, ReadRequest) and level != _SNAPSHOT and not request.lock
+            is_plain = is_plain and out.read_effort < STEP_EFFORT_MAX
             if level == _LEADER and state.is_consistent and self._has_applied(request):
                 self._serve(out, handle, state, request, staleness_ms=0, by_lease=False)
             elif is_plain and self.carrier.lease_reads and raft.has_lease(out.now.monotonic):
                 self.serve_latest(out, handle, state, request, by_lease=True)
             else:
-                self._queue_read(handle, request)
+                self.queue_read(handle, request)
             return
         leader = self.raft.leader
         if forwarded or leader is None or leader == self._me:
@@ -176,7 +182,7 @@ class LeaderPartitionReads:
         if isinstance(request, OutcomeRequest) or request.level != ReadLevel.FOLLOWER:
             self.serve_latest(out, handle, self.state, request, by_lease=False)
         elif request.max_staleness_ms and age_ms > request.max_staleness_ms:
-            self._queue_read(handle, request)
+            self.queue_read(handle, request)
         else:
             self._serve(out, handle, self.state, request, staleness_ms=age_ms, by_lease=False)
 
@@ -224,7 +230,7 @@ class LeaderPartitionReads:
         if is_late:
             self._block_read(handle, request)
         else:
-            out.reply(handle, Found(read.versions(request.as_of), self._read_receipt(state, request, 0, by_lease)))
+            out.reply(handle, Found(read.versions(out, request.as_of), self._read_receipt(state, request, 0, by_lease)))
 
     def _with_stamp(
         self, out: StepOutput, handle: int, state: PartitionState, request: ReadRequest | PageRequest
@@ -283,11 +289,12 @@ class LeaderPartitionReads:
         if state is None:
             self.fail(out, [handle], self.not_leader())
             return
-        receipt = self._read_receipt(state, request, staleness_ms, by_lease)
+        receipt, unused_before = self._read_receipt(state, request, staleness_ms, by_lease), state.unused_bytes
         try:
             if not self._has_applied(request):  # the leader is confirmed, so no replica has more
                 raise InvalidRequest(UNKNOWN_WRITES)
-            out.reply(handle, build_answer(state, request, receipt))
+            out.reply(handle, build_answer(out, state, request, receipt))
+            out.read_effort += state.unused_bytes - unused_before
         except Corruption as error:
             self.fail(out, [handle], error)
             self.carrier.on_damaged_read(out, error)
@@ -308,11 +315,24 @@ class LeaderPartitionReads:
         )
 
 
+QueuedRead = tuple["LeaderPartition", int, AnyRead]
+
+
+def _within_step(out: StepOutput, reads: list[QueuedRead]) -> Iterator[QueuedRead]:
+    """Yield reads to serve until they have taken the effort of a step, and queue the others again."""
+    effort_max = out.read_effort + STEP_EFFORT_MAX
+    for read in reads:
+        if out.read_effort < effort_max:
+            yield read
+        else:
+            read[0].queue_read(read[1], read[2])
+
+
 class ReadIndexRound(NamedTuple):
     """Reads that wait for a majority to confirm the leader, and when the round began."""
 
     begun: Millis
-    reads: list[tuple["LeaderPartition", int, AnyRead]]
+    reads: list[QueuedRead]
 
 
 NO_ROUND = ReadIndexRound(Millis(0), [])
@@ -332,7 +352,7 @@ class ReadConfirmation:
         reading, group.reading = group.reading, {}
         reads = [(each, *read) for each in reading.values() for read in each.take_reads()]
         if group.lease_reads and group.raft.has_lease(out.now.monotonic):
-            for partition, handle, request in reads:
+            for partition, handle, request in _within_step(out, reads):
                 partition.serve_latest(out, handle, partition.state, request, by_lease=True)
             return
         self._last_round += 1
@@ -347,7 +367,7 @@ class ReadConfirmation:
         for context, index in effects.reads_ready:
             begun, reads = self._rounds.pop(context, NO_ROUND)
             age_ms = min(out.now.monotonic - begun, UNPROVEN_MS)
-            for partition, handle, request in reads:
+            for partition, handle, request in _within_step(out, reads):
                 if (state := self._group.state) is None or state.applied.index < index:
                     partition.fail(out, [handle], partition.not_leader())
                 else:

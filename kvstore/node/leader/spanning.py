@@ -9,22 +9,21 @@ waits for the lock of another partition.
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from itertools import groupby
+from itertools import groupby, repeat
 from typing import TYPE_CHECKING
 
-from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.commands import PutBatch, WriteBatch
-from kvstore.core.errors import Corruption, RequestTooLarge, WrongPartition
+from kvstore.core.errors import Corruption, WrongPartition
 from kvstore.core.ids import GroupId
-from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.log_entries import Run, parts_of
-from kvstore.node.leader.read_results import finds_undecided
+from kvstore.node.leader.read_results import encode_rows, finds_undecided
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.write_batches import check_rows
 from kvstore.node.requests import ReadLevel, ReadRequest
+from kvstore.node.step_output import StepOutput
 from kvstore.placement.hashing import partitions_of
 from kvstore.placement.keyspaces import Keyspace
 
@@ -106,16 +105,15 @@ class SpanningRead:
                 keys[partition].append(key)
         return [(self._states[partition], replace(self._request, keys=own)) for partition, own in keys.items()]
 
-    def versions(self, as_of: int) -> bytes:
+    def versions(self, out: StepOutput, as_of: int) -> bytes:
         """Return the encoded versions of the keys. Raises HistoryGone, RequestTooLarge or WrongPartition."""
-        states, keys = self._states, zip(self._partitions, self._keys, strict=True)
+        states, keys = map(self._states.__getitem__, self._partitions), self._keys
+        rows = (
+            map(PartitionState.read_at, states, keys, repeat(as_of))
+            if as_of
+            else map(PartitionState.read, states, keys)
+        )
         try:
-            if as_of:
-                versions = encode([states[partition].read_at(key, as_of) for partition, key in keys])
-            else:
-                versions = encode([states[partition].read(key) for partition, key in keys])
+            return encode_rows(out, rows, len(keys))
         except Corruption as error:
             raise refusal("a row is damaged") from error
-        if len(versions) > REQUEST_BYTES_MAX:
-            raise RequestTooLarge(f"the {len(self._keys)} values have more than 16 MiB: ask for fewer keys at once")
-        return versions

@@ -72,7 +72,7 @@ def test_gaps_change_no_result(seed, monkeypatch):
     monkeypatch.setattr(gaps, "GAP_KEYS_MIN", rng.choice((1, 3)))
     monkeypatch.setattr(gaps, "GAPS_MAX", rng.choice((4, 128)))
     monkeypatch.setattr(state_machine, "RUN_WRITES", rng.choice((5, 2_048)))
-    monkeypatch.setattr(mvcc_store, "UNUSED_BYTES_MAX", rng.choice((2, 7, 100)) * mvcc_store.SKIPPED_KEY_BYTES)
+    monkeypatch.setattr(mvcc_store, "UNUSED_BYTES_MAX", rng.choice((2, 7, 100)) * mvcc_store.ROW_EFFORT)
     moments, most_gaps = [], 0
     for _ in range(300):
         first = rng.randrange(len(keys))
@@ -128,3 +128,13 @@ def test_a_page_of_keys_reads_a_limited_size_of_values():
     for number in range(20):
         partition.write([b"%02d" % number], bytes(1 << 20))
     assert [len(page) for page in partition.pages(keys_only=True)] == [8, 8, 4]
+
+
+def test_a_page_of_the_past_passes_a_limited_number_of_newer_versions():
+    partition, keys = Partition(), [b"%04d" % number for number in range(500)]
+    partition.write(keys, b"old")
+    as_of = partition.model.stamp
+    for _ in range(10):
+        partition.write(keys, b"new")
+    pages = list(partition.pages(as_of=as_of))
+    assert len(pages) == 3 and [(key, value) for page in pages for key, _, value in page] == [(k, b"old") for k in keys]

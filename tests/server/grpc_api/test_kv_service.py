@@ -261,7 +261,7 @@ async def test_a_scan_of_large_values_is_paged(cluster: InProcessCluster) -> Non
 
 
 async def test_a_scan_continues_after_many_deleted_keys(cluster: InProcessCluster, monkeypatch) -> None:
-    monkeypatch.setattr(mvcc_store, "UNUSED_BYTES_MAX", 2 * mvcc_store.SKIPPED_KEY_BYTES)
+    monkeypatch.setattr(mvcc_store, "UNUSED_BYTES_MAX", 2 * mvcc_store.ROW_EFFORT)
     kv, keys = cluster.kv(), [b"gone%02d" % i for i in range(40)]
     await kv.PutMany(pb.PutManyRequest(pairs=[pb.Pair(key=key, value=b"v") for key in keys]))
     for key in keys[:-2]:
