@@ -10,9 +10,9 @@ from chaos.simulation.leaderless_invariants import LeaderlessInvariants
 from chaos.simulation.oracle import Violation
 from kvstore.core.errors import NotReady, UnknownKeyspace
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.node.leader.mvcc_store import PartitionRows
 from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.leader.reads import LeaderPartitionReads
-from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leaderless.hint_stores import HintStores
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.replicas import Replicas
@@ -125,7 +125,7 @@ RULES: Final = (
     Rule(
         "half-flushed-states-wait",
         "A state with an interrupted flush serves no reads until the flush is repeated.",
-        replace_with(PartitionState, "is_consistent", property(return_true)),
+        replace_with(PartitionRows, "is_consistent", property(return_true)),
     ),
     Rule(
         "late-reads-tell-their-age",
