@@ -181,9 +181,10 @@ class WatchedPartition:
     def filters_with_changes(self, since: Context) -> list[KeyFilter]:
         """Return those that match a change after a position; all, if more values expired than a step may examine."""
         limit = _examined_max(self.feed) if isinstance(self.feed, ExpiryFeed) else None
-        keys = [key for together in islice(self.feed.after(since), limit) for key, _ in together.rows]
-        if limit is not None and len(keys) >= limit:
+        batches = list(islice(self.feed.after(since), limit))
+        if len(batches) == limit:
             return list(self.waiting)
+        keys = (key for together in batches for key, _ in together.rows)
         return list({key_filter: None for key in keys for key_filter in self.filters_matching(key)})
 
 

@@ -75,6 +75,21 @@ def test_every_watch_gets_each_expiration_once_and_in_the_order_of_its_key(seed,
         cluster.run(scenario(cluster))
 
 
+def test_a_waiting_watch_gets_its_key_after_many_commands_of_which_one_has_no_effect(monkeypatch):
+    monkeypatch.setattr(watchers, "EXAMINED_MAX", 20)
+
+    async def scenario(cluster):
+        db = cluster.async_client(timeout=30)
+        await db.put("first", b"")
+        watch = asyncio.create_task(events_until_quiet(db.watch("last", expirations=True, progress=4)))
+        await asyncio.sleep(1)
+        await asyncio.gather(db.delete("absent"), *(db.put(key, b"") for key in [*map(str, range(30)), "last"]))
+        assert [event.kind for event in await watch] == ["put"]
+
+    with SimCluster(nodes=1, partitions=1) as cluster:
+        cluster.run(scenario(cluster))
+
+
 def test_a_cursor_is_too_old_only_if_an_expired_value_was_removed():
     with SimCluster(nodes=1, partitions=1, history_seconds=1, settings=FLUSH) as cluster:
         db = cluster.client()
