@@ -284,6 +284,7 @@ class LeaderPartition(LeaderPartitionReads):
         Return whether other requests can continue.
         """
         self._blocked_writes = [write for write in self._blocked_writes if is_open(write.handle)]
+        self._reads = [(handle, request) for handle, request in self._reads if is_open(handle)]
         self._blocked_reads = [(handle, request) for handle, request in self._blocked_reads if is_open(handle)]
         self._arrival_stamps = {handle: stamp for handle, stamp in self._arrival_stamps.items() if is_open(handle)}
         if not self.admission.locks.expire(out.now.monotonic):

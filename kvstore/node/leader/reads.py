@@ -129,6 +129,9 @@ class LeaderPartitionReads:
         """Serve a read at its level, or forward it to the leader."""
         level = ReadLevel.LINEARIZABLE if isinstance(request, OutcomeRequest) else request.level
         state, raft = self.state, self.carrier.raft
+        if out.read_effort >= STEP_EFFORT_MAX and raft.is_leader and state is not None:
+            self.queue_read(handle, request)
+            return
         if level == _FOLLOWER and not isinstance(request, OutcomeRequest):
             staleness = self._staleness_ms(out)
             fresh_enough = not request.max_staleness_ms or staleness <= request.max_staleness_ms
@@ -138,7 +141,6 @@ class LeaderPartitionReads:
                 return
         if raft.is_leader and state is not None:
             is_plain = isinstance(request, ReadRequest) and level != _SNAPSHOT and not request.lock
-            is_plain = is_plain and out.read_effort < STEP_EFFORT_MAX
             if level == _LEADER and state.is_consistent and self._has_applied(request):
                 self._serve(out, handle, state, request, staleness_ms=0, by_lease=False)
             elif is_plain and self.carrier.lease_reads and raft.has_lease(out.now.monotonic):
@@ -294,12 +296,12 @@ class LeaderPartitionReads:
             if not self._has_applied(request):  # the leader is confirmed, so no replica has more
                 raise InvalidRequest(UNKNOWN_WRITES)
             out.reply(handle, build_answer(out, state, request, receipt))
-            out.read_effort += state.unused_bytes - unused_before
         except Corruption as error:
             self.fail(out, [handle], error)
             self.carrier.on_damaged_read(out, error)
         except KvError as error:
             self.fail(out, [handle], error)
+        out.read_effort += state.unused_bytes - unused_before
 
     def _read_receipt(self, state: PartitionState, request: AnyRead, staleness_ms: int, by_lease: bool) -> Receipt:
         return Receipt(
@@ -318,14 +320,15 @@ class LeaderPartitionReads:
 QueuedRead = tuple["LeaderPartition", int, AnyRead]
 
 
-def _within_step(out: StepOutput, reads: list[QueuedRead]) -> Iterator[QueuedRead]:
-    """Yield reads to serve until they have taken the effort of a step, and queue the others again."""
-    effort_max = out.read_effort + STEP_EFFORT_MAX
+def _within_effort(out: StepOutput, reads: list[QueuedRead], effort_max: int) -> Iterator[QueuedRead]:
+    """Yield reads to serve until the step has reached this effort, and queue the others again."""
     for read in reads:
         if out.read_effort < effort_max:
             yield read
         else:
             read[0].queue_read(read[1], read[2])
+    if reads and (first := reads[0][0]).group in first.carrier.reading:  # the partitions take turns
+        first.carrier.reading[first.group] = first.carrier.reading.pop(first.group)
 
 
 class ReadIndexRound(NamedTuple):
@@ -352,7 +355,7 @@ class ReadConfirmation:
         reading, group.reading = group.reading, {}
         reads = [(each, *read) for each in reading.values() for read in each.take_reads()]
         if group.lease_reads and group.raft.has_lease(out.now.monotonic):
-            for partition, handle, request in _within_step(out, reads):
+            for partition, handle, request in _within_effort(out, reads, out.read_effort + STEP_EFFORT_MAX):
                 partition.serve_latest(out, handle, partition.state, request, by_lease=True)
             return
         self._last_round += 1
@@ -364,10 +367,11 @@ class ReadConfirmation:
         for context in effects.reads_failed:
             for partition, handle, _ in self._rounds.pop(context, NO_ROUND).reads:
                 partition.fail(out, [handle], partition.not_leader())
+        effort_max = out.read_effort + STEP_EFFORT_MAX
         for context, index in effects.reads_ready:
             begun, reads = self._rounds.pop(context, NO_ROUND)
             age_ms = min(out.now.monotonic - begun, UNPROVEN_MS)
-            for partition, handle, request in _within_step(out, reads):
+            for partition, handle, request in _within_effort(out, reads, effort_max):
                 if (state := self._group.state) is None or state.applied.index < index:
                     partition.fail(out, [handle], partition.not_leader())
                 else:

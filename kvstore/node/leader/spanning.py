@@ -113,7 +113,14 @@ class SpanningRead:
             if as_of
             else map(PartitionState.read, states, keys)
         )
+        unused_before = self._unused_bytes() if as_of else 0
         try:
             return encode_rows(out, rows, len(keys))
         except Corruption as error:
             raise refusal("a row is damaged") from error
+        finally:
+            if as_of:
+                out.read_effort += self._unused_bytes() - unused_before
+
+    def _unused_bytes(self) -> int:
+        return sum([state.unused_bytes for state in self._states.values()])
