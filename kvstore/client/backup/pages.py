@@ -55,11 +55,12 @@ class EarlierRows:
         self._upto: bytes | None = None
         """The end of the pages that were read; None before the first one."""
 
-    def between(self, start: bytes, end: bytes) -> list[Row] | None:
-        """Return the rows of a range; None if there are too many."""
+    def between(self, start: bytes, end: bytes, pages_max: int | None = None) -> list[Row] | None:
+        """Return the rows of a range; None if more than `pages_max` pages have to be read for them."""
         rows, pages = self._rows, 0
+        del rows[: bisect_left(rows, start, key=_KEY)]
         while self._upto is None or (self._upto and (not end or self._upto < end)):
-            if pages == EARLIER_PAGES_MAX:
+            if pages == pages_max:
                 return None
             page = next(self._pages)
             self._upto = page.upto
@@ -78,7 +79,7 @@ def encode_whole(page: EncodedPage) -> bytes:
 
 def encode_difference(page: EncodedPage, start: bytes, earlier: EarlierRows) -> bytes:
     """Return the block with the rows that were changed or deleted, unless the whole page is shorter."""
-    rows, before = _ROWS.decode(page.rows), earlier.between(start, page.upto)
+    rows, before = _ROWS.decode(page.rows), earlier.between(start, page.upto, EARLIER_PAGES_MAX)
     if before is None:
         return encode_whole(page)
     old = dict(zip(map(_KEY, before), before, strict=True))
@@ -94,8 +95,8 @@ def read_pages(target: Target, layers: Sequence[Layer]) -> Iterator[Page]:
     for block in newest.copy.pages:
         upto, position, is_difference, rows = _PAGE.decode(read_block(target, newest.manifest, block))
         if is_difference:
-            before = earlier.between(start, upto)
-            assert before is not None, "the same range was read when the difference was made"
+            before = earlier.between(start, upto)  # the backup may have read its first page for the range before
+            assert before is not None, "there is no limit"
             by_key = {row[0]: row for row in before + rows}
             rows = sorted([row for row in by_key.values() if len(row) > 1], key=_KEY)
         yield Page(upto, position, rows)

@@ -164,8 +164,24 @@ def test_a_range_with_many_earlier_pages_is_not_collected_in_memory():
         iter([pages.Page(upto, b"", [(key, 1)]) for key, upto in zip(keys, [*keys[1:], b""], strict=True)])
     )
     assert earlier.between(b"", keys[2]) == [(keys[0], 1), (keys[1], 1)]
-    assert earlier.between(keys[2], keys[-2]) is None
+    for start, end in ((keys[2], keys[12]), (keys[12], keys[-2])):
+        assert earlier.between(start, end, pages.EARLIER_PAGES_MAX) is None
+        assert len(earlier._rows) == pages.EARLIER_PAGES_MAX
     assert earlier.between(keys[-2], b"") == [(keys[-2], 1), (keys[-1], 1)]
+
+
+def test_a_difference_over_the_most_earlier_pages_is_restored_after_a_whole_page(tmp_path):
+    with SimCluster(1, partitions=1) as cluster:
+        db, keys = cluster.client(), [b"k%04d" % number for number in range(120)]
+        db.put_many(dict.fromkeys(keys, bytes(52_500)))  # ten in each page
+        db.backup(tmp_path)
+        db.put_many(dict.fromkeys(keys[1:9], b"x" * 66_000))  # the first page, which is stored whole
+        for key in (keys[0], *keys[10 : 10 * pages.EARLIER_PAGES_MAX]):
+            db.delete(key)
+        cluster.stop("n1")  # the next backup reads the rows again
+        cluster.start("n1")
+        db.backup(tmp_path, incremental=True)
+        assert restored(db, tmp_path) == dict(db.scan())
 
 
 def test_writes_of_leaders_that_are_cut_off_from_each_other_are_included(tmp_path):
