@@ -53,6 +53,19 @@ async def fill(kv: Any, keyspace: str) -> None:
 
 
 @pytest.mark.parametrize("mode", MODES)
+async def test_a_watch_continues_after_a_delete(cluster: InProcessCluster, kv: Any, mode: str) -> None:
+    await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=1))
+    await kv.Put(pb.PutRequest(keyspace=mode, key=b"gone", value=b"v"))
+    call = kv.Watch(pb.WatchRequest(keyspace=mode))
+    await call.read()
+    await kv.Delete(pb.DeleteRequest(keyspace=mode, key=b"gone"))
+    await kv.Put(pb.PutRequest(keyspace=mode, key=b"new", value=b"v"))
+    records = [event.record for reply in await events_of(call, 2) for event in reply.events]
+    assert [(record.key, record.exists) for record in records] == [(b"gone", False), (b"new", True)]
+    call.cancel()
+
+
+@pytest.mark.parametrize("mode", MODES)
 async def test_streams_come_in_messages_that_fit(cluster: InProcessCluster, kv: Any, mode: str) -> None:
     await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name=mode, mode=mode, partitions=2))
     watch = kv.Watch(pb.WatchRequest(keyspace=mode))

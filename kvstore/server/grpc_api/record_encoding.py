@@ -105,7 +105,7 @@ class RecordEncoder:
 
     def versions(self, known: bytes) -> Versions:
         """Decode the versions of a key. In a keyspace with CRDTs they are merged into one value."""
-        versions = decode(known)
+        versions = decode(known) if known else EMPTY_VERSIONS
         return merge_siblings(versions) if self.keyspace.settings.merges else versions
 
     def record(self, key: bytes, known: KeyState) -> pb.Record:
