@@ -284,7 +284,36 @@ def test_compressed_files(tmp_path: Path) -> None:
     with pytest.raises(CommandRefused, match="damaged or cut short"):
         read(data[:-20])
     zstandard = pytest.importorskip("zstandard", reason="the extra zstd is not installed")
-    assert pairs(zstandard.compress(TABLE.encode())) == CLEAN
+    frames = b"".join(zstandard.compress(line.encode()) for line in TABLE.splitlines(keepends=True))
+    assert pairs(zstandard.compress(TABLE.encode())) == pairs(frames) == CLEAN
+    with pytest.raises(CommandRefused, match="damaged or cut short"):
+        read(frames[:-2])
+
+
+@pytest.mark.parametrize("value", [rb"a,\x41", b'first\n{"second": 2}'])
+def test_a_csv_export_is_not_taken_for_another_format(value: bytes) -> None:
+    assert read(b"".join(write_rows(rows([(b"k", value)]), "csv")))[-1] == Pair(2, b"k", value)
+
+
+@pytest.mark.parametrize("first_bytes", [60_000, 70_000])
+def test_json_lines_with_a_long_first_line(first_bytes: int) -> None:
+    lines = [json.dumps({"body": "x" * size, "id": str(size)}) for size in (first_bytes, 1, 2)]
+    found = pairs("\n".join(lines).encode(), key_column="id", value_column="body")
+    assert found == pairs("\n".join(lines[::-1]).encode(), key_column="id", value_column="body")[::-1]
+    whole = pairs("\n".join(lines).encode(), key_column="id", whole_rows=True)
+    assert [key for key, _ in whole] == [str(first_bytes), "1", "2"]
+
+
+def test_json_after_an_object_with_a_field_per_key_is_reported() -> None:
+    *_, last = read(json.dumps({"a": "x" * 70_000, "b": "y"}, indent=1).encode() + b'\n{"c": "z"}')
+    assert isinstance(last, BadLine) and last.line == 5
+
+
+def test_all_answers_of_a_paged_scan_are_read() -> None:
+    pages = [{"Items": [{"key": {"S": key}, "value": {"S": "v"}}], "LastEvaluatedKey": {"key": {}}} for key in "abc"]
+    text = "\n".join(json.dumps(page, indent=1) for page in pages).encode()
+    assert pairs(text) == [("a", "v"), ("b", "v"), ("c", "v")]
+    assert any(isinstance(each, BadLine) for each in read(text + b'{"key": "d", "value": "v"}'))
 
 
 def test_sqlite(tmp_path: Path) -> None:

@@ -245,6 +245,8 @@ def _as_data(row: list[str]) -> str:
 
 CELL_CHARS_MAX = 4 * REQUEST_BYTES_MAX
 """Maximum length of a row. A longer one means that a quotation mark is not closed, or that this is no CSV."""
+EXPORT_HEADERS = ("key,value\n", "keyspace,key,value\n")
+"""The first line of an export, whose values may look like other formats."""
 _SAMPLE_LINES = 200
 _ESCAPE = re.compile(r"\\[tnr\\x]")
 
@@ -291,10 +293,10 @@ def read_csv(stream: BinaryIO, options: ReadOptions) -> Entries:
                 "the file is one row: keys and values were taken in turn, as redis-cli --csv HGETALL writes them"
             )
             sample = ["key,value\n", *pair_rows(sample[0])]
-        elif has_escapes(sample):
+        elif (is_escaped := has_escapes(sample)) and sample[0] not in EXPORT_HEADERS:
             yield Note("backslashes were read as escapes, as redis-cli --csv writes them; --format csv keeps them")
             sample, rest = list(plain_rows(sample)), plain_rows(rest)
-        elif may_have_escapes(sample):
+        elif is_escaped or may_have_escapes(sample):
             yield Note("backslashes were kept as text, also in \\n and \\t")
     csv.field_size_limit(CELL_CHARS_MAX)
     layout = find_layout(sample, options)

@@ -24,6 +24,8 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from functools import partial
+from itertools import chain
 from typing import Any, BinaryIO
 
 import msgspec
@@ -39,13 +41,15 @@ from kvstore.cli.file_formats.pairs import (
     not_utf8,
     quoted_names,
 )
-from kvstore.cli.file_formats.streams import CHUNK_BYTES, HEAD_BYTES
+from kvstore.cli.file_formats.streams import CHUNK_BYTES, HEAD_BYTES, stream_of
 from kvstore.cli.formats import bytes_from, format_count, iso_time
 
 # ── splitting text into documents ─────────────────────────────────────────────────────────────────────────────────────
 
 DOCUMENT_BYTES_MAX = 64 << 20
 """Maximum length of a document in bytes. A longer one means that the file has another format."""
+FIRST_LINE_BYTES_MAX = 2 << 20
+"""So far the reader looks ahead, to tell one object with a field per key from the first of many lines."""
 
 _TOKEN = re.compile(rb'"(?:[^"\\]++|\\.)*+("?)|([\[{])|[\]}]', re.DOTALL)
 """A string, with its closing quotation mark unless the text ends inside it; or a bracket."""
@@ -58,6 +62,7 @@ REMARKS = (b"//", b"#", b"```")
 """Comments between JSON lines, and the fence around text that was copied from Markdown."""
 _LISTS = re.compile(rb'\s*\{\s*(?:"header"\s*:\s*\{[^{}]*\}\s*,\s*)?"(?:kvs|Items)"\s*:\s*(?=\[)')
 """The beginning of an object that contains a list of documents: etcd's and DynamoDB's answers."""
+_LIST_NAMES = (b'"kvs"', b'"Items"')
 _COLON = re.compile(rb"\s*:")
 
 
@@ -169,12 +174,15 @@ def documents(head: bytes, stream: BinaryIO, names: frozenset[str]) -> Iterator[
     """
     decoder = _Decoder()
     first = head.lstrip()[:1]
-    if first == b"{" and (found := _LISTS.match(head)):
-        scanner = Scanner(stream)
-        scanner.line += stream.read(found.end()).count(b"\n")
-        yield from _elements(scanner, decoder)
+    if first == b"{" and _LISTS.match(head):
+        yield from _answers(Scanner(stream), decoder)
     elif first == b"{" and _has_field_per_key(head, names):
-        yield from _fields(Scanner(stream), decoder)
+        line, following = stream.readline(FIRST_LINE_BYTES_MAX), stream.read(HEAD_BYTES)
+        stream = stream_of(chain((line, following), iter(partial(stream.read, CHUNK_BYTES), b"")))
+        if line.endswith((b"}\n", b"}\r\n")) and following.startswith(b"{"):  # the first document exceeds the head
+            yield from _lines(stream, decoder)
+        else:
+            yield from _fields(Scanner(stream), decoder)
     elif first == b"[" or (first == b"{" and not _has_document_per_line(head, decoder)):
         yield from _values(Scanner(stream), decoder)
     else:
@@ -233,12 +241,36 @@ def _elements(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | Ba
     yield BadLine(scanner.line, "the array is not closed: the file is cut short")
 
 
+def _answers(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadLine]:
+    """Yield the elements of the lists in answers of etcd or DynamoDB, which follow each other."""
+    while scanner.next_byte() == b"{":
+        line, names = scanner.line, set()
+        scanner.skip(1)
+        try:
+            while (first := scanner.next_byte()) not in (b"", b"}"):
+                names.add(name := scanner.value())
+                scanner.skip(scanner.next_byte() == b":")
+                if name in _LIST_NAMES and scanner.next_byte() == b"[":
+                    yield from _elements(scanner, decoder)
+                elif scanner.next_byte():
+                    scanner.value()
+        except EOFError:
+            yield BadLine(line, "the object is not closed: the file is cut short")
+            return
+        scanner.skip(len(first))
+        if names.isdisjoint({*_LIST_NAMES, b'"header"'}):
+            yield BadLine(line, "this object has no list of items, unlike the first one")
+
+
 def _fields(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadLine]:
     """Yield each field of one object."""
     scanner.next_byte()
     scanner.skip(1)
     while first := scanner.next_byte():
         if first == b"}":
+            scanner.skip(1)
+            if scanner.next_byte() in (b"{", b"["):
+                yield BadLine(scanner.line, "more JSON follows the object whose fields were taken as keys")
             return
         name = _next_document(scanner, decoder)
         if isinstance(name, BadLine) or not isinstance(name.value, str) or scanner.next_byte() != b":":

@@ -5,7 +5,7 @@ from typing import BinaryIO
 
 from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats import redis_commands, redis_dump, sqlite_pairs
-from kvstore.cli.file_formats.csv_pairs import read_csv
+from kvstore.cli.file_formats.csv_pairs import EXPORT_HEADERS, read_csv
 from kvstore.cli.file_formats.json_pairs import REMARKS, read_json
 from kvstore.cli.file_formats.pairs import REFUSED, Entries, ReadOptions
 from kvstore.cli.file_formats.redis_commands import read_commands, read_dump
@@ -60,6 +60,8 @@ def _detect(head: bytes) -> str:
 
     Raises CommandRefused for binary data, and for lines of etcdctl.
     """
+    if any(head.startswith(header.encode()) for header in EXPORT_HEADERS):
+        return "csv"
     if b"\0" in head[:100]:
         raise CommandRefused("this is not a text file", "import reads JSON, CSV and TSV: see kvstore help import",
                              exit_code=REFUSED)  # fmt: skip

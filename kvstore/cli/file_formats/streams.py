@@ -86,11 +86,9 @@ def decompressed(stream: BinaryIO) -> tuple[bytes, BinaryIO]:
     """
     head, stream = with_head(stream)
     if head.startswith(GZIP):
-        return with_head(stream_of(_checked(cast(BinaryIO, gzip.GzipFile(fileobj=stream)))))
+        return with_head(stream_of(_gzip_chunks(stream)))
     if head.startswith(ZSTD):
-        zstandard = _zstandard()
-        reader = zstandard.ZstdDecompressor().stream_reader(stream, read_across_frames=True)
-        return with_head(stream_of(_checked(reader, zstandard.ZstdError)))
+        return with_head(stream_of(_zstd_chunks(stream)))
     return head, stream
 
 
@@ -116,12 +114,33 @@ def _zstandard() -> Any:
     return zstandard
 
 
-def _checked(stream: BinaryIO, damaged: type[Exception] = gzip.BadGzipFile) -> Iterator[bytes]:
+def _gzip_chunks(stream: BinaryIO) -> Iterator[bytes]:
+    file = gzip.GzipFile(fileobj=stream)
     try:
-        while chunk := stream.read(CHUNK_BYTES):
+        while chunk := file.read(CHUNK_BYTES):
             yield chunk
-    except (EOFError, zlib.error, damaged) as error:
-        raise CommandRefused(f"the compressed file is damaged or cut short: {error}", exit_code=REFUSED) from error
+    except (EOFError, zlib.error, gzip.BadGzipFile) as error:
+        raise _damaged(error) from error
+
+
+def _zstd_chunks(stream: BinaryIO) -> Iterator[bytes]:
+    """Decompress frame by frame: the library's `stream_reader` raises no error if the last one is unfinished."""
+    zstandard = _zstandard()
+    decompressor = zstandard.ZstdDecompressor()
+    frame, data = decompressor.decompressobj(), b""
+    try:
+        while data := data or stream.read(512):  # each byte may become 32 KiB
+            frame = decompressor.decompressobj() if frame.eof else frame
+            yield frame.decompress(data)
+            data = frame.unused_data if frame.eof else b""
+    except zstandard.ZstdError as error:
+        raise _damaged(error) from error
+    if not frame.eof:
+        raise _damaged("its last frame is unfinished")
+
+
+def _damaged(reason: object) -> CommandRefused:
+    return CommandRefused(f"the compressed file is damaged or cut short: {reason}", exit_code=REFUSED)
 
 
 def encoding_of(head: bytes) -> str | None:
