@@ -55,6 +55,7 @@ STEP_EFFORT_MAX = 16 << 20
 UNPROVEN_MS = 0xFFFF_FFFF
 """The largest value that fits into a receipt."""
 _LEADER, _FOLLOWER, _SNAPSHOT = ReadLevel.LEADER, ReadLevel.FOLLOWER, ReadLevel.SNAPSHOT  # quicker to look up
+_WEAK_LEVELS = (_LEADER, _FOLLOWER)
 
 
 class LeaderPartitionReads:
@@ -132,18 +133,11 @@ class LeaderPartitionReads:
         if out.read_effort >= STEP_EFFORT_MAX and raft.is_leader and state is not None:
             self.queue_read(handle, request)
             return
-        if level == _FOLLOWER and not isinstance(request, OutcomeRequest):
-            staleness = self._staleness_ms(out)
-            fresh_enough = not request.max_staleness_ms or staleness <= request.max_staleness_ms
-            is_new = raft.recovery is not None and self.carrier.group_metadata.joined  # it may still be empty
-            if state is not None and state.is_consistent and fresh_enough and not is_new and self._has_applied(request):
-                self._serve(out, handle, state, request, staleness_ms=staleness, by_lease=False)
-                return
+        if level in _WEAK_LEVELS and self.serve_unconfirmed(out, handle, request):
+            return
         if raft.is_leader and state is not None:
             is_plain = isinstance(request, ReadRequest) and level != _SNAPSHOT and not request.lock
-            if level == _LEADER and state.is_consistent and self._has_applied(request):
-                self._serve(out, handle, state, request, staleness_ms=0, by_lease=False)
-            elif is_plain and self.carrier.lease_reads and raft.has_lease(out.now.monotonic):
+            if is_plain and self.carrier.lease_reads and raft.has_lease(out.now.monotonic):
                 self.serve_latest(out, handle, state, request, by_lease=True)
             else:
                 self.queue_read(handle, request)
@@ -153,6 +147,22 @@ class LeaderPartitionReads:
             self.fail(out, [handle], self.not_leader())
         else:
             self._forward(out, handle, request, leader)
+
+    def serve_unconfirmed(self, out: StepOutput, handle: int, request: AnyRead) -> bool:
+        """Serve a read whose level needs no confirmed leader, if this replica may. Return whether it was served."""
+        state, raft, staleness = self.state, self.carrier.raft, 0
+        if state is None or isinstance(request, OutcomeRequest):
+            return False
+        if request.level == _FOLLOWER:
+            staleness = self._staleness_ms(out)
+            is_new = raft.recovery is not None and self.carrier.group_metadata.joined  # it may still be empty
+            may_serve = not is_new and (not request.max_staleness_ms or staleness <= request.max_staleness_ms)
+        else:
+            may_serve = request.level == _LEADER and raft.is_leader
+        if not (may_serve and state.is_consistent and self._has_applied(request)):
+            return False
+        self._serve(out, handle, state, request, staleness_ms=staleness, by_lease=False)
+        return True
 
     def _has_applied(self, request: AnyRead) -> bool:
         """Return whether everything that the client has seen (`core/session_token.py`) is applied here. If not, the
@@ -354,13 +364,18 @@ class ReadConfirmation:
         group = self._group
         reading, group.reading = group.reading, {}
         reads = [(each, *read) for each in reading.values() for read in each.take_reads()]
-        if group.lease_reads and group.raft.has_lease(out.now.monotonic):
-            for partition, handle, request in _within_effort(out, reads, out.read_effort + STEP_EFFORT_MAX):
+        has_lease, unconfirmed = group.lease_reads and group.raft.has_lease(out.now.monotonic), []
+        for partition, handle, request in _within_effort(out, reads, out.read_effort + STEP_EFFORT_MAX):
+            if partition.serve_unconfirmed(out, handle, request):
+                continue
+            if has_lease:
                 partition.serve_latest(out, handle, partition.state, request, by_lease=True)
-            return
-        self._last_round += 1
-        self._rounds[self._last_round] = ReadIndexRound(out.now.monotonic, reads)
-        group.step_replica(out, ReadRequested(self._last_round))
+            else:
+                unconfirmed.append((partition, handle, request))
+        if unconfirmed:
+            self._last_round += 1
+            self._rounds[self._last_round] = ReadIndexRound(out.now.monotonic, unconfirmed)
+            group.step_replica(out, ReadRequested(self._last_round))
 
     def on_rounds_ended(self, out: StepOutput, effects: Effects) -> None:
         """Serve or refuse the reads of the rounds that the Raft replica has completed."""

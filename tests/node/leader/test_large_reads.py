@@ -87,3 +87,12 @@ def test_the_newer_versions_that_a_snapshot_read_passes_count_as_effort(spans):
         cluster.answer(leader, cluster.put(KEY, bytes(MIB)))
     submit(cluster, ReadRequest(group, [KEY], ReadLevel.SNAPSHOT, as_of=as_of, spans=spans), range(1_000, 1_100))
     assert 0 < sum(isinstance(cluster.answers.get(handle), Found) for handle in range(1_000, 1_100)) <= 10
+
+
+@pytest.mark.parametrize("level", [ReadLevel.LEADER, ReadLevel.FOLLOWER])
+def test_queued_reads_of_weak_levels_need_no_majority(level):
+    cluster = cluster_with_a_large_value(lease_reads=False)
+    cluster.cut.add(cluster.leader_of(KEY))
+    submit(cluster, ReadRequest(cluster.group_of(KEY), [KEY], level), range(1_000, 1_100))
+    cluster.run(100)
+    assert all(isinstance(cluster.answers.get(handle), Found) for handle in range(1_000, 1_100))
