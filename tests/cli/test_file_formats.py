@@ -300,7 +300,7 @@ def test_json_lines_with_a_long_first_line(first_bytes: int) -> None:
     lines = [json.dumps({"body": "x" * size, "id": str(size)}) for size in (first_bytes, 1, 2)]
     found = pairs("\n".join(lines).encode(), key_column="id", value_column="body")
     assert found == pairs("\n".join(lines[::-1]).encode(), key_column="id", value_column="body")[::-1]
-    whole = pairs("\n".join(lines).encode(), key_column="id", whole_rows=True)
+    whole = pairs(" \n# a comment\n".join(lines).encode(), key_column="id", whole_rows=True)
     assert [key for key, _ in whole] == [str(first_bytes), "1", "2"]
 
 
@@ -311,9 +311,15 @@ def test_json_after_an_object_with_a_field_per_key_is_reported() -> None:
 
 def test_all_answers_of_a_paged_scan_are_read() -> None:
     pages = [{"Items": [{"key": {"S": key}, "value": {"S": "v"}}], "LastEvaluatedKey": {"key": {}}} for key in "abc"]
-    text = "\n".join(json.dumps(page, indent=1) for page in pages).encode()
-    assert pairs(text) == [("a", "v"), ("b", "v"), ("c", "v")]
-    assert any(isinstance(each, BadLine) for each in read(text + b'{"key": "d", "value": "v"}'))
+    for between in ("\n", "\n# next page\n", "\ufeff"):
+        text = between.join(json.dumps(page, indent=1) for page in pages).encode()
+        assert pairs(text) == [("a", "v"), ("b", "v"), ("c", "v")]
+    for end in (b'{"key": "d", "value": "v"}', b'{"Items":'):
+        assert any(isinstance(each, BadLine) for each in read(text + end))
+
+
+def test_escapes_of_redis_cli_are_read_below_a_header() -> None:
+    assert pairs(b'key,value\n"a","caf\\xc3\\xa9"\n') == [("a", "café")]
 
 
 def test_sqlite(tmp_path: Path) -> None:

@@ -279,6 +279,11 @@ class _Lines:
         self._again.extendleft(reversed(self.row[1:]))
 
 
+def _is_export(lines: list[str]) -> bool:
+    """Return whether a table may be an export of kvstore. Unlike redis-cli, that quotes a key only if it must."""
+    return lines[0] in EXPORT_HEADERS and not any(re.match(r'"[^",\r\n]+",', line) for line in lines[1:2])
+
+
 def read_csv(stream: BinaryIO, options: ReadOptions) -> Entries:
     """Yield the pairs of a table in UTF-8. Raises CommandRefused if its columns are not known."""
     text = io.TextIOWrapper(stream, "utf-8", "surrogateescape", newline="")
@@ -293,7 +298,7 @@ def read_csv(stream: BinaryIO, options: ReadOptions) -> Entries:
                 "the file is one row: keys and values were taken in turn, as redis-cli --csv HGETALL writes them"
             )
             sample = ["key,value\n", *pair_rows(sample[0])]
-        elif (is_escaped := has_escapes(sample)) and sample[0] not in EXPORT_HEADERS:
+        elif (is_escaped := has_escapes(sample)) and not _is_export(sample):
             yield Note("backslashes were read as escapes, as redis-cli --csv writes them; --format csv keeps them")
             sample, rest = list(plain_rows(sample)), plain_rows(rest)
         elif is_escaped or may_have_escapes(sample):

@@ -63,6 +63,7 @@ REMARKS = (b"//", b"#", b"```")
 _LISTS = re.compile(rb'\s*\{\s*(?:"header"\s*:\s*\{[^{}]*\}\s*,\s*)?"(?:kvs|Items)"\s*:\s*(?=\[)')
 """The beginning of an object that contains a list of documents: etcd's and DynamoDB's answers."""
 _LIST_NAMES = (b'"kvs"', b'"Items"')
+_NEXT_LINE = re.compile(rb"(?:\s|(?://|#|```)[^\n]*\n)*+\{")
 _COLON = re.compile(rb"\s*:")
 
 
@@ -95,6 +96,13 @@ class Scanner:
 
     def skip(self, count: int) -> None:
         self._advance(self._at + count)
+
+    def skip_to_object(self) -> bool:
+        """Skip comments and other text before the next object. Return whether there is one."""
+        while (first := self.next_byte()) not in (b"", b"{"):
+            found = self._text.find(b"{", self._at)
+            self._advance(len(self._text) if found < 0 else found)
+        return bool(first)
 
     def skip_all(self) -> None:
         """Read to the end of the stream."""
@@ -179,7 +187,7 @@ def documents(head: bytes, stream: BinaryIO, names: frozenset[str]) -> Iterator[
     elif first == b"{" and _has_field_per_key(head, names):
         line, following = stream.readline(FIRST_LINE_BYTES_MAX), stream.read(HEAD_BYTES)
         stream = stream_of(chain((line, following), iter(partial(stream.read, CHUNK_BYTES), b"")))
-        if line.endswith((b"}\n", b"}\r\n")) and following.startswith(b"{"):  # the first document exceeds the head
+        if line.rstrip().endswith(b"}") and _NEXT_LINE.match(following):  # the first document exceeds the head
             yield from _lines(stream, decoder)
         else:
             yield from _fields(Scanner(stream), decoder)
@@ -243,7 +251,7 @@ def _elements(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | Ba
 
 def _answers(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadLine]:
     """Yield the elements of the lists in answers of etcd or DynamoDB, which follow each other."""
-    while scanner.next_byte() == b"{":
+    while scanner.skip_to_object():
         line, names = scanner.line, set()
         scanner.skip(1)
         try:
@@ -255,9 +263,11 @@ def _answers(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | Bad
                 elif scanner.next_byte():
                     scanner.value()
         except EOFError:
+            first = b""
+        if not first:
             yield BadLine(line, "the object is not closed: the file is cut short")
             return
-        scanner.skip(len(first))
+        scanner.skip(1)
         if names.isdisjoint({*_LIST_NAMES, b'"header"'}):
             yield BadLine(line, "this object has no list of items, unlike the first one")
 
@@ -269,7 +279,7 @@ def _fields(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadL
     while first := scanner.next_byte():
         if first == b"}":
             scanner.skip(1)
-            if scanner.next_byte() in (b"{", b"["):
+            if scanner.skip_to_object():
                 yield BadLine(scanner.line, "more JSON follows the object whose fields were taken as keys")
             return
         name = _next_document(scanner, decoder)
