@@ -30,7 +30,7 @@ def is_idle(replica: "RaftReplica", now: Millis, leadership: LeaderState) -> boo
         and replica.commit == replica.log.persisted == last
         and not leader_transfer.is_pending(replica, leadership)
         and not membership.is_changing(replica)
-        and replica.configuration.is_quorum([node for node in replica.voters if node not in replica.down])
+        and _is_majority_up(replica)
         and not leadership.round_requesters
         and not leadership.next_requesters
         and all(
@@ -39,6 +39,10 @@ def is_idle(replica: "RaftReplica", now: Millis, leadership: LeaderState) -> boo
             for progress in leadership.followers
         )
     )
+
+
+def _is_majority_up(replica: "RaftReplica") -> bool:
+    return replica.configuration.is_quorum([node for node in replica.voters if node not in replica.down])
 
 
 def propose(replica: "RaftReplica", now: Millis, leadership: LeaderState) -> None:
@@ -141,9 +145,12 @@ def on_peer_up(replica: "RaftReplica", now: Millis, event: PeerUp, out: Effects)
 
 
 def on_peer_down(replica: "RaftReplica", now: Millis, event: PeerDown, out: Effects) -> None:
-    """Handle a node that cannot be reached. If it led a quiesced group, the followers start their election timeouts."""
+    """Handle a node that cannot be reached. If it led a quiesced group, the followers start their election timeouts.
+
+    A quiesced leader that has lost its majority wakes, too, so that check-quorum ends its leadership.
+    """
     if event.node == replica.me:
         return
     replica.down.add(event.node)
-    if event.node == replica.leader:
+    if event.node == replica.leader or (replica.is_leader and replica.quiesced and not _is_majority_up(replica)):
         wake(replica, now, out)

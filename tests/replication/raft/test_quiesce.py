@@ -139,6 +139,15 @@ def test_a_group_does_not_quiesce_without_a_majority_that_is_up() -> None:
     assert quiet(cluster) == []
 
 
+def test_a_quiesced_leader_steps_down_when_it_has_lost_its_majority() -> None:
+    cluster = silent()
+    for name, is_leader in ((N2, True), (N3, False)):
+        cluster.crash(name)
+        cluster.step("n1", PeerDown(name))
+        cluster.run(3_000)
+        assert cluster["n1"].is_leader == cluster["n1"].quiesced == is_leader
+
+
 def test_a_group_stays_awake_until_its_preferred_leader_leads() -> None:
     """Idle groups too: their preferred leader gets them first."""
     cluster = RaftCluster(preferred="n2", watch=RaftInvariants())
