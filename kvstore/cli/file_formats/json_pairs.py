@@ -24,8 +24,6 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
-from functools import partial
-from itertools import chain
 from typing import Any, BinaryIO
 
 import msgspec
@@ -41,7 +39,7 @@ from kvstore.cli.file_formats.pairs import (
     not_utf8,
     quoted_names,
 )
-from kvstore.cli.file_formats.streams import CHUNK_BYTES, HEAD_BYTES, stream_of
+from kvstore.cli.file_formats.streams import CHUNK_BYTES, HEAD_BYTES, prepended
 from kvstore.cli.formats import bytes_from, format_count, iso_time
 
 # ── splitting text into documents ─────────────────────────────────────────────────────────────────────────────────────
@@ -186,7 +184,7 @@ def documents(head: bytes, stream: BinaryIO, names: frozenset[str]) -> Iterator[
         yield from _answers(Scanner(stream), decoder)
     elif first == b"{" and _has_field_per_key(head, names):
         line, following = stream.readline(FIRST_LINE_BYTES_MAX), stream.read(HEAD_BYTES)
-        stream = stream_of(chain((line, following), iter(partial(stream.read, CHUNK_BYTES), b"")))
+        stream = prepended(line + following, stream)
         if line.rstrip().endswith(b"}") and _NEXT_LINE.match(following):  # the first document exceeds the head
             yield from _lines(stream, decoder)
         else:

@@ -6,6 +6,8 @@ import io
 import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
+from itertools import chain
 from typing import Any, BinaryIO, cast
 
 from kvstore.cli.context import CommandRefused
@@ -70,13 +72,12 @@ def stream_of(chunks: Iterable[bytes]) -> BinaryIO:
 def with_head(stream: BinaryIO) -> tuple[bytes, BinaryIO]:
     """Return the beginning of a stream, and a stream that begins there again."""
     head = stream.read(HEAD_BYTES)
-    return head, stream_of(_resumed(head, stream))
+    return head, prepended(head, stream)
 
 
-def _resumed(head: bytes, stream: BinaryIO) -> Iterator[bytes]:
-    yield head
-    while chunk := stream.read(CHUNK_BYTES):
-        yield chunk
+def prepended(head: bytes, stream: BinaryIO) -> BinaryIO:
+    """Return a stream of `head` and then the rest of `stream`."""
+    return stream_of(chain([head], iter(partial(stream.read, CHUNK_BYTES), b"")))
 
 
 def decompressed(stream: BinaryIO) -> tuple[bytes, BinaryIO]:
