@@ -7,7 +7,7 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, return_fals
 from kvstore.core.commands import WriteBatch
 from kvstore.core.ids import Index, Millis
 from kvstore.node.forwards import Forwards
-from kvstore.node.leader import reads, write_batches
+from kvstore.node.leader import read_results, write_batches
 from kvstore.node.leader.client_table import ClientTable, Window
 from kvstore.node.leader.flush import Flush, PartitionMeta
 from kvstore.node.leader.memtable import NEVER, TtlIndex
@@ -143,7 +143,7 @@ RULES = (
     Rule(
         "expired-for-readers",
         "A linearizable read waits until the log has the expiry of values that have expired by the clock.",
-        replace_with(reads, "finds_expired", return_false),
+        replace_with(read_results, "has_expired", return_false),
     ),
     Rule(
         "expiry-index",

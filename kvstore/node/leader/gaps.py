@@ -105,3 +105,31 @@ class Gaps:
             else:
                 joined.append(gap)
         self._gaps[:] = sorted(sorted(joined, key=attrgetter("keys"), reverse=True)[: GAPS_MAX * 3 // 4])
+
+
+class GapFinder:
+    """Follows a scan from the key `start` on, and adds the gaps that it passes."""
+
+    __slots__ = ("_gaps", "_since", "keys", "start")
+
+    def __init__(self, gaps: Gaps, start: bytes) -> None:
+        self._gaps, self._since, self.keys = gaps, 0, 0
+        self.start: bytes | None = start
+        """Where the present gap begins; None after a key that has a value."""
+
+    def pass_deleted(self, key: bytes, since: int) -> None:
+        """Extend the present gap by a key that has had no value from that stamp on, or begin one."""
+        if self.start is None:
+            self.start = key
+        self.keys, self._since = self.keys + 1, max(self._since, since)
+
+    def end_at_value(self, key: bytes) -> None:
+        if self.keys:
+            self.cut(key)
+        self.start = None
+
+    def cut(self, end: bytes) -> None:
+        """Add the present gap, if any, up to before `end`. The next one begins there."""
+        if self.start is not None:
+            self._gaps.add(Gap(self.start, end, self._since, self.keys))
+            self.start, self.keys, self._since = end, 0, 0

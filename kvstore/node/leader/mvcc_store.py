@@ -13,12 +13,12 @@ from itertools import groupby, islice, takewhile
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.commands import Command, Kind, PutBatch
 from kvstore.core.errors import Corruption, HistoryGone
-from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX, Stamp, stamp_at, wall_of
+from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX, Stamp, last_stamp_at, stamp_at, wall_of
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import digest_of
 from kvstore.node.leader.flush import AlteredSettings, load_meta
-from kvstore.node.leader.gaps import Gap, Gaps
+from kvstore.node.leader.gaps import GapFinder, Gaps
 from kvstore.node.leader.memtable import NO_WRITES, MemoryTable, TtlIndex, expiry_of_row, key_of_row
 from kvstore.node.leader.row_format import (
     BY_VALUE,
@@ -90,10 +90,6 @@ class History:
             history_versions=self.versions,
             history_seconds=self.seconds,
         )
-
-
-def _ignore(gap: Gap) -> None:
-    pass
 
 
 class PartitionRows:
@@ -203,18 +199,16 @@ class PartitionRows:
         as_of: int = 0,
         *,
         may_be_empty: bool = False,
-        is_trial: bool = False,
     ) -> tuple[list[PageRow], bytes]:
         """Return rows from start to before end (b"": no end) in key order, and where the next page starts (b"": none).
 
         The page ends at `limit` rows (0: no limit), once it has `bytes_max` bytes, or before the row that would exceed
         the size of a message. It also ends after `UNUSED_BYTES_MAX`, but without any row only if it `may_be_empty`.
-        `as_of`: the state at that stamp. After a trial, the same call returns the same page. Raises Corruption or
-        HistoryGone.
+        `as_of`: the state at that stamp. Raises Corruption or HistoryGone.
         """
         rows: list[PageRow] = []
         size, unused_max = 0, self.unused_bytes + UNUSED_BYTES_MAX
-        for row in self._rows(start, end, as_of, adds_gaps=not is_trial):
+        for row in self._rows(start, end, as_of):
             if isinstance(row, bytes):
                 if rows or may_be_empty:
                     return rows, rows[-1][0] + b"\0" if rows else row
@@ -234,28 +228,20 @@ class PartitionRows:
         """Return `core.transaction_messages.digest_of` the rows of a range. Raises Corruption."""
         return digest_of(row[:2] for row in self._rows(start, end, 0) if not isinstance(row, bytes))
 
-    def _rows(self, start: bytes, end: bytes, as_of: int, *, adds_gaps: bool = True) -> Iterator[PageRow | bytes]:
+    def _rows(self, start: bytes, end: bytes, as_of: int) -> Iterator[PageRow | bytes]:
         """Yield the rows of a range; and the key to continue at, whenever it has skipped `UNUSED_BYTES_MAX`."""
         if as_of:
             self._check_kept(as_of, 0)
         now, gaps, pause_at = self.log_time, self._gaps, self.unused_bytes + UNUSED_BYTES_MAX
         time, latest = (wall_of(Stamp(as_of)), as_of) if as_of else (now, STAMP_MAX)
         gaps.follow(self._dirty)
-        add_gap = gaps.add if adds_gaps and self.is_consistent else _ignore
-        for first, last in gaps.outside(start, end, as_of or stamp_at(Millis(now + 1)) - 1):
-            gap_start: bytes | None = first
-            gap_keys, since, key = 0, 0, first
+        for first, last in gaps.outside(start, end, as_of or last_stamp_at(Millis(now))):
+            finder, key = GapFinder(gaps if self.is_consistent else Gaps(), first), first
             for key, (stamp, value, expires) in self._newest(first, last):
-                if gap_start is None and value is not None and not expires and stamp <= latest:
-                    yield key, stamp, value  # the usual case
-                    continue
                 if value is None or 0 < expires <= now:
-                    gap_start = key if gap_start is None else gap_start
-                    gap_keys, since = gap_keys + 1, max(since, stamp, expires << COUNTER_BITS)
-                elif gap_start is not None:
-                    if gap_keys:
-                        add_gap(Gap(gap_start, key, since, gap_keys))
-                    gap_start, gap_keys, since = None, 0, 0
+                    finder.pass_deleted(key, max(stamp, expires << COUNTER_BITS))
+                elif finder.start is not None:
+                    finder.end_at_value(key)
                 if stamp > latest:
                     if (row := self.read_at(key, as_of)) is not None:
                         yield (key, *row)
@@ -265,13 +251,13 @@ class PartitionRows:
                     continue
                 self.unused_bytes += ROW_EFFORT + len(value or b"")
                 if self.unused_bytes >= pause_at and (not end or key + b"\0" < end):
-                    if gap_start is not None:
-                        add_gap(Gap(gap_start, key + b"\0", since, gap_keys))
-                        gap_start, gap_keys, since = key + b"\0", 0, 0
+                    finder.cut(key + b"\0")
                     pause_at = self.unused_bytes + UNUSED_BYTES_MAX
                     yield key + b"\0"
-            if gap_start is not None and (gap_keys or last != end):
-                add_gap(Gap(gap_start, key + b"\0" if last == end else last, since, gap_keys))
+            if last != end:  # a known gap begins there
+                finder.cut(last)
+            elif finder.keys:
+                finder.cut(key + b"\0")
 
     @property
     def is_consistent(self) -> bool:

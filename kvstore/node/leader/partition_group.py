@@ -180,15 +180,9 @@ class PartitionGroup(RaftGroup):
                 self._set_alarm(None)
             return False
         has_writes = may_propose and self.has_collected_writes
-        if not (
-            has_writes or self.changes.is_outdated or self.closed_timestamps.needs_entry or self._alarm is not None
-        ):
-            if self.reading:
-                self.reads.start(out)
-            if not (self.closed_timestamps.needs_entry or self.reading) and (
-                self._state is None or not self._state.is_expiring
-            ):
-                return False
+        is_due = self.changes.is_outdated or self.closed_timestamps.needs_entry or self._alarm is not None
+        if not (has_writes or self.reading or is_due or (self._state is not None and self._state.is_expiring)):
+            return False
         proposes = self._propose(out, may_propose=may_propose)
         if self.reading:  # more than one step serves
             self._set_alarm(out.now.monotonic)

@@ -1,15 +1,18 @@
-"""Builds the answers to reads from a partition's state, and checks whether a read has to wait."""
+"""Builds the answers to reads from a partition's state, and checks whether a read has to wait.
+
+The effort of each read is added to the step's (`reads.STEP_EFFORT_MAX`).
+"""
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 from itertools import repeat
 
 from msgspec.msgpack import encode
 
-from kvstore.core.errors import Corruption, RequestTooLarge
+from kvstore.core.errors import RequestTooLarge
 from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
-from kvstore.node.leader.memtable import NEVER
 from kvstore.node.leader.mvcc_store import ROW_EFFORT, PageRow, Row
 from kvstore.node.leader.row_format import Version
 from kvstore.node.leader.state_machine import PartitionState
@@ -28,6 +31,8 @@ from kvstore.txn.locks import TransactionId
 
 PAGE_BYTES_DEFAULT = 1 << 20
 PAGE_BYTES_MAX = 8 << 20
+NO_CLOCK = Millis(0)
+"""The time for reads whose values expire only by the log's time."""
 HISTORY_ROWS_MAX = 1_000
 """Each version takes two lookups in the engine."""
 
@@ -36,22 +41,9 @@ PlainRead = ReadRequest | PageRequest | OutcomeRequest
 AnyRead = PlainRead | HistoryRequest
 
 
-def finds_expired(state: PartitionState, request: AnyRead, wall: Millis) -> bool:
-    """Return whether the request reads a value that exists by the log's time, and has expired by this node's clock."""
-    if not state.is_expiring or state.next_expiry() > wall:
-        return False
-    try:
-        match request:
-            case ReadRequest(keys=keys):
-                found = [row[2] for key in keys if (row := state.read(key)) is not None and len(row) > 2]
-            case PageRequest():
-                page, _ = _page(state, request, is_trial=True)
-                found = [row[3] for row in page if len(row) > 3]
-            case HistoryRequest() | OutcomeRequest():
-                return False
-    except Corruption:
-        return False  # the read will find the same damage
-    return min(found, default=NEVER) <= wall
+def has_expired(row: Row, wall: Millis) -> bool:
+    """Return whether a value that exists by the log's time has expired by this node's clock."""
+    return len(row) > 2 and row[2] <= wall
 
 
 def finds_undecided(
@@ -68,18 +60,28 @@ def finds_undecided(
     return any(writer is not None and writer.stamp <= as_of for writer in writers)
 
 
-def _page(state: PartitionState, request: PageRequest, *, is_trial: bool = False) -> tuple[list[PageRow], bytes]:
-    size = min(request.bytes_max or PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX)
-    return state.page(
-        request.start,
-        request.end,
-        request.limit,
-        size,
-        request.keys_only,
-        request.as_of,
-        may_be_empty=request.may_be_empty,
-        is_trial=is_trial,
-    )
+def _page(out: StepOutput, state: PartitionState, request: PageRequest) -> tuple[list[PageRow], bytes]:
+    size, unused_before = min(request.bytes_max or PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX), state.unused_bytes
+    try:
+        return state.page(
+            request.start,
+            request.end,
+            request.limit,
+            size,
+            request.keys_only,
+            request.as_of,
+            may_be_empty=request.may_be_empty,
+        )
+    finally:
+        out.read_effort += state.unused_bytes - unused_before
+
+
+def _read_past(out: StepOutput, as_of: int, state: PartitionState, key: bytes) -> Row | None:
+    unused_before = state.unused_bytes
+    try:
+        return state.read_at(key, as_of)
+    finally:
+        out.read_effort += state.unused_bytes - unused_before
 
 
 def _history(state: PartitionState, request: HistoryRequest) -> tuple[list[Version], bool]:
@@ -94,19 +96,26 @@ def _history(state: PartitionState, request: HistoryRequest) -> tuple[list[Versi
     return found, False
 
 
-def encode_rows(out: StepOutput, rows: Iterable[Row | None], count: int) -> bytes:
-    """Read and encode the values of `count` keys, and add the effort to the step's.
+def encode_values(
+    out: StepOutput, states: Iterable[PartitionState], request: ReadRequest, wall: Millis
+) -> bytes | None:
+    """Read each key in its state, and encode the values. `wall` and None are as in `build_answer`.
 
     Raises RequestTooLarge as soon as they exceed the size of a message, or what reading them raises.
     """
-    found, size = [], 0
-    for row in rows:
+    read = partial(_read_past, out, request.as_of) if request.as_of else PartitionState.read
+    found, size, is_late = [], 0, False
+    for row in map(read, states, request.keys):
         found.append(row)
-        if row is not None and (size := size + len(row[1])) > REQUEST_BYTES_MAX:
+        if row is not None and (
+            (size := size + len(row[1])) > REQUEST_BYTES_MAX or (is_late := len(row) > 2 and has_expired(row, wall))
+        ):
             break
     out.read_effort += size + ROW_EFFORT * len(found)
+    if is_late:
+        return None
     if size > REQUEST_BYTES_MAX or len(encoded := encode(found)) > REQUEST_BYTES_MAX:
-        message = f"the {count} values have more than 16 MiB: ask for fewer keys at once"
+        message = f"the {len(request.keys)} values have more than 16 MiB: ask for fewer keys at once"
         raise RequestTooLarge(message, value_bytes=size // len(found))
     return encoded
 
@@ -120,16 +129,20 @@ def _page_found(
 
 
 def build_answer(
-    out: StepOutput, state: PartitionState, request: AnyRead, receipt: Receipt
-) -> Found | PageFound | OutcomeFound:
-    """Return the answer to a read. Raises HistoryGone, OperationExpired, Corruption or RequestTooLarge."""
+    out: StepOutput, state: PartitionState, request: AnyRead, receipt: Receipt, wall: Millis
+) -> Found | PageFound | OutcomeFound | None:
+    """Return the answer to a read; None if it would contain a value that has expired by `wall`.
+
+    Raises HistoryGone, OperationExpired, Corruption or RequestTooLarge.
+    """
     match request:
-        case ReadRequest(keys=keys, as_of=as_of):
-            found = map(state.read_at, keys, repeat(as_of)) if as_of else map(state.read, keys)
-            return Found(encode_rows(out, found, len(keys)), receipt)
+        case ReadRequest():
+            values = encode_values(out, repeat(state), request, wall)
+            return None if values is None else Found(values, receipt)
         case PageRequest():
-            rows, upto = _page(state, request)
-            return _page_found(out, rows, bool(upto), receipt, b"" if rows else upto)
+            rows, upto = _page(out, state, request)
+            page = _page_found(out, rows, bool(upto), receipt, b"" if rows else upto)
+            return None if state.is_expiring and any(has_expired(row[1:], wall) for row in rows) else page
         case HistoryRequest():
             return _page_found(out, *_history(state, request), receipt)
         case OutcomeRequest(client=client, sequence=sequence):

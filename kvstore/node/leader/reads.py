@@ -25,7 +25,7 @@ from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
 from kvstore.core.transaction_messages import decode_lock_request
-from kvstore.node.leader.read_results import AnyRead, build_answer, finds_expired, finds_undecided
+from kvstore.node.leader.read_results import NO_CLOCK, AnyRead, build_answer, finds_undecided
 from kvstore.node.leader.spanning import SpanningRead
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import Admission
@@ -202,6 +202,7 @@ class LeaderPartitionReads:
         self, out: StepOutput, handle: int, state: PartitionState | None, request: AnyRead, *, by_lease: bool
     ) -> None:
         """Serve a read that needs the leader, unless it has to wait (see the module docstring)."""
+        wall = NO_CLOCK
         try:
             if state is not None and isinstance(request, ReadRequest) and request.spans:
                 self._serve_spanning(out, handle, state, request, by_lease=by_lease)
@@ -217,14 +218,14 @@ class LeaderPartitionReads:
                 request = self._with_start(out, state, request)
                 is_late = self._must_wait_for_lock(out, state, request)
             else:
-                is_late = finds_expired(state, request, out.now.wall) or finds_undecided(state, request)
+                is_late, wall = finds_undecided(state, request), out.now.wall
         except KvError as error:
             self.fail(out, [handle], error)
             return
         if is_late:
             self._block_read(handle, request)
         else:
-            self._serve(out, handle, state, request, staleness_ms=0, by_lease=by_lease)
+            self._serve(out, handle, state, request, staleness_ms=0, by_lease=by_lease, wall=wall)
 
     def _serve_spanning(
         self, out: StepOutput, handle: int, state: PartitionState, request: ReadRequest, *, by_lease: bool
@@ -234,15 +235,13 @@ class LeaderPartitionReads:
         if request.level == _SNAPSHOT:
             if not request.as_of:
                 request = replace(request, as_of=self.carrier.closed_timestamps.now(out.now.wall, state.stamp))
-            is_late = self._is_snapshot_open(out, state, request)
+            values = None if self._is_snapshot_open(out, state, request) else read.values(out, request, NO_CLOCK)
         else:
-            wall = out.now.wall
-            due = read.parts(lambda each: each.is_expiring and each.next_expiry() <= wall)
-            is_late = any(finds_expired(each, part, wall) for each, part in due)
-        if is_late:
+            values = read.values(out, request, out.now.wall)
+        if values is None:
             self._block_read(handle, request)
         else:
-            out.reply(handle, Found(read.versions(out, request.as_of), self._read_receipt(state, request, 0, by_lease)))
+            out.reply(handle, Found(values, self._read_receipt(state, request, 0, by_lease)))
 
     def _with_stamp(
         self, out: StepOutput, handle: int, state: PartitionState, request: ReadRequest | PageRequest
@@ -297,21 +296,25 @@ class LeaderPartitionReads:
         *,
         staleness_ms: int,
         by_lease: bool,
+        wall: Millis = NO_CLOCK,
     ) -> None:
+        """Answer a read, or let it wait if one of its values has expired by `wall`."""
         if state is None:
             self.fail(out, [handle], self.not_leader())
             return
-        receipt, unused_before = self._read_receipt(state, request, staleness_ms, by_lease), state.unused_bytes
+        receipt = self._read_receipt(state, request, staleness_ms, by_lease)
         try:
             if not self._has_applied(request):  # the leader is confirmed, so no replica has more
                 raise InvalidRequest(UNKNOWN_WRITES)
-            out.reply(handle, build_answer(out, state, request, receipt))
+            if (answer := build_answer(out, state, request, receipt, wall)) is None:
+                self._block_read(handle, request)
+            else:
+                out.reply(handle, answer)
         except Corruption as error:
             self.fail(out, [handle], error)
             self.carrier.on_damaged_read(out, error)
         except KvError as error:
             self.fail(out, [handle], error)
-        out.read_effort += state.unused_bytes - unused_before
 
     def _read_receipt(self, state: PartitionState, request: AnyRead, staleness_ms: int, by_lease: bool) -> Receipt:
         return Receipt(

@@ -8,17 +8,17 @@ leader refuses the whole request with WrongPartition, and the client sends one r
 waits for the lock of another partition.
 """
 
-from collections.abc import Callable, Iterable, Sequence
-from itertools import groupby, repeat
+from collections.abc import Iterable, Sequence
+from itertools import groupby
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from kvstore.core.commands import PutBatch, WriteBatch
 from kvstore.core.errors import Corruption, WrongPartition
-from kvstore.core.ids import GroupId
+from kvstore.core.ids import GroupId, Millis
 from kvstore.core.log_entries import Run, parts_of
-from kvstore.node.leader.read_results import encode_rows, finds_undecided
+from kvstore.node.leader.read_results import encode_values, finds_undecided
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.write_batches import check_rows
@@ -90,37 +90,26 @@ class SpanningRead:
     """The keys of a read, and the states that have them. Raises WrongPartition."""
 
     def __init__(self, group: "PartitionGroup", keyspace: Keyspace, request: ReadRequest) -> None:
-        self._request, self._keys, self._partitions = request, request.keys, _partitions_of(keyspace, request.keys)
+        self._request, self._partitions = request, _partitions_of(keyspace, request.keys)
         self._states = _states_of(group, dict.fromkeys(self._partitions))
         is_new_snapshot = request.level == ReadLevel.SNAPSHOT and not request.as_of  # it depends on all keys
-        for state, part in self.parts(lambda each: bool(each.open.locks.prepared)):
+        for state, part in self._parts_with_prepared():
             if is_new_snapshot or finds_undecided(state, part):
                 raise refusal("a prepared transaction may have changed the keys")
 
-    def parts(self, is_wanted: Callable[[PartitionState], bool]) -> list[tuple[PartitionState, ReadRequest]]:
-        """Return the wanted states, each with a request for its own keys."""
-        keys: dict[GroupId, list[bytes]] = {each: [] for each, state in self._states.items() if is_wanted(state)}
-        for partition, key in zip(self._partitions, self._keys, strict=True) if keys else ():
+    def _parts_with_prepared(self) -> list[tuple[PartitionState, ReadRequest]]:
+        """Return the states that have prepared transactions, each with a request for its own keys."""
+        keys: dict[GroupId, list[bytes]] = {
+            each: [] for each, state in self._states.items() if state.open.locks.prepared
+        }
+        for partition, key in zip(self._partitions, self._request.keys, strict=True) if keys else ():
             if partition in keys:
                 keys[partition].append(key)
         return [(self._states[partition], replace(self._request, keys=own)) for partition, own in keys.items()]
 
-    def versions(self, out: StepOutput, as_of: int) -> bytes:
-        """Return the encoded versions of the keys. Raises HistoryGone, RequestTooLarge or WrongPartition."""
-        states, keys = map(self._states.__getitem__, self._partitions), self._keys
-        rows = (
-            map(PartitionState.read_at, states, keys, repeat(as_of))
-            if as_of
-            else map(PartitionState.read, states, keys)
-        )
-        unused_before = self._unused_bytes() if as_of else 0
+    def values(self, out: StepOutput, request: ReadRequest, wall: Millis) -> bytes | None:
+        """Return `read_results.encode_values`. Raises HistoryGone, RequestTooLarge or WrongPartition."""
         try:
-            return encode_rows(out, rows, len(keys))
+            return encode_values(out, map(self._states.__getitem__, self._partitions), request, wall)
         except Corruption as error:
             raise refusal("a row is damaged") from error
-        finally:
-            if as_of:
-                out.read_effort += self._unused_bytes() - unused_before
-
-    def _unused_bytes(self) -> int:
-        return sum([state.unused_bytes for state in self._states.values()])

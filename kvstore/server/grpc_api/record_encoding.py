@@ -69,7 +69,7 @@ class RecordEncoder:
     def rows(self, found: bytes) -> list[KeyState]:
         """Decode the result of a read, in the order of its keys."""
         if self.is_causal:
-            return [self.versions(known) if known else EMPTY_VERSIONS for known in _KNOWN.decode(found)]
+            return [self.versions(known) for known in _KNOWN.decode(found)]
         return list(_ROWS.decode(found))
 
     def page(self, rows: bytes) -> list[tuple[bytes, KeyState]]:
@@ -103,7 +103,7 @@ class RecordEncoder:
             raise InvalidRequest("READ_LEVEL_SNAPSHOT requires as_of_version or as_of_ms")
         return 0
 
-    def versions(self, known: bytes) -> Versions:
+    def versions(self, known: bytes | None) -> Versions:
         """Decode the versions of a key. In a keyspace with CRDTs they are merged into one value."""
         versions = decode(known) if known else EMPTY_VERSIONS
         return merge_siblings(versions) if self.keyspace.settings.merges else versions

@@ -41,10 +41,7 @@ class Partition:
 
     def pages(self, start=b"", end=b"", limit=0, keys_only=False, as_of=0, may_be_empty=True):
         while True:
-            arguments = (start, end, limit, 1 << 20, keys_only, as_of)
-            trial = self.state.page(*arguments, may_be_empty=may_be_empty, is_trial=True)
-            rows, upto = self.state.page(*arguments, may_be_empty=may_be_empty)
-            assert (rows, upto) == trial
+            rows, upto = self.state.page(start, end, limit, 1 << 20, keys_only, as_of, may_be_empty=may_be_empty)
             yield rows
             if not upto:
                 return

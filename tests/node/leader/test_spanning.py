@@ -253,7 +253,7 @@ def test_a_read_does_not_return_a_value_that_has_expired_by_the_clock(cluster):
     assert values(read_all(cluster)) == [None] * len(KEYS)
 
 
-def test_expired_values_of_other_keys_cost_a_read_one_more_lookup_for_each_key(cluster, monkeypatch):
+def test_expired_values_of_other_keys_cost_a_read_no_further_lookup(cluster, monkeypatch):
     others = [b"other:%d" % i for i in range(100)]
     cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v", others, ttl_ms=50)))
     cluster.run(20)
@@ -261,7 +261,7 @@ def test_expired_values_of_other_keys_cost_a_read_one_more_lookup_for_each_key(c
     lookups, read = [], PartitionState.read
     monkeypatch.setattr(PartitionState, "read", lambda state, key: lookups.append(key) or read(state, key))
     assert values(read_all(cluster)) == [None] * len(KEYS)
-    assert sorted(lookups) == sorted(2 * KEYS)
+    assert sorted(lookups) == sorted(KEYS)
 
 
 def test_other_kinds_of_requests_cannot_span(cluster):
