@@ -76,9 +76,12 @@ def csv_row(cells: Iterable[str]) -> bytes:
     return (",".join(map(_csv_cell, cells)) + "\n").encode("utf-8", "backslashreplace")
 
 
+def needs_csv_quotes(text: str) -> bool:
+    return not text or _NEEDS_QUOTES.search(text) is not None
+
+
 def _csv_cell(text: str) -> str:
-    plain = text and not _NEEDS_QUOTES.search(text)
-    return text if plain else '"' + text.replace('"', '""') + '"'
+    return '"' + text.replace('"', '""') + '"' if needs_csv_quotes(text) else text
 
 
 def bytes_from(field: Any) -> bytes:

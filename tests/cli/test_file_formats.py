@@ -304,22 +304,31 @@ def test_json_lines_with_a_long_first_line(first_bytes: int) -> None:
     assert [key for key, _ in whole] == [str(first_bytes), "1", "2"]
 
 
-def test_json_after_an_object_with_a_field_per_key_is_reported() -> None:
-    *_, last = read(json.dumps({"a": "x" * 70_000, "b": "y"}, indent=1).encode() + b'\n{"c": "z"}')
-    assert isinstance(last, BadLine) and last.line == 5
+@pytest.mark.parametrize("more", [b'{"c": "z"}', b'[["c", "z"]]'])
+def test_json_after_an_object_with_a_field_per_key_is_reported(more) -> None:
+    text = json.dumps({"a": "x" * 70_000, "b": "y"}, indent=1).encode() + b"\n// user:{id}\n"
+    assert [key for key, _ in pairs(text)] == ["a", "b"]
+    *_, last = read(text + more)
+    assert isinstance(last, BadLine) and last.line == 6
 
 
 def test_all_answers_of_a_paged_scan_are_read() -> None:
     pages = [{"Items": [{"key": {"S": key}, "value": {"S": "v"}}], "LastEvaluatedKey": {"key": {}}} for key in "abc"]
-    for between in ("\n", "\n# next page\n", "\ufeff"):
+    for between in ("\n", f"\n# {json.dumps(pages[0])}\n// ${{TABLE}}\n", "\ufeff"):
         text = between.join(json.dumps(page, indent=1) for page in pages).encode()
         assert pairs(text) == [("a", "v"), ("b", "v"), ("c", "v")]
-    for end in (b'{"key": "d", "value": "v"}', b'{"Items":'):
-        assert any(isinstance(each, BadLine) for each in read(text + end))
+    for end in (b'{"key": "d", "value": "v"}', b'{"Items":', b'{"Items":[', b"\nAn error occurred (Throttling)\n"):
+        assert sum(isinstance(each, BadLine) for each in read(text + end)) == 1
 
 
 def test_escapes_of_redis_cli_are_read_below_a_header() -> None:
     assert pairs(b'key,value\n"a","caf\\xc3\\xa9"\n') == [("a", "café")]
+    assert pairs(b'key,value\n"a,b","caf\\xc3\\xa9"\n') == [("a,b", "café")]
+
+
+@pytest.mark.parametrize(("key", "value"), [(" a", r"x,\xc3"), ("path", r"C:\x64\bin")])
+def test_backslashes_stay_in_rows_that_redis_cli_cannot_have_written(key, value) -> None:
+    assert pairs(f'key,value\n"{key}","{value}"\n'.encode()) == [(key, value)]
 
 
 def test_sqlite(tmp_path: Path) -> None:

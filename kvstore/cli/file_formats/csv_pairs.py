@@ -31,13 +31,14 @@ from kvstore.cli.file_formats.pairs import (
     quoted_names,
 )
 from kvstore.cli.file_formats.streams import HEAD_BYTES
-from kvstore.cli.formats import B64_BEGINS, bytes_from_csv, csv_bytes, csv_row, format_count
+from kvstore.cli.formats import B64_BEGINS, bytes_from_csv, csv_bytes, csv_row, format_count, needs_csv_quotes
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.quoted_words import unquoted
 
 # ── the output of redis-cli --csv ─────────────────────────────────────────────────────────────────────────────────────
 
-_QUOTED = r'"(?:[^"\\]++|\\["\\nrtab]|\\x[0-9a-f]{2})*+"'
+_QUOTED = r'"(?:[^"\\]++|\\["\\nrtab]|\\x(?:[0189a-f][0-9a-f]|7f))*+"'
+"""A cell of redis-cli, which writes a byte in hex only if it is not printable."""
 _CELL = re.compile(rf'({_QUOTED}|[^",\r\n]*+)(,|\r?\n?\Z)')
 _ROW = re.compile(rf'(?:(?:{_QUOTED}|[^",\r\n]*+)(?:,|\r?\n?\Z))++')
 _QUOTED_ROW = re.compile(rf"{_QUOTED}(?:,{_QUOTED})*+\r?\n?")
@@ -280,8 +281,9 @@ class _Lines:
 
 
 def _is_export(lines: list[str]) -> bool:
-    """Return whether a table may be an export of kvstore. Unlike redis-cli, that quotes a key only if it must."""
-    return lines[0] in EXPORT_HEADERS and not any(re.match(r'"[^",\r\n]+",', line) for line in lines[1:2])
+    """Return whether a table may be an export of kvstore. Unlike redis-cli, that quotes a cell only if it must."""
+    quoted = (cell for line in lines[1:2] for cell, _ in _CELL.findall(line) if cell[:1] == '"')
+    return lines[0] in EXPORT_HEADERS and all(needs_csv_quotes(cell[1:-1]) for cell in quoted)
 
 
 def read_csv(stream: BinaryIO, options: ReadOptions) -> Entries:

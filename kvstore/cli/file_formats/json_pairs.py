@@ -21,8 +21,9 @@ DynamoDB    {"Item": {"key": {"S": "foo"}, "value": {"N": "1"}}}, or the object 
 import base64
 import binascii
 import re
+from codecs import BOM_UTF8
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, BinaryIO
 
@@ -95,12 +96,25 @@ class Scanner:
     def skip(self, count: int) -> None:
         self._advance(self._at + count)
 
-    def skip_to_object(self) -> bool:
-        """Skip comments and other text before the next object. Return whether there is one."""
-        while (first := self.next_byte()) not in (b"", b"{"):
-            found = self._text.find(b"{", self._at)
-            self._advance(len(self._text) if found < 0 else found)
-        return bool(first)
+    def skip_remarks(self) -> bytes:
+        """Skip comments and byte order marks, too. Return the next byte without consuming it; empty at the end."""
+        while first := self.next_byte():
+            while len(self._text) - self._at < len(BOM_UTF8) and self._more():
+                pass
+            if self._text.startswith(BOM_UTF8, self._at):
+                self.skip(len(BOM_UTF8))
+            elif self._text.startswith(REMARKS, self._at):
+                self.skip_line()
+            else:
+                break
+        return first
+
+    def skip_line(self) -> None:
+        while (end := self._text.find(b"\n", self._at)) < 0:
+            self._at = len(self._text)
+            if not self._more():
+                return
+        self._advance(end + 1)
 
     def skip_all(self) -> None:
         """Read to the end of the stream."""
@@ -236,20 +250,26 @@ def _values(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadL
             yield _next_document(scanner, decoder)
 
 
-def _elements(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadLine]:
+def _elements(scanner: Scanner, decoder: _Decoder) -> Generator[JsonDocument | BadLine, None, bool]:
+    """Yield the elements of an array. Return whether it is closed."""
     scanner.next_byte()
     scanner.skip(1)
     while first := scanner.next_byte():
         if first == b"]":
             scanner.skip(1)
-            return
+            return True
         yield _next_document(scanner, decoder)
     yield BadLine(scanner.line, "the array is not closed: the file is cut short")
+    return False
 
 
 def _answers(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadLine]:
     """Yield the elements of the lists in answers of etcd or DynamoDB, which follow each other."""
-    while scanner.skip_to_object():
+    while first := scanner.skip_remarks():
+        if first != b"{":
+            yield BadLine(scanner.line, "not JSON", "expected the next answer")
+            scanner.skip_line()
+            continue
         line, names = scanner.line, set()
         scanner.skip(1)
         try:
@@ -257,7 +277,8 @@ def _answers(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | Bad
                 names.add(name := scanner.value())
                 scanner.skip(scanner.next_byte() == b":")
                 if name in _LIST_NAMES and scanner.next_byte() == b"[":
-                    yield from _elements(scanner, decoder)
+                    if not (yield from _elements(scanner, decoder)):
+                        return
                 elif scanner.next_byte():
                     scanner.value()
         except EOFError:
@@ -277,8 +298,8 @@ def _fields(scanner: Scanner, decoder: _Decoder) -> Iterator[JsonDocument | BadL
     while first := scanner.next_byte():
         if first == b"}":
             scanner.skip(1)
-            if scanner.skip_to_object():
-                yield BadLine(scanner.line, "more JSON follows the object whose fields were taken as keys")
+            if scanner.skip_remarks():
+                yield BadLine(scanner.line, "more text follows the object whose fields were taken as keys")
             return
         name = _next_document(scanner, decoder)
         if isinstance(name, BadLine) or not isinstance(name.value, str) or scanner.next_byte() != b":":
