@@ -147,10 +147,10 @@ def on_peer_up(replica: "RaftReplica", now: Millis, event: PeerUp, out: Effects)
 def on_peer_down(replica: "RaftReplica", now: Millis, event: PeerDown, out: Effects) -> None:
     """Handle a node that cannot be reached. If it led a quiesced group, the followers start their election timeouts.
 
-    A quiesced leader that has lost its majority wakes, too, so that check-quorum ends its leadership.
+    A leader that has lost its majority wakes, too, or withdraws its proposal, so that check-quorum ends its leadership.
     """
     if event.node == replica.me:
         return
     replica.down.add(event.node)
-    if event.node == replica.leader or (replica.is_leader and replica.quiesced and not _is_majority_up(replica)):
+    if event.node == replica.leader or (replica.is_leader and not _is_majority_up(replica)):
         wake(replica, now, out)

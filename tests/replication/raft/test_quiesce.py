@@ -148,6 +148,19 @@ def test_a_quiesced_leader_steps_down_when_it_has_lost_its_majority() -> None:
         assert cluster["n1"].is_leader == cluster["n1"].quiesced == is_leader
 
 
+def test_a_leader_that_loses_its_majority_while_it_proposes_to_quiesce_steps_down() -> None:
+    cluster = RaftCluster([f"n{number}" for number in range(1, 6)], watch=RaftInvariants())
+    cluster.elect("n1")
+    while cluster["n1"].leader_state.quiescing_since is None:
+        cluster.settle()
+        cluster.pass_time(5)
+    for name in ("n3", "n4", "n5"):
+        cluster.crash(name)
+        cluster.step("n1", PeerDown(name))
+    cluster.run(3_000)
+    assert not cluster["n1"].is_leader
+
+
 def test_a_group_stays_awake_until_its_preferred_leader_leads() -> None:
     """Idle groups too: their preferred leader gets them first."""
     cluster = RaftCluster(preferred="n2", watch=RaftInvariants())
