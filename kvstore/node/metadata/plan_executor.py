@@ -23,7 +23,7 @@ from kvstore.node.metadata.plan_state import Activity, DropGroup, PlanState, Set
 from kvstore.node.metadata.plan_tasks import OutdatedPlanError, TaskList
 from kvstore.node.metadata.replica_state import CancelChange
 from kvstore.node.metadata.state import Change, Metadata
-from kvstore.placement.cluster_plan import Replace
+from kvstore.placement.cluster_plan import Rebalance, Replace
 from kvstore.placement.move_plan import ChangeMembers, fragile_groups, plan_cluster, voters_for
 from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.plan_review import holders, too_few_nodes
@@ -52,6 +52,10 @@ class PlanExecutor:
         """Why nothing was begun at the last step, apart from the reasons of the tasks."""
         self._planned_for: object = None
         self._plan_at: int = now
+        self._is_interrupted = True
+        """Whether balancing was planned again amid its moves. Such a plan evens out the bytes of a half exchange and
+        ignores the load (`target_load.py`), so another one follows if an operator has requested the balancing.
+        """
         self._began_at = self._joined_at = now
         self._check_at, self._uneven_checks = now + CHECK_INTERVAL_MS, 0
 
@@ -67,6 +71,7 @@ class PlanExecutor:
     def step(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> Change | None:
         """Return the next command, which has to be applied before the next call. `down`: members that are not up."""
         self.waits_for = []
+        self._is_interrupted &= metadata.plan.activity is Activity.BALANCE
         command = (
             _futile_change(metadata)
             or self._next_node_state(now, metadata, down)
@@ -168,13 +173,15 @@ class PlanExecutor:
         try:
             command = self.tasks.next_command(now, metadata, down)
         except OutdatedPlanError:
-            self.tasks, self._plan_at = None, now + REPLAN_MS
+            self.tasks, self._plan_at, self._is_interrupted = None, now + REPLAN_MS, True
             return None
         if command is not None or self.tasks.tasks or metadata.changes or metadata.hand_over:
             return command
         self.tasks = None
         if plan.activity is Activity.BALANCE:
-            return SetPlan(replace(plan, activity=Activity.REPAIR))
+            is_requested = any(isinstance(each, Rebalance) for each in plan.committed)
+            plans_again, self._is_interrupted = self._is_interrupted and is_requested and not is_new, False
+            return None if plans_again else SetPlan(replace(plan, activity=Activity.REPAIR))
         # Only a new plan without tasks shows that nothing was missed, such as a keyspace that was created meanwhile.
         self._plan_at = now + REPLAN_MS * is_new
         return _completion(plan) if is_new and not _departing(metadata) else None

@@ -509,6 +509,20 @@ def test_a_busy_keyspace_spreads_over_all_nodes_and_stays_there_at_night(mode, z
     assert {overlap(row).zones for row in cluster.ring.keyspace("busy").rows()} == {0 if zones == 3 else 3}
 
 
+@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("mode", MODES)
+def test_a_new_leader_completes_the_exchange_of_busy_partitions(mode, seed):
+    cluster = two_halves(mode)
+    cluster.rng.seed(seed)
+    cluster.load = {1: 5_000}
+    cluster.commit(Rebalance())
+    while len(cluster.moves()) <= seed:
+        cluster.step()
+    cluster.change_leader()
+    cluster.settle()
+    assert set(cluster.held("busy").values()) == set(cluster.held("idle").values()) == {4}
+
+
 @pytest.mark.parametrize("mode", MODES)
 def test_a_light_load_moves_no_replica(mode):
     cluster = two_halves(mode)
