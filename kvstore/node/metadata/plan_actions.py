@@ -121,7 +121,8 @@ def _check_replace(metadata: Metadata, change: Replace, down: Collection[NodeId]
             node=node.id,
         )
     if successor.id == node.id or successor.id in down or successor.standing is MembershipState.LEAVING:
-        raise InvalidRequest(f"{successor.id} cannot replace {node.id}: name another node that is up and stays")
+        why = "the same node" if successor.id == node.id else "down" if successor.id in down else "leaving"
+        raise InvalidRequest(f"{successor.id} cannot replace {node.id}, because it is {why}: name another node")
 
 
 def _check_replicas(metadata: Metadata, change: SetReplicas) -> None:
