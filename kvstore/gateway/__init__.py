@@ -20,6 +20,9 @@ if TYPE_CHECKING:
 
 def run_node(config: "NodeConfig") -> int:
     """Run a node with its gateways; see `kvstore.server.main.run`. Imports gRPC, so call it after any fork."""
+    from kvstore.server.annotations import load_without_annotations
+
+    load_without_annotations()
     from kvstore.gateway.gateways import Gateways
     from kvstore.server.main import run
 

@@ -23,8 +23,12 @@ Start reading at `main.py`, which opens a node's data directory and listeners, a
     merge_functions.py   finds, tries and admits merge functions
     clock.py             wall clock and monotonic clock
     cpu_load.py          used and idle cores
+    annotations.py       loads the code of a node without its annotations
     config_file.py       reads the configuration file
     logs.py              log file and format
     event_log.py         logs changes of the cluster
     fault_injection/     faults for tests; imported only if `testing.faults` is set
 """
+
+REMOVED = 9
+"""The exit status of a node that was removed from its cluster. A restart ends in the same way."""

@@ -22,6 +22,7 @@ from kvstore.core.errors import ConfigError, KvError
 from kvstore.core.ids import ClusterId, Millis, NodeId
 from kvstore.node.config import ListenConfig, NodeConfig
 from kvstore.node.config_schema import split_address
+from kvstore.server import REMOVED
 from kvstore.server.access.root_password import start_setting_root
 from kvstore.server.exposure import check_new_node
 from kvstore.server.grpc_api.admin import AdminApi, AdminService
@@ -38,7 +39,6 @@ from kvstore.server.offline_sync import SyncService
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.framed_endpoint import FramedEndpoint
 from kvstore.server.sessions.session import ServerSession, SessionStream
-from kvstore.server.shared_machine import REMOVED
 from kvstore.server.storage.data_directory import DataDirectory, is_unused, make_unused
 from kvstore.server.tls.grpc_relay import GrpcRelay
 from kvstore.storage.lmdb_engine import DISK_RESERVE_BYTES

@@ -17,9 +17,8 @@ from multiprocessing.process import BaseProcess
 from kvstore.core.errors import ConfigError
 from kvstore.node.config import MEMBERS_MAX, ListenConfig, MemberConfig, NodeConfig
 from kvstore.node.config_schema import split_address
+from kvstore.server import REMOVED
 
-REMOVED = 9
-"""The exit status of a node that was removed from its cluster. A restart ends in the same way."""
 FORWARDED_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1)
 
 

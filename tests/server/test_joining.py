@@ -18,9 +18,9 @@ from kvstore.local.ports import free_ports, is_free
 from kvstore.node.metadata.plan_coordinator import PlanCoordinator
 from kvstore.node.metadata.state import SetNode
 from kvstore.placement.nodes import MembershipState
-from kvstore.server import joining
+from kvstore.server import REMOVED, joining
 from kvstore.server.joining import join_cluster
-from kvstore.server.shared_machine import REMOVED, configs_on_machine
+from kvstore.server.shared_machine import configs_on_machine
 from kvstore.server.storage.data_directory import make_unused
 from tests.server.real_nodes import TIMEOUT_S, config_of, members_on, running_cluster, until
 
