@@ -8,6 +8,7 @@ seen is new to it. There are no tombstones. A removal drops exactly what was see
 
     updates.py      the updates, and their encoding, whose size does not depend on that of the value
     data_types.py   dot stores; counters, registers, flags, maxima, minima and sets: update and value
+    branches.py     copies and packs large sets and maps quickly
     maps.py         maps, whose fields have all types; the table of each type's functions
     state.py        a key's whole value: its types and its context; merge, update, read, encode
     deltas.py       the difference that one write makes, for replicas that receive writes in causal order

@@ -17,17 +17,17 @@ A dot store has each entry under the dot of the update that added it (Almeida et
 `seen` is the causal context of a store: it covers all its dots, and those of everything that was removed from it.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
+from itertools import filterfalse
 from typing import Any
 
 from kvstore.core.causality import Context
+from kvstore.core.crdt.branches import Store, differing, with_stores
 from kvstore.core.crdt.updates import INTEGER_MAX, Type, Update, Verb
 
 Dot = tuple[int, int]
 """(actor, counter): a plain tuple, because large sets have many."""
 Leaf = dict[Dot, Any]
-Store = dict[Any, Any]
-"""A leaf or a branch, depending on its type. Treat as immutable once it is shared."""
 Merge = Callable[[Store, Context, Store, Context], Store]
 
 EMPTY_STORE: Store = {}
@@ -50,13 +50,11 @@ def merged_leaves(one: Leaf, seen: Context, other: Leaf, other_seen: Context) ->
 
 def merged_branches(merge: Merge, one: Store, seen: Context, other: Store, other_seen: Context) -> Store:
     """Merge two branches name by name, with `merge` for the stores below. Names with an empty store are dropped."""
-    left = dict(one)
-    for name in {**one, **other} if other_seen else other:  # a side that has seen nothing removes nothing
-        if both := merge(one.get(name, EMPTY_STORE), seen, other.get(name, EMPTY_STORE), other_seen):
-            left[name] = both
-        else:
-            left.pop(name, None)
-    return left
+    names = [*differing(other, one)]
+    if other_seen:  # a side that has seen nothing removes nothing
+        names += filterfalse(other.__contains__, one)
+    both = {name: merge(one.get(name, EMPTY_STORE), seen, other.get(name, EMPTY_STORE), other_seen) for name in names}
+    return with_stores(one, both)
 
 
 # ── counters ──────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -156,13 +154,11 @@ def update_set(store: Store, update: Update, dot: Dot, stamp: int, seen: Context
     removal.
     """
     if update.verb == Verb.ADD:
-        return {**store, **{element: {dot: True} for element in update.arguments}}
-    left = dict(store)
-    for element in update.arguments:
-        dots: Leaf = merged_leaves(left.pop(element, EMPTY_STORE), EMPTY_STORE, EMPTY_STORE, seen)
-        if dots:
-            left[element] = dots
-    return left
+        return with_stores(store, {element: {dot: True} for element in update.arguments})
+    left = {
+        each: merged_leaves(store.get(each, EMPTY_STORE), EMPTY_STORE, EMPTY_STORE, seen) for each in update.arguments
+    }
+    return with_stores(store, left)
 
 
 def merged_sets(one: Store, seen: Context, other: Store, other_seen: Context) -> Store:
@@ -171,11 +167,3 @@ def merged_sets(one: Store, seen: Context, other: Store, other_seen: Context) ->
 
 def set_value(store: Store) -> frozenset[Any]:
     return frozenset(store)
-
-
-def ordered(elements: Iterable[Any]) -> list[Any]:
-    """Sort elements: numbers, then text, then bytes."""
-    try:
-        return sorted(elements)  # the usual case: all have one type
-    except TypeError:
-        return sorted(elements, key=lambda each: (isinstance(each, bytes), isinstance(each, str), each))

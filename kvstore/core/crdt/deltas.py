@@ -15,7 +15,8 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvstore.core.causality import Context
-from kvstore.core.crdt.data_types import EMPTY_STORE, Dot, Leaf, Store, counter_value, largest, smallest
+from kvstore.core.crdt.branches import Store, differing, with_stores
+from kvstore.core.crdt.data_types import EMPTY_STORE, Dot, Leaf, counter_value, largest, smallest
 from kvstore.core.crdt.maps import Fields, merged_fields, pack_fields, unpack_fields
 from kvstore.core.crdt.updates import Type
 from kvstore.core.errors import Corruption, InvalidRequest, NumberOutOfRange
@@ -63,14 +64,10 @@ def _store_without(kind: int, store: Store, other: Store) -> Store:
     if kind not in (Type.SET, Type.MAP):
         return _leaf_without(store, other)
     rest_of = without if kind == Type.MAP else _leaf_without
-    left = {}
-    for name, below in store.items():
-        if (theirs := other.get(name)) is below:
-            continue  # an update shares all that it has not changed
-        rest = below if theirs is None else rest_of(below, theirs)
-        if rest:
-            left[name] = rest
-    return left
+    if len(other) < len(store) // 2:
+        return with_stores(store, {name: rest_of(store[name], other[name]) for name in other if name in store})
+    rests = ((name, rest_of(store[name], other.get(name, EMPTY_STORE))) for name in differing(store, other))
+    return {name: rest for name, rest in rests if rest}
 
 
 def _leaf_without(leaf: Leaf, other: Leaf) -> Leaf:
@@ -93,13 +90,23 @@ def dots_in(fields: Fields) -> Iterator[Dot]:
                 yield from store
 
 
-def covering_context(fields: Fields) -> Context:
-    """Return the highest counter of each actor: the smallest context that covers all dots."""
-    seen: Context = {}
+def covering_context(fields: Fields, least: Context = EMPTY_CONTEXT) -> Context:
+    """Return the highest counter of each actor: the smallest context that covers all dots, and `least`."""
+    seen = dict(least)
     for actor, counter in dots_in(fields):
         if counter > seen.get(actor, 0):
             seen[actor] = counter
     return seen
+
+
+def covering_after(before: Context, delta: Delta, fields: Fields) -> Context:
+    """Return the `covering_context` of the fields that a change has made, given the one before it.
+
+    All dots are examined only if the change removes the highest one of an actor.
+    """
+    seen = covering_context(delta.added, before)
+    is_lowered = any(counter >= seen.get(actor, 0) for actor, counter in dots_in(delta.removed))
+    return covering_context(fields) if is_lowered else seen
 
 
 def with_single_dot(fields: Fields, dot: Dot) -> Fields:

@@ -6,7 +6,7 @@ created concurrently; then both are kept.
 
 from collections.abc import Callable, Iterable
 from functools import partial
-from itertools import chain
+from itertools import chain, compress, count
 from types import UnionType
 from typing import Any, NamedTuple, get_args
 
@@ -14,12 +14,11 @@ import msgspec
 
 from kvstore.core.causality import Context
 from kvstore.core.crdt import data_types
-from kvstore.core.crdt.data_types import EMPTY_STORE, Dot, Leaf, Merge, Store, merged_branches, merged_leaves
+from kvstore.core.crdt.branches import ActorIndexes, Columns, Store, columns_of, ordered, with_stores
+from kvstore.core.crdt.data_types import EMPTY_STORE, Dot, Leaf, Merge, merged_branches, merged_leaves
 from kvstore.core.crdt.updates import DEPTH_MAX, Element, Scalar, Type, Update, Verb
 
 Fields = dict[int, Store]
-ActorIndexes = dict[int, int]
-"""{actor: its position in the context}. Dots are stored with this position, which takes one byte, not nine."""
 
 
 class TypeDiffers(Exception):
@@ -52,9 +51,7 @@ def updated_fields(fields: Fields, update: Update, depth: int, dot: Dot, stamp: 
     if inside:
         name = update.path[depth]
         below = updated_fields(store.get(name, EMPTY_STORE), update, depth + 1, dot, stamp, seen)
-        after = {**store, name: below}
-        if not below:
-            del after[name]
+        after = with_stores(store, {name: below})
     else:
         after = RULES[kind].updated(store, update, dot, stamp, seen)
     left = {**fields, int(kind): after}
@@ -114,12 +111,10 @@ def unpack_fields(packed: msgspec.Raw, actors: list[int], depth: int) -> Fields:
 def _remove_fields(store: Store, update: Update, dot: Dot, stamp: int, seen: Context) -> Store:
     """Remove fields: all their dots that were seen."""
     assert update.verb == Verb.REMOVE, "the only update of a map itself removes fields"
-    left = dict(store)
-    for name in update.arguments:
-        kept = merged_fields(left.pop(name, EMPTY_STORE), EMPTY_STORE, EMPTY_STORE, seen)
-        if kept:
-            left[name] = kept
-    return left
+    left = {
+        name: merged_fields(store.get(name, EMPTY_STORE), EMPTY_STORE, EMPTY_STORE, seen) for name in update.arguments
+    }
+    return with_stores(store, left)
 
 
 def _map_value(store: Store) -> dict[str, Any]:
@@ -127,9 +122,15 @@ def _map_value(store: Store) -> dict[str, Any]:
 
 
 def _pack_map(store: Store, actor_indexes: ActorIndexes) -> Any:
-    return [(name, pack_fields(fields, actor_indexes)) for name, fields in sorted(store.items())]
+    return columns_of(store, actor_indexes, _map_columns)[1]
 
 
+def _map_columns(store: Store, actor_indexes: ActorIndexes) -> Columns:
+    names = sorted(store)
+    return names, [msgspec.Raw(_encode((name, pack_fields(store[name], actor_indexes)))) for name in names]
+
+
+_encode = msgspec.msgpack.Encoder().encode
 _MAP = msgspec.msgpack.Decoder(list[tuple[str, msgspec.Raw]])
 
 
@@ -174,18 +175,21 @@ def _pack_set(store: Store, actor_indexes: ActorIndexes) -> Any:
     """Pack a set by columns, since sets may be large: the elements, then the position and counter of each one's
     first dot, then the other dots, if any, as (index of the element, position, counter).
     """
-    elements = data_types.ordered(store)
+    *columns, others = columns_of(store, actor_indexes, _set_columns)
+    return *columns, [(number, *dot) for number in compress(count(), others) for dot in others[number]] if any(
+        others
+    ) else []
+
+
+def _set_columns(store: Store, actor_indexes: ActorIndexes) -> Columns:
+    elements = ordered(store)
     leaves = list(map(store.__getitem__, elements))
-    first, more = list(chain.from_iterable(leaves)), []
+    first = list(chain.from_iterable(leaves))
+    others: list[Any] = [()] * len(leaves)
     if len(first) > len(leaves):  # rare: concurrent adds of one element
         first = list(map(min, leaves))
-        more = [
-            (number, actor_indexes[actor], counter)
-            for number, leaf in enumerate(leaves)
-            if len(leaf) > 1
-            for actor, counter in sorted(leaf)[1:]
-        ]
-    return elements, [actor_indexes[actor] for actor, _ in first], [counter for _, counter in first], more
+        others = [[(actor_indexes[actor], counter) for actor, counter in sorted(leaf)[1:]] for leaf in leaves]
+    return elements, [actor_indexes[actor] for actor, _ in first], [counter for _, counter in first], others
 
 
 _SET = msgspec.msgpack.Decoder(tuple[list[Any], list[int], list[int], list[tuple[int, int, int]]])

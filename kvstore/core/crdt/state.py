@@ -11,6 +11,7 @@ All replication modes call `apply_and_encode` to update a stored value.
 
 from base64 import b64encode
 from collections.abc import Iterable
+from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -18,7 +19,8 @@ import msgspec
 from kvstore.core.causality import Context, Sibling, Versions, joined
 from kvstore.core.commands import Status
 from kvstore.core.crdt import updates
-from kvstore.core.crdt.data_types import EMPTY_STORE, BoundsExceeded, Dot, ordered
+from kvstore.core.crdt.branches import ordered
+from kvstore.core.crdt.data_types import EMPTY_STORE, BoundsExceeded, Dot
 from kvstore.core.crdt.maps import (
     Fields,
     TypeDiffers,
@@ -129,10 +131,11 @@ _DECODER = msgspec.msgpack.Decoder(tuple[list[tuple[int, int]], msgspec.Raw])
 
 
 LARGE_BYTES: Final = 4 << 10
-RECENT_BYTES_MAX: Final = 1 << 20
-"""A state takes some thirty times as much memory as its bytes."""
+RECENT_VALUES_MAX: Final = 8
+RECENT_BYTES_MAX: Final = 2 << 20
+"""Of all together. A state takes some thirty times as much memory as its bytes."""
 _recent: tuple[tuple[bytes, State], ...] = ()
-"""The last two large values that were encoded: the next update of a value begins with what the last one has made."""
+"""The last large values that were encoded: the next update of a value begins with what the last one has made."""
 
 
 def encode(state: State) -> bytes:
@@ -142,7 +145,9 @@ def encode(state: State) -> bytes:
     actor_indexes = {actor: index for index, (actor, _) in enumerate(seen)}
     data = MAGIC + _ENCODER.encode((seen, pack_fields(state.fields, actor_indexes)))
     if LARGE_BYTES <= len(data) <= RECENT_BYTES_MAX:
-        _recent = ((data, state), *_recent[:1])
+        recent = ((data, state), *_recent[: RECENT_VALUES_MAX - 1])
+        sizes = accumulate(len(known) for known, _ in recent)
+        _recent = recent[: sum(size <= RECENT_BYTES_MAX for size in sizes)]
     return data
 
 

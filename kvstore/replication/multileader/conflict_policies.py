@@ -36,11 +36,19 @@ from kvstore.core.causality import (
     write_order,
 )
 from kvstore.core.commands import Command, Kind
-from kvstore.core.crdt.deltas import EMPTY_CONTEXT, between, changed, covering_context, with_single_dot, without
+from kvstore.core.crdt.deltas import (
+    EMPTY_CONTEXT,
+    between,
+    changed,
+    covering_after,
+    covering_context,
+    with_single_dot,
+    without,
+)
 from kvstore.core.crdt.deltas import decode as decode_delta
 from kvstore.core.crdt.deltas import encode as encode_delta
 from kvstore.core.crdt.maps import Fields, fields_value, merged_fields
-from kvstore.core.crdt.state import Refusal, State, apply_update, encode_within_limit
+from kvstore.core.crdt.state import EMPTY_STATE, Refusal, State, apply_update, encode_within_limit
 from kvstore.core.crdt.state import decode as decode_state
 from kvstore.core.crdt.state import encode as encode_state
 from kvstore.core.dropped_values import DroppedValue, dropped_by
@@ -156,7 +164,7 @@ class MergePolicy:
 
     def change(self, known: Versions, intent: ProposedWrite, bytes_max: int) -> Change | Refusal:
         command, one = intent.command, intent.sibling
-        before, dot = _fields_in(known), (one.actor, one.counter)
+        before, dot = _state_in(known).fields, (one.actor, one.counter)
         after: Fields
         if command.kind == _DELETE:
             after = merged_fields(before, EMPTY_CONTEXT, {}, intent.seen)
@@ -169,21 +177,23 @@ class MergePolicy:
             if isinstance(state, Refusal):
                 return state
             after = state.fields
-        value = encode_within_limit(State(covering_context(after), after), sum(map(len, known.values)), bytes_max)
-        if isinstance(value, Refusal):
+        delta = between(before, after)
+        state = State(covering_after(_state_in(known).seen, delta, after), after)
+        if isinstance(value := encode_within_limit(state, sum(map(len, known.values)), bytes_max), Refusal):
             return value
-        delta = encode_delta(between(before, after))
-        return Change(command.key, Sibling(*dot, one.stamp, delta, one.client, one.sequence))
+        return Change(command.key, Sibling(*dot, one.stamp, encode_delta(delta), one.client, one.sequence))
 
     def after(self, known: Versions, change: Change) -> Versions:
         assert change.sibling.value is not None, "a delete is a change of the value, too"
-        return build_crdt_versions(changed(_fields_in(known), decode_delta(change.sibling.value)))
+        before, delta = _state_in(known), decode_delta(change.sibling.value)
+        after = changed(before.fields, delta)
+        return build_crdt_versions(after, covering_after(before.seen, delta, after))
 
     def seen_by_writer(self, after: Versions, dot: Dot) -> Context:
         return after.context  # there is only one value, which includes the client's write
 
     def merged(self, ours: Versions, seen: Context, theirs: Versions, their_seen: Context) -> Versions:
-        return build_crdt_versions(merged_fields(_fields_in(ours), seen, _fields_in(theirs), their_seen))
+        return build_crdt_versions(merged_fields(_state_in(ours).fields, seen, _state_in(theirs).fields, their_seen))
 
 
 SIBLINGS: Final[Policy] = Siblings()
@@ -231,7 +241,7 @@ def applied_part(policy: Policy, versions: Versions, applied: Context) -> Versio
     """Return the versions without the writes that this vector does not cover."""
     if policy is not CRDT:
         return build_versions([each for each in versions.siblings if covers(applied, each.dot)])
-    fields = _fields_in(versions)
+    fields = _state_in(versions).fields
     return build_crdt_versions(without(fields, merged_fields(fields, EMPTY_CONTEXT, {}, applied)))
 
 
@@ -252,18 +262,18 @@ def _with_exported(key: bytes, before: Fields, exported: Fields, applied: Contex
     )
 
 
-def _fields_in(known: Versions) -> Fields:
+def _state_in(known: Versions) -> State:
     value = known.siblings[0].value if known.siblings else None
-    return decode_state(value).fields if value is not None else {}
+    return decode_state(value) if value is not None else EMPTY_STATE
 
 
-def build_crdt_versions(fields: Fields) -> Versions:
-    """Return the versions of a key with this CRDT; equal for equal values.
+def build_crdt_versions(fields: Fields, seen: Context | None = None) -> Versions:
+    """Return the versions of a key with this CRDT; equal for equal values. `seen`: its covering context, if known.
 
     The only sibling has the dot of the last write of some actor of which a part remains.
     """
     if not fields:
         return EMPTY_VERSIONS
-    seen = covering_context(fields)
+    seen = seen or covering_context(fields)
     actor = max(seen)
     return Versions(seen, (Sibling(actor, seen[actor], 0, encode_state(State(seen, fields))),))
