@@ -331,6 +331,11 @@ def test_backslashes_stay_in_rows_that_redis_cli_cannot_have_written(key, value)
     assert pairs(f'key,value\n"{key}","{value}"\n'.encode()) == [(key, value)]
 
 
+def test_a_late_row_that_redis_cli_has_not_written_keeps_its_text() -> None:
+    rows = b'"a","caf\\xc3\\xa9"\n' * 300
+    assert pairs(rows + b'"b","C:\\dir"\n"c","a\\x20b"\n')[-3:] == [("a", "café"), ("b", "C:\\dir"), ("c", "a b")]
+
+
 def test_sqlite(tmp_path: Path) -> None:
     file = tmp_path / "a.db"
     with closing(sqlite3.connect(file)) as db, db:

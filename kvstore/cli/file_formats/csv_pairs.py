@@ -37,19 +37,21 @@ from kvstore.core.quoted_words import unquoted
 
 # ── the output of redis-cli --csv ─────────────────────────────────────────────────────────────────────────────────────
 
-_QUOTED = r'"(?:[^"\\]++|\\["\\nrtab]|\\x(?:[0189a-f][0-9a-f]|7f))*+"'
-"""A cell of redis-cli, which writes a byte in hex only if it is not printable."""
+_QUOTED = r'"(?:[^"\\]++|\\["\\nrtab]|\\x[0-9a-f]{2})*+"'
 _CELL = re.compile(rf'({_QUOTED}|[^",\r\n]*+)(,|\r?\n?\Z)')
 _ROW = re.compile(rf'(?:(?:{_QUOTED}|[^",\r\n]*+)(?:,|\r?\n?\Z))++')
 _QUOTED_ROW = re.compile(rf"{_QUOTED}(?:,{_QUOTED})*+\r?\n?")
 _REDIS_ESCAPE = re.compile(r'\\"[^,\r\n]|\\x[0-9a-f]{2}')
+_PRINTABLE_IN_HEX = re.compile(r"(?<!\\)(?:\\\\)*+\\x(?:[2-6][0-9a-f]|7[0-9a-e])")
+"""Text such as C:\\x64. redis-cli writes a byte in hex only if it is not printable."""
 _POSSIBLE_ESCAPE = re.compile(r"\\[nrtab\\]")
 _ROW_OF_PAIRS = re.compile(rf"{_QUOTED},{_QUOTED}(?:,{_QUOTED},{_QUOTED})++\r?\n?")
 
 
 def has_escapes(sample: list[str]) -> bool:
     """Return whether all lines are rows of redis-cli, and some have an escape that plain CSV does not allow."""
-    return any('"' in line and _REDIS_ESCAPE.search(line) for line in sample) and all(map(_ROW.fullmatch, sample))
+    has_some = any('"' in line and _REDIS_ESCAPE.search(line) for line in sample)
+    return has_some and all(map(_ROW.fullmatch, sample)) and not any(map(_PRINTABLE_IN_HEX.search, sample))
 
 
 def may_have_escapes(sample: list[str]) -> bool:
@@ -63,8 +65,8 @@ def is_row_of_pairs(sample: list[str]) -> bool:
 
 
 def plain_rows(lines: Iterable[str]) -> Iterator[str]:
-    """Return each row as plain CSV."""
-    return (csv_row(_cells(line)).decode() for line in lines)
+    """Return each row as plain CSV. A row with other backslashes is plain already."""
+    return (csv_row(_cells(line)).decode() if _ROW.fullmatch(line) else line for line in lines)
 
 
 def pair_rows(line: str) -> Iterator[str]:
@@ -283,7 +285,9 @@ class _Lines:
 def _is_export(lines: list[str]) -> bool:
     """Return whether a table may be an export of kvstore. Unlike redis-cli, that quotes a cell only if it must."""
     quoted = (cell for line in lines[1:2] for cell, _ in _CELL.findall(line) if cell[:1] == '"')
-    return lines[0] in EXPORT_HEADERS and all(needs_csv_quotes(cell[1:-1]) for cell in quoted)
+    return lines[0] in EXPORT_HEADERS and all(
+        needs_csv_quotes(cell[1:-1]) and '\\"' not in cell[:-1] for cell in quoted
+    )
 
 
 def read_csv(stream: BinaryIO, options: ReadOptions) -> Entries:

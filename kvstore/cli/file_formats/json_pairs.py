@@ -63,6 +63,7 @@ _LISTS = re.compile(rb'\s*\{\s*(?:"header"\s*:\s*\{[^{}]*\}\s*,\s*)?"(?:kvs|Item
 """The beginning of an object that contains a list of documents: etcd's and DynamoDB's answers."""
 _LIST_NAMES = (b'"kvs"', b'"Items"')
 _NEXT_LINE = re.compile(rb"(?:\s|(?://|#|```)[^\n]*\n)*+\{")
+_LINE_END = re.compile(rb"[\r\n]")
 _COLON = re.compile(rb"\s*:")
 
 
@@ -110,11 +111,11 @@ class Scanner:
         return first
 
     def skip_line(self) -> None:
-        while (end := self._text.find(b"\n", self._at)) < 0:
+        while (end := _LINE_END.search(self._text, self._at)) is None:
             self._at = len(self._text)
             if not self._more():
                 return
-        self._advance(end + 1)
+        self._advance(end.end())
 
     def skip_all(self) -> None:
         """Read to the end of the stream."""
