@@ -176,9 +176,8 @@ def _pack_set(store: Store, actor_indexes: ActorIndexes) -> Any:
     first dot, then the other dots, if any, as (index of the element, position, counter).
     """
     *columns, others = columns_of(store, actor_indexes, _set_columns)
-    return *columns, [(number, *dot) for number in compress(count(), others) for dot in others[number]] if any(
-        others
-    ) else []
+    numbers = compress(count(), others) if any(others) else ()
+    return *columns, [(number, *dot) for number in numbers for dot in others[number]]
 
 
 def _set_columns(store: Store, actor_indexes: ActorIndexes) -> Columns:

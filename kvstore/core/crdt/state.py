@@ -11,7 +11,6 @@ All replication modes call `apply_and_encode` to update a stored value.
 
 from base64 import b64encode
 from collections.abc import Iterable
-from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -131,11 +130,10 @@ _DECODER = msgspec.msgpack.Decoder(tuple[list[tuple[int, int]], msgspec.Raw])
 
 
 LARGE_BYTES: Final = 4 << 10
-RECENT_VALUES_MAX: Final = 8
-RECENT_BYTES_MAX: Final = 2 << 20
-"""Of all together. A state takes some thirty times as much memory as its bytes."""
+RECENT_BYTES_MAX: Final = 1 << 20
+"""A state takes some thirty times as much memory as its bytes."""
 _recent: tuple[tuple[bytes, State], ...] = ()
-"""The last large values that were encoded: the next update of a value begins with what the last one has made."""
+"""The last two large values that were encoded: the next update of a value begins with what the last one has made."""
 
 
 def encode(state: State) -> bytes:
@@ -145,9 +143,7 @@ def encode(state: State) -> bytes:
     actor_indexes = {actor: index for index, (actor, _) in enumerate(seen)}
     data = MAGIC + _ENCODER.encode((seen, pack_fields(state.fields, actor_indexes)))
     if LARGE_BYTES <= len(data) <= RECENT_BYTES_MAX:
-        recent = ((data, state), *_recent[: RECENT_VALUES_MAX - 1])
-        sizes = accumulate(len(known) for known, _ in recent)
-        _recent = recent[: sum(size <= RECENT_BYTES_MAX for size in sizes)]
+        _recent = ((data, state), *(each for each in _recent if each[0] != data))[:2]
     return data
 
 

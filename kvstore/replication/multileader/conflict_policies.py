@@ -164,7 +164,7 @@ class MergePolicy:
 
     def change(self, known: Versions, intent: ProposedWrite, bytes_max: int) -> Change | Refusal:
         command, one = intent.command, intent.sibling
-        before, dot = _state_in(known).fields, (one.actor, one.counter)
+        (covering, before), dot = _state_in(known), (one.actor, one.counter)
         after: Fields
         if command.kind == _DELETE:
             after = merged_fields(before, EMPTY_CONTEXT, {}, intent.seen)
@@ -178,7 +178,7 @@ class MergePolicy:
                 return state
             after = state.fields
         delta = between(before, after)
-        state = State(covering_after(_state_in(known).seen, delta, after), after)
+        state = State(covering_after(covering, delta, after), after)
         if isinstance(value := encode_within_limit(state, sum(map(len, known.values)), bytes_max), Refusal):
             return value
         return Change(command.key, Sibling(*dot, one.stamp, encode_delta(delta), one.client, one.sequence))
