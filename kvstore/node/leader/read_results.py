@@ -41,9 +41,9 @@ PlainRead = ReadRequest | PageRequest | OutcomeRequest
 AnyRead = PlainRead | HistoryRequest
 
 
-def has_expired(row: Row, wall: Millis) -> bool:
+def has_expired(expires: int, wall: Millis) -> bool:
     """Return whether a value that exists by the log's time has expired by this node's clock."""
-    return len(row) > 2 and row[2] <= wall
+    return expires <= wall
 
 
 def finds_undecided(
@@ -107,10 +107,10 @@ def encode_values(
     found, size, is_late = [], 0, False
     for row in map(read, states, request.keys):
         found.append(row)
-        if row is not None and (
-            (size := size + len(row[1])) > REQUEST_BYTES_MAX or (is_late := len(row) > 2 and has_expired(row, wall))
-        ):
-            break
+        if row is not None:
+            size, is_late = size + len(row[1]), len(row) > 2 and has_expired(row[2], wall)
+            if is_late or size > REQUEST_BYTES_MAX:
+                break
     out.read_effort += size + ROW_EFFORT * len(found)
     if is_late:
         return None
@@ -142,7 +142,8 @@ def build_answer(
         case PageRequest():
             rows, upto = _page(out, state, request)
             page = _page_found(out, rows, bool(upto), receipt, b"" if rows else upto)
-            return None if state.is_expiring and any(has_expired(row[1:], wall) for row in rows) else page
+            is_due = state.is_expiring and state.next_expiry() <= wall
+            return None if is_due and any(has_expired(row[3], wall) for row in rows if len(row) > 3) else page
         case HistoryRequest():
             return _page_found(out, *_history(state, request), receipt)
         case OutcomeRequest(client=client, sequence=sequence):

@@ -218,7 +218,7 @@ class LeaderPartitionReads:
                 request = self._with_start(out, state, request)
                 is_late = self._must_wait_for_lock(out, state, request)
             else:
-                is_late, wall = finds_undecided(state, request), out.now.wall
+                is_late, wall = finds_undecided(state, request), NO_CLOCK if request.as_of else out.now.wall
         except KvError as error:
             self.fail(out, [handle], error)
             return
