@@ -11,6 +11,8 @@ from asyncio import Future
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from heapq import heappop, heappush
+from operator import itemgetter
 from typing import Any, Final
 
 from kvstore.client.options import Options, ReadMode
@@ -28,6 +30,7 @@ PAGE_BYTES_MAX: Final = 1 << 20
 PAGE_BYTES_MIN: Final = 16 << 10
 SCAN_BYTES: Final = 8 << 20
 """Approximate size in bytes of the pages of all partitions together."""
+_KEY_OF: Final = itemgetter(0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +75,7 @@ class PartitionPages:
 
     def pop_rows(self, horizon: bytes | None) -> list[PageRow]:
         """Remove and return the rows up to the horizon."""
-        cut = len(self.rows) if horizon is None else bisect_right(self.rows, horizon, key=lambda row: row[0])
+        cut = len(self.rows) if horizon is None else bisect_right(self.rows, horizon, key=_KEY_OF)
         taken, self.rows = self.rows[:cut], self.rows[cut:]
         return taken
 
@@ -80,6 +83,48 @@ class PartitionPages:
         if self._next is not None:
             self._next.cancel()
         self._next = None
+
+
+class MergedPages:
+    """Merges the pages of all partitions. A chunk takes time only for the partitions that have rows in it."""
+
+    def __init__(self, partitions: list[PartitionPages]) -> None:
+        self._partitions = {partition.group: partition for partition in partitions}
+        self._used_up = partitions
+        self._first_keys: list[tuple[bytes, GroupId]] = []
+        """A heap with the next key of each partition that has rows."""
+        self._horizons: list[tuple[bytes, GroupId]] = []
+        """A heap with the horizon of each partition that has more pages."""
+
+    @property
+    def has_ended(self) -> bool:
+        return not (self._used_up or self._first_keys)
+
+    async def chunk(self) -> list[PageRow]:
+        """Return the rows up to the smallest horizon, in order."""
+        first_keys, horizons = self._first_keys, self._horizons
+        for partition in self._used_up:
+            await partition.refill()
+            if partition.rows:
+                heappush(first_keys, (partition.rows[0][0], partition.group))
+                if partition.horizon is not None:
+                    heappush(horizons, (partition.horizon, partition.group))
+        horizon, self._used_up = None, []
+        if horizons:
+            horizon, group = heappop(horizons)
+            self._used_up.append(self._partitions[group])
+        rows: list[PageRow] = []
+        while first_keys and (horizon is None or first_keys[0][0] <= horizon):
+            partition = self._partitions[heappop(first_keys)[1]]
+            rows += partition.pop_rows(horizon)
+            if partition.rows:
+                heappush(first_keys, (partition.rows[0][0], partition.group))
+        rows.sort(key=_KEY_OF)
+        return rows
+
+    def close(self) -> None:
+        for partition in self._partitions.values():
+            partition.close()
 
 
 class ScanCursor:
@@ -98,15 +143,15 @@ class ScanCursor:
         self.options = options
         self._left = what.limit
         self._client = runtime.operation_ids.client
-        self._partitions: list[PartitionPages] | None = None
+        self._merged: MergedPages | None = None
         self._requested: dict[GroupId, int] = {}
         """Number of pages by partition."""
 
-    async def _begin(self) -> list[PartitionPages]:
+    async def _begin(self) -> MergedPages:
         self.route = await self._find_route(self._deadline())
         self._mode = self.options.read_mode(self.route.info, self.route.timeline)
         self._page_bytes = min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, SCAN_BYTES // (2 * len(self.route.groups))))
-        return [self._pages(group) for group in self._groups()]
+        return MergedPages([self._pages(group) for group in self._groups()])
 
     def _groups(self) -> Sequence[GroupId]:
         return self.route.groups
@@ -143,28 +188,17 @@ class ScanCursor:
             return []
         self._runtime.check_loop()
         self._runtime.check_not_forked(self._client, "scan")
-        if self._partitions is None:
-            self._partitions = await self._begin()
+        if self._merged is None:
+            self._merged = await self._begin()
+        rows: list[PageRow] = []
         try:
-            rows = await self._merge(self._partitions)
-            while self._partitions and not rows:  # the pages had only deleted keys
-                rows = await self._merge(self._partitions)
-            return rows
+            while not rows and not self._merged.has_ended:  # pages may have only deleted keys
+                rows = await self._merged.chunk()
+                if self.route.is_causal:
+                    rows = [row for row in rows if self._exists(row[1])]
         except BaseException:
             self.close()
             raise
-
-    async def _merge(self, partitions: list[PartitionPages]) -> list[PageRow]:
-        for partition in partitions:
-            await partition.refill()
-        partitions[:] = [partition for partition in partitions if partition.rows]
-        horizon = min((found for p in partitions if (found := p.horizon) is not None), default=None)
-        rows: list[PageRow] = []
-        for partition in partitions:
-            rows += partition.pop_rows(horizon)
-        if self.route.is_causal:
-            rows = [row for row in rows if self._exists(row[1])]
-        rows.sort(key=lambda row: row[0])
         if self._range.limit:
             rows = rows[: self._left]
             self._left -= len(rows)
@@ -178,9 +212,9 @@ class ScanCursor:
 
     def close(self) -> None:
         """Cancel the pending pages."""
-        for partition in self._partitions or ():
-            partition.close()
-        self._partitions = []
+        if self._merged is not None:
+            self._merged.close()
+        self._merged = MergedPages([])
 
 
 def _retrieve_error(page: "Future[Any]") -> None:
