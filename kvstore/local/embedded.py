@@ -95,7 +95,7 @@ async def join(runtime: NodeRuntime, links: HomeClusterClient, options: JoinOpti
             f"{existing.name!r} was joined with prefix {existing.home.prefix!r}, which is fixed: join "
             "from another folder"
         )
-    elif options.rejoin:
+    elif options.rejoin or (not existing.home.before and options.name not in ("", existing.home.name)):
         await links.rejoin(existing.name, name_of(options))
 
 
@@ -461,8 +461,8 @@ def open_database(
     With `join` the database becomes an offline leader of that cluster's keyspace, which must be in multileader mode. It
     holds all of the keyspace, or the keys that begin with `prefix`. Reads and writes work whether the cluster can be
     reached or not, and both sides exchange their writes when they are connected. The cluster must be reachable only the
-    first time. `name` is the leader's name in the cluster. `rejoin=True` joins under a new name, if the cluster has
-    removed this leader or another copy of the database is in use.
+    first time. `name` is the leader's name in the cluster. `rejoin=True` joins as a new leader, under a new name. Pass
+    it once, after the cluster has removed this leader, or for a copy of a database that is still in use.
 
     `merge_functions` are the merge functions that the database needs, as MODULE:NAME, in addition to those of installed
     packages.

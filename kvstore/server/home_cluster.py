@@ -318,7 +318,7 @@ class HomeClusterClient:
     async def rejoin(self, name: str, new_name: NodeId) -> None:
         """Join the cluster again as a new leader. Raises InvalidRequest if that cannot help."""
         keyspace, home = self._keyspace(name)
-        if keyspace.settings.conflicts == "lww":
+        if keyspace.settings.conflicts == "lww" and home.before:  # otherwise it has never exchanged a write
             raise InvalidRequest(f"{home.name} cannot rejoin: {JOIN_FROM_EMPTY_FOLDER}")
         task = self._tasks[name]
         task.cancel()

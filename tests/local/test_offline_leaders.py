@@ -142,6 +142,21 @@ def test_a_forgotten_leader_is_refused_and_rejoins_under_another_name(
         notes.forget_leader("laptop")
 
 
+def test_a_database_whose_name_is_taken_joins_under_another_one(cluster: ProcessCluster, tmp_path: Path) -> None:
+    with Client(cluster.url, timeout=TIMEOUT_S) as client:
+        client.create_keyspace("tills", mode="multileader", conflicts="lww")
+        with kvstore.open(tmp_path / "first", join=cluster.url, keyspace="tills", name="till") as first:
+            first.sync(timeout=TIMEOUT_S)
+        with kvstore.open(tmp_path / "second", join=cluster.url, keyspace="tills", name="till") as second:
+            second.put("sale", b"1")
+            with pytest.raises(InvalidRequest, match="choose another name"):
+                second.sync(timeout=TIMEOUT_S)
+        with kvstore.open(tmp_path / "second", join=cluster.url, keyspace="tills", name="till2") as second:
+            second.sync(timeout=TIMEOUT_S)
+        assert wait_until(lambda: client.keyspace("tills").get("sale") == b"1", TIMEOUT_S)
+        client.drop_keyspace("tills")
+
+
 def test_of_two_copies_one_is_refused_and_nothing_of_either_is_lost(
     cluster: ProcessCluster, notes: Client, tmp_path: Path
 ) -> None:
