@@ -251,7 +251,7 @@ class Listeners:
                 # offline leaders disappear without closing the connection when a laptop sleeps
                 ("grpc.keepalive_time_ms", 20_000),
                 ("grpc.keepalive_timeout_ms", 10_000),
-                ("grpc.http2.ping_timeout_ms", 10_000),
+                ("grpc.http2.ping_timeout_ms", 60_000),  # on a slow link a ping waits behind the data
                 ("grpc.http2.max_pings_without_data", 0),
                 ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
             ],

@@ -59,8 +59,8 @@ OPTIONS: Final[list[tuple[str, Any]]] = [
     ("grpc.max_send_message_length", REQUEST_BYTES_MAX + (2 << 20)),
     ("grpc.max_receive_message_length", RECORD_BYTES_MAX + REQUEST_BYTES_MAX),
     ("grpc.keepalive_time_ms", 20_000),
-    ("grpc.keepalive_timeout_ms", 5_000),
-    ("grpc.http2.ping_timeout_ms", 5_000),
+    ("grpc.keepalive_timeout_ms", 5_000),  # until the kernel acknowledges the data
+    ("grpc.http2.ping_timeout_ms", 60_000),  # on a slow link a ping waits behind the data
     ("grpc.http2.max_pings_without_data", 0),
     ("grpc.use_local_subchannel_pool", 1),  # each attempt opens a new connection, without the backoff of an old one
     ("grpc.enable_http_proxy", 0),

@@ -98,6 +98,15 @@ class OfflineRelation(NamedTuple):
         return encode_commit(msgspec.structs.replace(commit, changes=changes, left_out=left_out))
 
 
+class _Standstill(NamedTuple):
+    """Another leader has had the same number of an actor's writes since a time."""
+
+    has: int
+    since: Millis
+    awaited_id: int = 0
+    """The last message at the first timeout. Until that is answered, a slow stream may still deliver the writes."""
+
+
 class Link:
     """What this leader knows of another one, the peer, and what it is sending to the peer. Below, "it" is the peer."""
 
@@ -132,8 +141,8 @@ class Link:
         """Log entries up to this one were scanned."""
         self._forwarded_actors: set[int] = set()
         """Actors whose writes are sent to it although the topology does not assign them."""
-        self._stuck: dict[int, tuple[int, Millis]] = {}
-        """For each actor whose writes it lacks: how many of them it had, and since when it has made no progress."""
+        self._stuck: dict[int, _Standstill] = {}
+        """By the actors whose writes it lacks."""
         self._sent_id = self._answered_id = 0
         self.sent_commits = 0
         self.has_more = False
@@ -341,7 +350,7 @@ class Link:
             return
         if self._is_behind(replica):
             self.request_vector(replica, out)
-        stuck = self._find_stuck(replica, now.monotonic) if self.has_sent_vector else set()
+        stuck = self._find_stuck(replica, now.monotonic, out) if self.has_sent_vector else set()
         if stuck:
             self._answered_id = self._sent_id
             if self.offline_relation is None or self.offline_relation.can_forward:
@@ -349,20 +358,29 @@ class Link:
             self._restart(replica, out)
             self.send(replica, out)
 
-    def _find_stuck(self, replica: "MultileaderReplica", now: Millis) -> set[int]:
-        """Return the actors of whose writes it lacks some and has received none for `stuck_ms`."""
+    def _find_stuck(self, replica: "MultileaderReplica", now: Millis, out: Effects) -> set[int]:
+        """Return the actors of whose writes it lacks some and has received none for `stuck_ms`.
+
+        The stream of an offline leader may take much longer for one message, and would fill with repetitions. So it
+        first gets an empty message with the last id: the answer shows that the earlier ones have arrived or are lost.
+        """
         missing = {actor for actor, count in replica.vector.items() if self.vector.get(actor, 0) < count}
         self._forwarded_actors &= missing
         self._stuck = {actor: since for actor, since in self._stuck.items() if actor in missing}
-        found = set()
+        found, is_waiting = set(), False
         for actor in missing:
-            has = self.vector.get(actor, 0)
-            before = self._stuck.get(actor)
-            if before is None or before[0] != has:
-                self._stuck[actor] = (has, now)
-            elif now - before[1] >= replica.settings.stuck_ms:
-                self._stuck[actor] = (has, now)
-                found.add(actor)
+            has, before = self.vector.get(actor, 0), self._stuck.get(actor)
+            if before is None or before.has != has:
+                self._stuck[actor] = _Standstill(has, now)
+            elif now - before.since >= replica.settings.stuck_ms:
+                awaited_id = before.awaited_id or self._sent_id
+                if self.offline_relation is not None and self._answered_id < awaited_id:
+                    self._stuck[actor], is_waiting = _Standstill(has, now, awaited_id), True
+                else:
+                    self._stuck[actor] = _Standstill(has, now)
+                    found.add(actor)
+        if is_waiting:
+            out.send.append((self.peer, Commits(self._sent_id, [], replica.proof)))
         return found
 
 

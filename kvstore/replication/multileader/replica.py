@@ -207,6 +207,10 @@ class MultileaderReplica:
 
     def check_serving(self) -> None:
         """Raise NotReady if this leader serves no clients."""
+        if self.is_recovering and self.is_offline_leader and not self.sources:
+            raise NotReady(
+                "the database has a part of the cluster's state; nothing was done: connect it, and call sync"
+            )
         if self.is_recovering:
             raise NotReady(f"{self.me} is catching up with the other leaders of this partition; nothing was done")
         if not self.is_serving:

@@ -38,6 +38,7 @@ _LEAVES_MAX: Final = 1_024
 """If more leaves differ, all keys are fetched: nearly all would have to be inspected anyway."""
 RECORD_COST_BYTES: Final = 512
 """A smaller record counts with this size for the throttle: it costs the clients CPU time rather than bandwidth."""
+PATIENCE_MS_MAX: Final = 30_000
 DAMAGED_PAGES_MAX: Final = 10
 """Damaged pages that are requested again from the only source, so that the other leaders can repair it."""
 
@@ -58,7 +59,11 @@ class StateTransfer:
         """The leaves that differ; empty: all, None: unknown yet."""
         self.is_counting = False
         """Whether this leader's own tree is being built. That takes a number of steps, not a certain time."""
-        self._sent_at = Millis(0)
+        self._sent_at = self._first_sent_at = Millis(0)
+        self._patience_ms = 0
+        """How long an offline leader waits for an answer: twice as long as the last one took, or the open one so far.
+        On a slow link, the pages for repeated requests would delay all later ones.
+        """
         self._base: Context | None = None
         self._differing: list[tuple[bytes, bytes, Context]] = []
         """(key, record, vector) of records that differ from this leader's, until the merge."""
@@ -92,8 +97,12 @@ class StateTransfer:
         """Repeat the request for the next page if it was not answered in time."""
         if self.goal is not None:
             self._give_up_lost_writes(replica, now, self.goal)
-        elif self.is_counting or self.throttled_until or now.monotonic - self._sent_at >= replica.settings.stuck_ms:
+        elif self.is_counting or self.throttled_until or self._is_overdue(replica, now.monotonic):
             self._send_request(replica, now, out)
+
+    def _is_overdue(self, replica: "MultileaderReplica", now: Millis) -> bool:
+        is_slow = replica.is_offline_leader and self._peer in replica.sources
+        return now - self._sent_at >= max(replica.settings.stuck_ms, min(self._patience_ms, PATIENCE_MS_MAX) * is_slow)
 
     def _send_request(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
         if self.throttled_until is not None and now.monotonic < self.throttled_until:
@@ -113,6 +122,9 @@ class StateTransfer:
             self._differing, self._differing_bytes = [], 0
             if replica.is_partial:
                 self._leaves = frozenset()  # the source's hashes cover all keys
+        if not self._number or self.is_counting:
+            self._first_sent_at = now.monotonic
+        self._patience_ms = max(self._patience_ms, 2 * (now.monotonic - self._first_sent_at))
         self._number, self._sent_at = self._number or replica.next_number(), now.monotonic
         if self._leaves is None and not replica.is_recovering:
             self.is_counting = replica.table.build_tree() is None
@@ -163,7 +175,7 @@ class StateTransfer:
         """Handle the next page."""
         if not self._is_awaited(replica, sender, page) or (page.damaged and self._rejects_damage(replica, sender)):
             return
-        vector = decode_context(page.vector)
+        vector, self._patience_ms = decode_context(page.vector), 2 * (now.monotonic - self._first_sent_at)
         if self._base is None:
             self._base = vector
         size = sum(len(key) + len(record) for key, record in page.records)

@@ -9,14 +9,14 @@ from kvstore.core.causality import Sibling, decode, encode_context
 from kvstore.core.errors import QuorumUnreachable
 from kvstore.core.ids import NodeId
 from kvstore.placement.keyspaces import RING, STAR
-from kvstore.replication.events import Received
+from kvstore.replication.events import Received, TimePassed
 from kvstore.replication.multileader import log_shipping
 from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import Change, Commit, decode_commit, encode_commit
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, Policy
 from kvstore.replication.multileader.effects import Refused
 from kvstore.replication.multileader.log_shipping import OfflineRelation
-from kvstore.replication.multileader.messages import Applied, Commits
+from kvstore.replication.multileader.messages import Applied, Commits, StateFetched
 from kvstore.replication.multileader.replica import MultileaderReplica
 from tests.replication.multileader.cluster import MultileaderCluster
 from tests.replication.multileader.test_random_runs import RandomRun, check_end, check_once
@@ -120,6 +120,38 @@ def test_a_write_waits_for_no_disk_of_an_offline_leader() -> None:
     handle = cluster.write(N1, b"a", b"2", needed=2)
     cluster.run(500)
     assert cluster.wrote(handle).on_disk == 2
+
+
+@pytest.mark.parametrize("is_state", [False, True])
+def test_a_slow_link_carries_each_write_about_once(is_state: bool) -> None:
+    """A message with writes takes five seconds, and later messages wait behind it."""
+    limits = {"batch_bytes": 1, "page_records": 1} | ({"log_bytes_max": 1} if is_state else {})
+    cluster = MultileaderCluster(1, 1, {"some": b"a"}, **limits)
+    cluster.run(500)
+    cluster.cut_off(SOME)
+    for number in range(20):
+        cluster.write(N1, b"a%d" % number, b"v")
+        cluster.settle()
+    if is_state:
+        cluster.flush(N1)
+    cluster.heal()
+    carried, free_at = [], 0
+    while len(cluster.tables[SOME].rows) < 20:
+        cluster.now += 100
+        for name in cluster.names:
+            cluster.handle_event(name, TimePassed())
+            cluster.sync(name)
+        while cluster.in_flight:
+            message = cluster.in_flight[0][2]
+            if getattr(message, "commits", None) or getattr(message, "records", None):
+                free_at = free_at or cluster.now + 5_000
+                if cluster.now < free_at:
+                    break
+                carried.append(type(message))
+            free_at = 0
+            cluster.deliver()
+        assert len(carried) < 26
+    assert (StateFetched in carried) == is_state
 
 
 def test_a_leader_with_a_prefix_is_sent_only_its_keys() -> None:
