@@ -19,6 +19,7 @@ log_entries.py            Raft's persistent records: entries, their payload, har
 change_feed.py            changes for watches, cursors, and the replicas that a watch reads from
 checksummed.py            the envelope of everything that is written to disk
 ranges.py                 key ranges
+page_merger.py            merges the pages of partitions for a scan
 text_format.py            bytes and names in messages; durations and sizes as text
 crdt/                     conflict-free replicated data types: counters, sets, maps …
 merge_functions/          user-defined functions that combine concurrent values

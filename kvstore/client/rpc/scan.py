@@ -1,18 +1,13 @@
 """Scans: return the keys of all partitions in order. Pages are fetched while the caller processes earlier ones.
 
-Each partition returns its keys in order. Rows up to the smallest last key of all current pages can be returned, because
-no partition can still deliver a smaller key. So rows are merged in chunks, by sorting, not one by one. A scan is not a
-snapshot of the cluster: each page shows its partition at the time when the page is read.
+A scan is not a snapshot of the cluster: each page shows its partition at the time when the page is read.
 
 The history of a key is read in pages, too.
 """
 
 from asyncio import Future
-from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from heapq import heappop, heappush
-from operator import itemgetter
 from typing import Any, Final
 
 from kvstore.client.options import Options, ReadMode
@@ -23,6 +18,7 @@ from kvstore.client.siblings import is_present
 from kvstore.core.causality import Versions
 from kvstore.core.commands import StoredVersion
 from kvstore.core.ids import GroupId
+from kvstore.core.page_merger import PageMerger
 from kvstore.core.ranges import page_limit
 from kvstore.v1 import kv_pb2 as pb
 
@@ -30,7 +26,6 @@ PAGE_BYTES_MAX: Final = 1 << 20
 PAGE_BYTES_MIN: Final = 16 << 10
 SCAN_BYTES: Final = 8 << 20
 """Approximate size in bytes of the pages of all partitions together."""
-_KEY_OF: Final = itemgetter(0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,80 +46,32 @@ class PartitionPages:
     """The pages of one partition. The next page is requested while the current one is in use."""
 
     def __init__(self, group: GroupId, request_page: Callable[[GroupId, bytes], "Future[Any]"], start: bytes) -> None:
-        self.rows: list[PageRow] = []
         self.group = group
         self._request, self._start = request_page, start
         self._next: Future[Any] | None = request_page(group, start)
 
-    async def refill(self) -> None:
-        """Wait for the next page if the current one is used up, and request the page after it."""
-        while not self.rows and self._next is not None:
-            start, (self.rows, self._start) = self._start, await self._next
-            self._next = self._request(self.group, self._start) if self._start else None
-            self.on_page(start, self._start)
-
-    def on_page(self, start: bytes, end: bytes) -> None:
-        """Hook, called for each page: `rows` is the complete content from `start` to before `end` (empty: to the end
-        of the scan).
-        """
-
     @property
-    def horizon(self) -> bytes | None:
-        """The last key up to which the rows are complete; None if no pages follow."""
-        return self.rows[-1][0] if self._next is not None else None
+    def has_more(self) -> bool:
+        return self._next is not None
 
-    def pop_rows(self, horizon: bytes | None) -> list[PageRow]:
-        """Remove and return the rows up to the horizon."""
-        cut = len(self.rows) if horizon is None else bisect_right(self.rows, horizon, key=_KEY_OF)
-        taken, self.rows = self.rows[:cut], self.rows[cut:]
-        return taken
+    async def next_rows(self) -> list[PageRow]:
+        """Wait for the next page that has rows, and request the page after it. Return no rows at the end."""
+        rows: list[PageRow] = []
+        while not rows and self._next is not None:
+            start, (rows, self._start) = self._start, await self._next
+            self._next = self._request(self.group, self._start) if self._start else None
+            self.on_page(rows, start, self._start)
+        return rows
+
+    def on_page(self, rows: list[PageRow], start: bytes, end: bytes) -> None:
+        """Hook, called for each page with the complete content from `start` to before `end` (empty: to the end of the
+        scan).
+        """
 
     def close(self) -> None:
         if self._next is not None:
             self._next.cancel()
         self._next = None
-
-
-class MergedPages:
-    """Merges the pages of all partitions. A chunk takes time only for the partitions that have rows in it."""
-
-    def __init__(self, partitions: list[PartitionPages]) -> None:
-        self._partitions = {partition.group: partition for partition in partitions}
-        self._used_up = partitions
-        self._first_keys: list[tuple[bytes, GroupId]] = []
-        """A heap with the next key of each partition that has rows."""
-        self._horizons: list[tuple[bytes, GroupId]] = []
-        """A heap with the horizon of each partition that has more pages."""
-
-    @property
-    def has_ended(self) -> bool:
-        return not (self._used_up or self._first_keys)
-
-    async def chunk(self) -> list[PageRow]:
-        """Return the rows up to the smallest horizon, in order."""
-        first_keys, horizons = self._first_keys, self._horizons
-        for partition in self._used_up:
-            await partition.refill()
-            if partition.rows:
-                heappush(first_keys, (partition.rows[0][0], partition.group))
-                if partition.horizon is not None:
-                    heappush(horizons, (partition.horizon, partition.group))
-        horizon, self._used_up = None, []
-        if horizons:
-            horizon, group = heappop(horizons)
-            self._used_up.append(self._partitions[group])
-        rows: list[PageRow] = []
-        while first_keys and (horizon is None or first_keys[0][0] <= horizon):
-            partition = self._partitions[heappop(first_keys)[1]]
-            rows += partition.pop_rows(horizon)
-            if partition.rows:
-                heappush(first_keys, (partition.rows[0][0], partition.group))
-        rows.sort(key=_KEY_OF)
-        return rows
-
-    def close(self) -> None:
-        for partition in self._partitions.values():
-            partition.close()
 
 
 class ScanCursor:
@@ -143,15 +90,17 @@ class ScanCursor:
         self.options = options
         self._left = what.limit
         self._client = runtime.operation_ids.client
-        self._merged: MergedPages | None = None
+        self._partitions: dict[GroupId, PartitionPages] = {}
+        self._merger: PageMerger[Row] | None = None
         self._requested: dict[GroupId, int] = {}
         """Number of pages by partition."""
 
-    async def _begin(self) -> MergedPages:
+    async def _begin(self) -> PageMerger[Row]:
         self.route = await self._find_route(self._deadline())
         self._mode = self.options.read_mode(self.route.info, self.route.timeline)
         self._page_bytes = min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, SCAN_BYTES // (2 * len(self.route.groups))))
-        return MergedPages([self._pages(group) for group in self._groups()])
+        self._partitions = {group: self._pages(group) for group in self._groups()}
+        return PageMerger(self._partitions)
 
     def _groups(self) -> Sequence[GroupId]:
         return self.route.groups
@@ -188,14 +137,12 @@ class ScanCursor:
             return []
         self._runtime.check_loop()
         self._runtime.check_not_forked(self._client, "scan")
-        if self._merged is None:
-            self._merged = await self._begin()
+        if self._merger is None:
+            self._merger = await self._begin()
         rows: list[PageRow] = []
         try:
-            while not rows and not self._merged.has_ended:  # pages may have only deleted keys
-                rows = await self._merged.chunk()
-                if self.route.is_causal:
-                    rows = [row for row in rows if self._exists(row[1])]
+            while not rows and not self._merger.has_ended:  # pages may have only deleted keys
+                rows = await self._merge(self._merger)
         except BaseException:
             self.close()
             raise
@@ -206,15 +153,21 @@ class ScanCursor:
                 self.close()
         return rows
 
+    async def _merge(self, merger: PageMerger[Row]) -> list[PageRow]:
+        for pages in [self._partitions[group] for group in merger.used_up]:
+            merger.add(pages.group, await pages.next_rows(), has_more=pages.has_more)
+        rows = merger.pop_rows()
+        return [row for row in rows if self._exists(row[1])] if self.route.is_causal else rows
+
     def _exists(self, row: Row) -> bool:
         """Return whether the key exists. Leaderless replicas also return deleted keys."""
         return not isinstance(row, Versions) or is_present(row, self.options.resolver)
 
     def close(self) -> None:
         """Cancel the pending pages."""
-        if self._merged is not None:
-            self._merged.close()
-        self._merged = MergedPages([])
+        for pages in self._partitions.values():
+            pages.close()
+        self._partitions, self._merger = {}, PageMerger(())
 
 
 def _retrieve_error(page: "Future[Any]") -> None:

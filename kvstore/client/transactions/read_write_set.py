@@ -185,9 +185,9 @@ class TrackedPages(PartitionPages):
         super().__init__(group, scan._request_page, scan._range.start)
         self._scan = scan
 
-    def on_page(self, start: bytes, end: bytes) -> None:
-        rows = [(key, row.stamp) for key, row in self.rows if isinstance(row, StoredValue)]
-        what = RangeCheck(start, end or self._scan._range.end, digest_of(rows))
+    def on_page(self, rows: list[PageRow], start: bytes, end: bytes) -> None:
+        stamps = [(key, row.stamp) for key, row in rows if isinstance(row, StoredValue)]
+        what = RangeCheck(start, end or self._scan._range.end, digest_of(stamps))
         self._scan.attempt.read_write_set.read_range(self._scan.route, self.group, what)
 
 

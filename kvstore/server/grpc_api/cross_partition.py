@@ -9,6 +9,7 @@ with any call that returns versions, and compares with these. The messages to th
 
 import asyncio
 import random
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
@@ -18,6 +19,7 @@ from kvstore.core.commands import Command, Kind, Result, Status, decode_results,
 from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict, TransactionTooLarge
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, OperationId
+from kvstore.core.page_merger import PageMerger
 from kvstore.core.ranges import page_limit
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, CommitRequest, PrepareRequest
@@ -159,31 +161,23 @@ class Scan:
 
     async def rows(self) -> AsyncIterator[list[Row]]:
         """Yield lists of rows, up to the key that every partition was read to. Raises what reads raise."""
-        groups = [partition.group for partition in self._encoder.keyspace.partitions]
-        cursors: dict[GroupId, bytes | None] = dict.fromkeys(groups, self._request.start)
-        waiting: dict[GroupId, list[Row]] = {group: [] for group in groups}
-        left, pages = self._request.limit or None, dict.fromkeys(groups, 0)
-        while True:
-            for group, cursor in cursors.items():
-                while not waiting[group] and cursor is not None:
-                    page = await self._fetch_page(group, cursor, page_limit(left or 0, pages[group]))
-                    waiting[group], pages[group] = self._encoder.page(page.rows), pages[group] + 1
-                    cursors[group] = cursor = page.resume or waiting[group][-1][0] + b"\0" if page.more else None
-            known = [waiting[group][-1][0] for group, cursor in cursors.items() if cursor is not None]
-            bound = min(known) if known else None
-            rows: list[Row] = []
-            for group, held in waiting.items():
-                ready = [row for row in held if bound is None or row[0] <= bound]
-                waiting[group] = held[len(ready) :]
-                rows += [row for row in ready if not (isinstance(row[1], Versions) and row[1].is_deleted)]
-            rows.sort(key=lambda row: row[0])
+        merger = PageMerger[KeyState](partition.group for partition in self._encoder.keyspace.partitions)
+        cursors, pages = dict.fromkeys(merger.used_up, self._request.start), Counter[GroupId]()
+        left = self._request.limit or None
+        while left != 0 and not merger.has_ended:
+            for group in merger.used_up:
+                rows, has_more = list[Row](), True
+                while has_more and not rows:
+                    page = await self._fetch_page(group, cursors[group], page_limit(left or 0, pages[group]))
+                    rows, has_more, pages[group] = self._encoder.page(page.rows), page.more, pages[group] + 1
+                    cursors[group] = rows[-1][0] + b"\0" if rows and not page.resume else page.resume
+                merger.add(group, rows, has_more=has_more)
+            rows = [row for row in merger.pop_rows() if not (isinstance(row[1], Versions) and row[1].is_deleted)]
             if left is not None:
                 rows = rows[:left]
                 left -= len(rows)
             if rows:
                 yield rows
-            if left == 0 or bound is None:
-                return
 
     async def _fetch_page(self, group: GroupId, start: bytes, limit: int) -> PageFound:
         request = self._request
