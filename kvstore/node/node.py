@@ -241,6 +241,7 @@ class Node:
                 self.groups.on_peer_down(out, peer)
             case PeerRefused(peer=peer, why=why):
                 self.refused_peers[peer] = why
+                self.groups.on_peer_refused(out, peer)
             case MemberListArrived():
                 self.member_tracker.on_member_list(out, event.sender, event.member_list)
             case Stopping():

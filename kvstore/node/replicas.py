@@ -44,6 +44,7 @@ from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
 from kvstore.placement.replica_change import ReplicaSet, change_of
 from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.hint_store import HintBudget
+from kvstore.replication.multileader.effects import HomeRefused
 from kvstore.replication.multileader.messages import Message as MultileaderMessage
 from kvstore.replication.raft.effects import TransferLeadership
 from kvstore.replication.raft.messages import SnapshotChunk
@@ -362,6 +363,13 @@ class Replicas:
             host = self.touch(group)
             if isinstance(host, MultileaderPartition):
                 host.receive(out, peer, message)
+
+    def on_peer_refused(self, out: StepOutput, peer: NodeId) -> None:
+        """Notify the partitions of a keyspace, if this is an offline leader and the peer a node of its cluster."""
+        for host in list(self.multileader_partitions()):
+            if host.replica.is_offline_leader and peer.partition("@")[0] == self.place_of(host.group).keyspace.name:
+                self.touch(host.group)
+                host.step_replica(out, HomeRefused())
 
     # ── all replicas ──────────────────────────────────────────────────────────────────────────────────────────────────
 

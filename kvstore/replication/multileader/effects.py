@@ -60,7 +60,13 @@ class PageRequested(NamedTuple):
 
 
 Request = WritesRequested | ReadRequested | PageRequested
-Event = Request | Received[Message] | Persisted | PeerUp | PeerDown | RowDamaged | TimePassed | Membership
+
+
+class HomeRefused(NamedTuple):
+    """The cluster of an offline leader has refused it, and is not dialled again."""
+
+
+Event = Request | Received[Message] | Persisted | PeerUp | PeerDown | RowDamaged | TimePassed | Membership | HomeRefused
 
 # ── results ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -21,6 +21,7 @@ from kvstore.replication.multileader.change_sets import RecordTable, decode_comm
 from kvstore.replication.multileader.effects import (
     Effects,
     Event,
+    HomeRefused,
     PageDone,
     PageRequested,
     ReadDone,
@@ -97,6 +98,8 @@ class MultileaderReplica:
         self.writes, self.reads, self.row_repair = OpenWrites(), LocalReads(), RowRepair()
         self.is_recovering = recovering and any(link.is_source for link in self.links.values())
         """Whether the state is not causally consistent, so that no client is served."""
+        self._is_refused = False
+        """Whether this is an offline leader that its cluster has refused. It can never complete a state transfer."""
         self.state_transfer = StateTransfer() if self.is_recovering else None
         self.fetched_bytes = 0
         """Bytes of the records that state transfers have brought since the start."""
@@ -216,6 +219,11 @@ class MultileaderReplica:
         if not self.is_serving:
             raise NotReady(f"{self.me} does not serve this partition yet, or any more; nothing was done")
 
+    def _check_readable(self) -> None:
+        """Do the same for reads. A refused offline leader serves them in any state, so that its data can be copied."""
+        if not self._is_refused:
+            self.check_serving()
+
     def check_reachable(self, needed: int) -> None:
         """Raise QuorumUnreachable if fewer than `needed` leaders are up."""
         nodes, needed = self.membership.quorum(needed)
@@ -268,12 +276,15 @@ class MultileaderReplica:
             case PeerUp(peer=peer):
                 self.down.discard(peer)
                 if peer in self.links:
+                    self._is_refused = False
                     self.links[peer].on_up(self, out)
             case PeerDown(peer=peer):
                 if peer in self.links:
                     self.down.add(peer)
                     self.links[peer].on_down()
                 self.writes.on_replicated(self, out)
+            case HomeRefused():
+                self._is_refused = True
             case RowDamaged(key=key):
                 self.on_damage(key)
             case TimePassed():
@@ -426,7 +437,7 @@ class MultileaderReplica:
 
     def _on_read_requested(self, request: ReadRequested, out: Effects) -> None:
         try:
-            self.check_serving()
+            self._check_readable()
             records = []
             for key in request.keys:
                 records.append(self._record(key))
@@ -437,7 +448,7 @@ class MultileaderReplica:
 
     def _on_page_requested(self, request: PageRequested, out: Effects) -> None:
         try:
-            self.check_serving()
+            self._check_readable()
             records, upto = self.table.page(request.start, request.end, request.limit, request.bytes_max)
             self.row_repair.check_range(self, request.start, upto or request.end)
         except KvError as error:

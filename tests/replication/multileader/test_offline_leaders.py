@@ -14,7 +14,7 @@ from kvstore.replication.multileader import log_shipping
 from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import Change, Commit, decode_commit, encode_commit
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, Policy
-from kvstore.replication.multileader.effects import Refused
+from kvstore.replication.multileader.effects import HomeRefused, Refused
 from kvstore.replication.multileader.log_shipping import OfflineRelation
 from kvstore.replication.multileader.messages import Applied, Commits, StateFetched
 from kvstore.replication.multileader.replica import MultileaderReplica
@@ -152,6 +152,27 @@ def test_a_slow_link_carries_each_write_about_once(is_state: bool) -> None:
             cluster.deliver()
         assert len(carried) < 26
     assert (StateFetched in carried) == is_state
+
+
+def test_an_interrupted_state_transfer_allows_reads_only_after_a_refusal() -> None:
+    cluster = MultileaderCluster(1, 1, {"some": b"a"}, log_bytes_max=1, page_records=1, kept_bytes_max=0)
+    cluster.write(SOME, b"a", b"mine")
+    cluster.run(500)
+    cluster.cut_off(SOME)
+    for number in range(5):
+        cluster.write(N1, b"a%d" % number, b"v")
+        cluster.settle()
+    cluster.flush(N1)
+    cluster.heal()
+    while not cluster.replicas[SOME].is_recovering:
+        cluster.deliver()
+    cluster.cut_off(SOME)
+    cluster.run(500)
+    assert "call sync" in str(cluster.answers[cluster.read(SOME, b"a")].error)
+    cluster.handle_event(SOME, HomeRefused())
+    assert cluster.found(cluster.read(SOME, b"a")).values == [b"mine"]
+    assert not isinstance(cluster.answers[cluster.page(SOME)], Refused)
+    assert isinstance(cluster.answers[cluster.write(SOME, b"a", b"new")], Refused)
 
 
 def test_a_leader_with_a_prefix_is_sent_only_its_keys() -> None:
