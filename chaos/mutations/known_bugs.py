@@ -20,11 +20,11 @@ Function = Callable[..., Any]
 
 
 def _skip_the_last_compacted_entry(writes_after: Function) -> Function:
-    def broken(group: Any, partition: GroupId, position: int, upto: int) -> Iterator[Any]:
+    def broken(group: Any, partition: GroupId, position: int) -> Iterator[Any]:
         try:
-            yield from writes_after(group, partition, position, upto)
+            yield from writes_after(group, partition, position)
         except FeedCompacted:
-            yield from writes_after(group, partition, position + 1, upto)
+            yield from writes_after(group, partition, position + 1)
 
     return broken
 
@@ -57,7 +57,7 @@ RULES: Final = (
     Rule(
         "compaction-point-is-exact",
         "A watch is refused if even one entry after its cursor was compacted.",
-        wrap_with(leader_feed, "writes_after", _skip_the_last_compacted_entry),
+        wrap_with(leader_feed, "archived_writes_after", _skip_the_last_compacted_entry),
     ),
     Rule(
         "future-cursors-are-refused",

@@ -83,6 +83,8 @@ class ChangeBatch(NamedTuple):
     stamp: int
     """Hybrid timestamp of the writes."""
     rows: list[tuple[bytes, msgspec.Raw]]
+    ends_answer: bool = False
+    """Whether so much of the log was read up to here that a request is answered."""
 
 
 _ENCODER = msgspec.msgpack.Encoder()

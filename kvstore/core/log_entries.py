@@ -20,7 +20,7 @@ At that level, the log of any Raft group may also have configurations (`replicat
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Final, NamedTuple
 
 import msgspec
@@ -245,6 +245,10 @@ class SplitEntry:
             for partition, count in share.runs or [(share.partition, 0)]:
                 self._parts[partition].append((share, batch, start, start + count))
                 start += count
+
+    @property
+    def partitions(self) -> Collection[GroupId]:
+        return self._parts.keys()
 
     def shares_of(self, partition: GroupId) -> list[Share]:
         return [

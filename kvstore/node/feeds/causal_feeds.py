@@ -37,8 +37,8 @@ from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.core.session_token import LOG
 from kvstore.node.causal_partition import CausalPartition
+from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.node.feeds.feed_history import HISTORY_BYTES_MAX, FeedHistory
-from kvstore.node.feeds.leader_feed import DecodedEntries
 from kvstore.node.leaderless.log import read_payload
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.multileader.partition import MultileaderPartition

@@ -61,6 +61,11 @@ class ExpiryFeed(LogFeed):
             raise InvalidRequest("expirations need a keyspace that keeps history: `keyspace alter` can set it")
 
     @property
+    def next_expiry(self) -> Millis:
+        """The time of the log from which on there may be a change without a write."""
+        return self._state.next_expiry()
+
+    @property
     def end_position(self) -> Context:
         return Mark(self._state.log_time).added_to(super().end_position)
 
@@ -72,7 +77,7 @@ class ExpiryFeed(LogFeed):
         for together in super().after(position):
             expired = [row for _, change in together.rows for row in self._expired_before(change, mark)]
             reached = mark.added_to(decode_context(together.position))
-            yield ChangeBatch(encode_context(reached), together.stamp, expired + together.rows)
+            yield together._replace(position=encode_context(reached), rows=expired + together.rows)
         end = super().end_position
         for expires, key, stamp in state.expired_after(*mark):
             reached = Mark(expires, key).added_to(end)

@@ -9,13 +9,10 @@ one; then it is sent once more, followed by the write that replaced it. Anything
 ends with FeedCompacted: no change is ever left out silently.
 
 A value that expires has an event only in the feed of `expiry_feed.py`.
-
-Several requests often read the same part of a log, so decoded entries are cached (`DecodedEntries`, also used by the
-feeds of the other modes).
 """
 
 from collections.abc import Iterator
-from typing import Generic, TypeVar
+from itertools import chain
 
 from kvstore.core.causality import Context, encode_context
 from kvstore.core.change_feed import COMMANDS_OF_NEXT, ChangeBatch, FeedChange, encode_row, log_position
@@ -23,7 +20,7 @@ from kvstore.core.commands import Command, Condition, Kind, Status, WriteBatch
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NoLeader, NotLeader
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index, Millis, NodeId
-from kvstore.core.log_entries import Entry, SplitEntry
+from kvstore.core.log_entries import Entry
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
@@ -34,8 +31,9 @@ from kvstore.core.transaction_messages import (
     TransactionBatch,
     decode_logged,
 )
+from kvstore.node.feeds.decoded_entries import DecodedEntries, LogReader, StretchEnd
 from kvstore.node.leader.client_table import WINDOW_STAMPS, Answer
-from kvstore.node.leader.log_retention import writes_after
+from kvstore.node.leader.log_retention import archived_writes_after
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.requests import Receipt
@@ -51,11 +49,9 @@ CountedChanges = tuple[int, ChangeBatch]
 class LogFeed:
     """The feed of one partition. Only a leader serves it, because it is the first to know what is committed."""
 
-    def __init__(
-        self, partition: LeaderPartition, me: NodeId, where: Place, entries: "DecodedEntries[SplitEntry] | None" = None
-    ) -> None:
-        """`entries` is a cache that the feeds of one log share."""
-        self._entries = entries or DecodedEntries()
+    def __init__(self, partition: LeaderPartition, me: NodeId, where: Place, reader: LogReader | None = None) -> None:
+        """The feeds of one log share a `reader`."""
+        self._reader = reader or LogReader(partition.carrier.group)
         self.partition, self._me, self._partition_place = partition, me, where
         self.decoded: DecodedEntries[list[CountedChanges]] = DecodedEntries()
         self._has_lease = False
@@ -115,11 +111,24 @@ class LogFeed:
         last = self._state.last_change  # later entries have nothing of this partition
         if index >= last:
             return
-        for logged in writes_after(self.partition.carrier, self.partition.group, index, last):
+        carrier, group = self.partition.carrier, self.partition.group
+        offset = carrier.offset_of(group)
+        first = max(carrier.log_start_of(group), index - offset)
+        in_log = self._reader.entries_of(carrier.raft.log, group, first, last - offset)
+        for logged in chain(archived_writes_after(carrier, group, index), in_log):
+            if isinstance(logged, StretchEnd):
+                yield self._stretch_end(logged.entry, offset)
+                continue
             at, changes = self._changes_in(logged)
             for count, together in changes:
                 if at > index + 1 or count > delivered:
                     yield together
+
+    def _stretch_end(self, entry: Entry, offset: int) -> ChangeBatch:
+        stamp = self._reader.split(entry).first_stamp if entry.payload else 0
+        return ChangeBatch(
+            encode_context(log_position(entry.index + offset)), stamp or self.stamp, [], ends_answer=True
+        )
 
     def _changes_in(self, logged: LoggedWrites | Entry) -> tuple[int, list[CountedChanges]]:
         """Return the position of an entry, and its changes."""
@@ -127,11 +136,9 @@ class LogFeed:
             return logged.position, list(self._read(logged))
         carrier, group = self.partition.carrier, self.partition.group
         position = logged.index + carrier.offset_of(group)
-        known = self.decoded.get(logged.index) if logged.payload else []
+        known = self.decoded.get(logged.index)
         if known is None:
-            entry = self._entries.get(logged.index)
-            if entry is None or entry.payload is not logged.payload:  # a recovery may have replaced the log
-                entry = self._entries.put(logged.index, SplitEntry(logged.payload, carrier.group), len(logged.payload))
+            entry = self._reader.split(logged)
             own = LoggedWrites(position, entry.first_stamp, entry.shares_of(group))
             known = self.decoded.put(logged.index, list(self._read(own)), len(logged.payload))
         return position, known
@@ -224,34 +231,3 @@ class LogFeed:
         version = None if command.kind == Kind.DELETE else self._state.version_from(command.key, stamp)
         _, value, expires = version or (0, None, 0)
         return FeedChange(command.key, stamp, value, expires, client, sequence)
-
-
-# ── cache of decoded entries ──────────────────────────────────────────────────────────────────────────────────────────
-
-
-T = TypeVar("T")
-BYTES_MAX = 1 << 20
-
-
-class DecodedEntries(Generic[T]):
-    """The content of the entries that were read last, by index."""
-
-    def __init__(self) -> None:
-        self._decoded: dict[Index, tuple[T, int]] = {}
-        self._bytes = 0
-
-    def get(self, index: Index) -> T | None:
-        found = self._decoded.get(index)
-        return None if found is None else found[0]
-
-    def clear(self) -> None:
-        self._decoded.clear()
-        self._bytes = 0
-
-    def put(self, index: Index, made: T, size: int) -> T:
-        """Add what was decoded from an entry of this size, and drop the oldest results if there are too many."""
-        self._bytes += size - self._decoded.pop(index, (made, 0))[1]
-        self._decoded[index] = made, size
-        while self._bytes > BYTES_MAX and len(self._decoded) > 1:
-            self._bytes -= self._decoded.pop(next(iter(self._decoded)))[1]
-        return made

@@ -5,11 +5,13 @@ and only these partitions are visited. The positions of the others advance when 
 """
 
 from collections.abc import Iterable
+from itertools import product
 from typing import Final
 
 from kvstore.core.ids import GroupId, Index
-from kvstore.core.log_entries import Entry, SplitEntry, decode_entry, has_commands
-from kvstore.node.feeds.leader_feed import DecodedEntries
+from kvstore.core.log_entries import Entry, decode_entry, has_commands
+from kvstore.node.feeds.decoded_entries import LogReader
+from kvstore.node.leader.carried_partitions import ExpiryQueue
 from kvstore.node.leader.shared_group import SharedGroup
 
 ENTRIES_MAX: Final = 256
@@ -22,24 +24,15 @@ FeedId = tuple[GroupId, bool]
 class WatchedLog:
     """The feeds whose changes are in one log."""
 
-    def __init__(self) -> None:
+    def __init__(self, group: GroupId) -> None:
         self.feeds: set[FeedId] = set()
-        self.entries: DecodedEntries[SplitEntry] = DecodedEntries()
-        self._with_expirations: set[FeedId] = set()
-        """Any entry may change these, because it advances the time."""
+        self.reader = LogReader(group)
+        self.expiries = ExpiryQueue()
+        """When the feeds with expirations may change without a write, because any entry advances the time."""
         self._state: object = None
         self._leadership = (False, 0)
         self._examined = Index(0)
         """Up to this entry of that state, the waiting requests of all feeds have got their changes."""
-
-    def add(self, feed: FeedId) -> None:
-        self.feeds.add(feed)
-        if feed[1]:
-            self._with_expirations.add(feed)
-
-    def discard(self, feed: FeedId) -> None:
-        self.feeds.discard(feed)
-        self._with_expirations.discard(feed)
 
     def to_visit(self, host: object) -> list[FeedId]:
         """Return the feeds that may have changes or errors since `on_visited`. `host` has the log."""
@@ -54,7 +47,8 @@ class WatchedLog:
         written = _written_partitions(raft.log.between(self._examined, applied))
         if written is None:
             return list(self.feeds)
-        return sorted(self.feeds.intersection((each, False) for each in written) | self._with_expirations)
+        expired = product(self.expiries.pop_due(host.state.log_time), [True])
+        return sorted(self.feeds.intersection([*product(written, (False, True)), *expired]))
 
     def on_visited(self, host: object) -> None:
         """Record that the feeds of `to_visit` have answered their requests."""

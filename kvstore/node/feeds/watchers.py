@@ -19,8 +19,9 @@ from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
+from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.node.feeds.expiry_feed import ExpiryFeed, without_foreign_key
-from kvstore.node.feeds.leader_feed import DecodedEntries, LogFeed
+from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.feeds.watched_log import FeedId, WatchedLog
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.liveness import Liveness
@@ -97,7 +98,7 @@ class Feed(Protocol):
 def feed_of(partition: AnyPartition, me: NodeId, place: Place, log: WatchedLog, *, expirations: bool) -> Feed:
     """Return the feed of a replica, by its mode. Raises WrongMode."""
     if isinstance(partition, LeaderPartition):
-        return (ExpiryFeed if expirations else LogFeed)(partition, me, place, log.entries)
+        return (ExpiryFeed if expirations else LogFeed)(partition, me, place, log.reader)
     if expirations:
         settings = place.keyspace.settings
         raise WrongMode(
@@ -216,11 +217,11 @@ class Feeds:
             self._fail(out, watched, NotReady("this node has opened the partition again"))
             self._close(feed_id)
         if watched is None or watched.feed.partition is not partition:
-            log = self._watched_by_log.get(_log_of(partition)) or WatchedLog()
+            log = self._watched_by_log.get(_log_of(partition)) or WatchedLog(_log_of(partition))
             feed = feed_of(partition, self._me, place, log, expirations=request.expirations)
             feed.check(now)
             watched = self._watched[feed_id] = WatchedPartition(feed, now, place.partition.replicas)
-            self._watched_by_log.setdefault(_log_of(partition), log).add(feed_id)
+            self._watched_by_log.setdefault(_log_of(partition), log).feeds.add(feed_id)
         watched.requested_at, watched.replicas = now, place.partition.replicas
         self._send_changes(out, watched)
         watched.feed.check(now)
@@ -265,7 +266,7 @@ class Feeds:
             for handle in list(self._due.get(second, ())):
                 self._end_wait(out, handle)
         for log in self._watched_by_log.values():
-            log.entries.clear()  # the last one may be large
+            log.reader.on_heartbeat(now)
         count = max(CHECKED_AT_ONCE_MIN, len(self._watched) // CHECK_HEARTBEATS_MAX)
         for feed_id in list(islice(self._watched, count)):
             watched = self._watched[feed_id] = self._watched.pop(feed_id)  # its next turn is the last
@@ -279,7 +280,7 @@ class Feeds:
 
     def _close(self, feed_id: FeedId) -> None:
         log = _log_of(self._watched.pop(feed_id).feed.partition)
-        self._watched_by_log[log].discard(feed_id)
+        self._watched_by_log[log].feeds.discard(feed_id)
         if not self._watched_by_log[log].feeds:
             del self._watched_by_log[log]
 
@@ -312,8 +313,8 @@ class Feeds:
             return
         try:
             feed.check(out.now.monotonic)
-            if type(feed) is LogFeed:
-                self._skip_examined(watched, feed.partition)
+            if isinstance(feed, LogFeed):
+                self._skip_examined(watched, feed)
             if feed.end == watched.end:
                 return
             since, watched.position, watched.end = watched.position, feed.end_position, feed.end
@@ -327,11 +328,17 @@ class Feeds:
         except KvError as error:
             self._fail(out, watched, error)
 
-    def _skip_examined(self, watched: WatchedPartition, partition: LeaderPartition) -> None:
+    def _skip_examined(self, watched: WatchedPartition, feed: LogFeed) -> None:
         """Advance over the entries that had nothing for a partition. The log may be cut there by now."""
-        log = self._watched_by_log[partition.carrier.group]
-        if (examined := log.examined_position(partition.carrier, partition.group)) > watched.end:
-            watched.end, watched.position = examined, log_position(examined)
+        carrier, partition = feed.partition.carrier, feed.partition.group
+        log = self._watched_by_log[carrier.group]
+        examined = log.examined_position(carrier, partition)
+        if isinstance(feed, ExpiryFeed):
+            log.expiries.add(partition, feed.next_expiry)
+            if examined >= feed.end:
+                return  # the caller advances the mark, too
+        if examined > watched.end:
+            watched.end, watched.position = examined, watched.position | log_position(examined)
 
     def _find_changes(self, feed: Feed, position: Context, key_filter: KeyFilter) -> FeedFound:
         """Return the changes after a position that match. Raises KvError."""
@@ -345,7 +352,7 @@ class Feeds:
                 batches.append((together.position, rows))
                 size += sum(map(len, rows))
                 self.changes_sent += len(rows)
-            if size >= FEED_BYTES_MAX or examined >= examined_max:
+            if size >= FEED_BYTES_MAX or examined >= examined_max or together.ends_answer:
                 upto, last = together.position, together.stamp
                 if isinstance(feed, ExpiryFeed):
                     upto = without_foreign_key(upto, prefix, is_key=is_key)

@@ -42,6 +42,16 @@ class ExpiryQueue:
             if len(self._heap) > 2 * len(self.times):
                 self._heap = sorted((time, partition) for partition, time in self.times.items())
 
+    def pop_due(self, now: Millis) -> list[GroupId]:
+        """Remove and return the partitions whose time has come."""
+        due = []
+        while self._heap and self._heap[0][0] <= now:
+            time, partition = heappop(self._heap)
+            if self.times.get(partition) == time:
+                del self.times[partition]
+                due.append(partition)
+        return due
+
     def next_after(self, now: Millis, next_of: Callable[[GroupId], Millis]) -> Millis:
         """Return the first time after `now`, or NEVER. `next_of` returns that of a partition.
 

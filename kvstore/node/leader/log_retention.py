@@ -274,17 +274,20 @@ def archive_next_piece(batch: DiskBatch, group: "PartitionGroup", partition: Gro
     return end >= upto
 
 
-def writes_after(
-    group: "PartitionGroup", partition: GroupId, position: int, upto: int
-) -> Iterator[LoggedWrites | Entry]:
-    """Yield what the archive has between two positions of a partition, and then the entries of the log.
-
-    Raises FeedCompacted or NotReady.
-    """
+def archived_writes_after(group: "PartitionGroup", partition: GroupId, position: int) -> Iterator[LoggedWrites]:
+    """Yield the writes of a partition between a position and the start of the log. Raises FeedCompacted or NotReady."""
     offset, start = group.offset_of(partition), group.log_start_of(partition)
     if position < start + offset:
         if not group.carries_partitions and group.archive.upto(partition) < start:  # left by a cancelled hand-over
             raise FeedCompacted(f"the log begins after entry {start}; the cursor is at {position}")
         yield from group.archive.read(partition, position, start + offset)
+
+
+def writes_after(
+    group: "PartitionGroup", partition: GroupId, position: int, upto: int
+) -> Iterator[LoggedWrites | Entry]:
+    """Yield the same, and then the entries of the log up to another position."""
+    offset, start = group.offset_of(partition), group.log_start_of(partition)
+    yield from archived_writes_after(group, partition, position)
     for index in range(max(start, position - offset), upto - offset, ENTRIES_AT_ONCE):
         yield from group.raft.log.between(Index(index), Index(min(upto - offset, index + ENTRIES_AT_ONCE)))

@@ -1,11 +1,14 @@
 """Watches of many partitions of one group: each write visits only the partitions that it has changed."""
 
+from collections import defaultdict
+from random import Random
+
 import pytest
 
 from kvstore.core.change_feed import decode_changes
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.feeds import leader_feed, watchers
+from kvstore.node.feeds import decoded_entries, leader_feed, watchers
 from kvstore.node.requests import CreateKeyspaceRequest, DropKeyspaceRequest, Failure, FeedRequest, WriteRequest
 from kvstore.placement.keyspaces import Settings
 from tests.node.three_nodes import SteppedCluster
@@ -16,24 +19,27 @@ KEYS = [b"key:%d" % i for i in range(40)]
 class Wide:
     """A keyspace with a waiting request at each of its partitions."""
 
-    def __init__(self):
-        self.cluster = SteppedCluster(raft=RaftConfig(log_entries_max=16), storage=StorageConfig(flush_interval_ms=300))
+    def __init__(self, *, expirations=False, log_entries_max=16):
+        self.cluster = SteppedCluster(
+            raft=RaftConfig(log_entries_max=log_entries_max), storage=StorageConfig(flush_interval_ms=300)
+        )
         self.cluster.run(3_000)
         self.cluster.answer("n1", CreateKeyspaceRequest(Settings("wide", partitions=32)))
         self.cluster.run(2_000)
         self.leader = self.cluster.leader_of(KEYS[0], "wide")
-        self.polls = {}
+        self.polls, self.positions = {}, {}
         for partition in self.cluster.nodes[self.leader].ring.keyspace("wide").partitions:
-            position = self.cluster.answer(self.leader, FeedRequest(partition.group)).position
-            request = FeedRequest(partition.group, position, b"key:", wait_ms=60_000)
+            position = self.cluster.answer(self.leader, FeedRequest(partition.group, expirations=expirations)).position
+            self.positions[partition.group] = position
+            request = FeedRequest(partition.group, position, b"key:", wait_ms=60_000, expirations=expirations)
             self.polls[partition.group] = self.cluster.request(self.leader, request, deadline_ms=90_000)
 
     def group_of(self, key):
         return self.cluster.group_of(key, "wide")
 
-    def put(self, *keys):
+    def put(self, *keys, ttl_ms=0):
         first, self.cluster.sequence = self.cluster.sequence + 1, self.cluster.sequence + len(keys)
-        batch = batch_of(77, 0, [Command(first + i, Kind.PUT, key, b"v") for i, key in enumerate(keys)])
+        batch = batch_of(77, 0, [Command(first + i, Kind.PUT, key, b"v", ttl_ms=ttl_ms) for i, key in enumerate(keys)])
         request = WriteRequest(self.group_of(keys[0]), encode(batch), spans=len(keys) > 1)
         assert not isinstance(self.cluster.answer(self.leader, request), Failure)
 
@@ -50,7 +56,9 @@ def wide():
     return Wide()
 
 
-def test_a_write_visits_only_its_partition(wide, monkeypatch):
+@pytest.mark.parametrize("expirations", [False, True])
+def test_a_write_visits_only_its_partition(expirations, monkeypatch):
+    wide = Wide(expirations=expirations)
     wide.put(b"other")
     visited, check = set(), leader_feed.LogFeed.check
     monkeypatch.setattr(
@@ -64,12 +72,50 @@ def test_a_write_visits_only_its_partition(wide, monkeypatch):
 
 def test_a_batch_over_many_partitions_is_decoded_once_and_reaches_each(wide, monkeypatch):
     wide.put(b"other")
-    split, entries = leader_feed.SplitEntry, []
-    monkeypatch.setattr(leader_feed, "SplitEntry", lambda *arguments: entries.append(arguments) or split(*arguments))
+    split, entries = decoded_entries.SplitEntry, []
+    monkeypatch.setattr(
+        decoded_entries, "SplitEntry", lambda *arguments: entries.append(arguments) or split(*arguments)
+    )
     wide.put(*KEYS)
     groups = set(map(wide.group_of, KEYS))
     assert wide.keys() == {group: [key for key in KEYS if wide.group_of(key) == group] for group in groups}
     assert len(entries) == 1
+
+
+def test_an_expiry_reaches_the_request_that_waits_for_it():
+    wide = Wide(expirations=True)
+    wide.put(KEYS[0], ttl_ms=1_000)
+    group = wide.group_of(KEYS[0])
+    request = FeedRequest(group, wide.answers()[group].position, b"key:", wait_ms=60_000, expirations=True)
+    wide.polls[group] = wide.cluster.request(wide.leader, request, deadline_ms=90_000)
+    wide.cluster.run(500)
+    assert not wide.keys()
+    wide.cluster.run(1_000)
+    assert wide.keys() == {group: [KEYS[0]]}
+
+
+@pytest.mark.parametrize("expirations", [False, True])
+@pytest.mark.parametrize("block_entries", [1, 4, 32])
+def test_a_watch_that_lags_splits_each_entry_about_once(block_entries, expirations, monkeypatch):
+    monkeypatch.setattr(decoded_entries, "STRETCH_BYTES", 10_000)
+    monkeypatch.setattr(decoded_entries, "BLOCK_ENTRIES", block_entries)
+    wide, rng = Wide(expirations=expirations, log_entries_max=10_000), Random(1)
+    written, found = defaultdict(list), defaultdict(list)
+    for _ in range(200):
+        wide.put(*(keys := rng.sample(KEYS, rng.randint(1, 20))))
+        for key in keys:
+            written[wide.group_of(key)].append(key)
+    split, entries = decoded_entries.SplitEntry, []
+    monkeypatch.setattr(decoded_entries, "SplitEntry", lambda *arguments: entries.append(1) or split(*arguments))
+    while wide.positions:
+        for group, position in list(wide.positions.items()):
+            answer = wide.cluster.answer(wide.leader, FeedRequest(group, position, expirations=expirations))
+            found[group] += [change.key for _, changes in decode_changes(answer.feed) for change in changes]
+            wide.positions[group] = answer.position
+            if not answer.behind_ms:
+                del wide.positions[group]
+    assert {group: keys for group, keys in found.items() if keys} == written
+    assert len(entries) < 250
 
 
 def test_idle_feeds_keep_no_decoded_entries(wide):
@@ -77,7 +123,7 @@ def test_idle_feeds_keep_no_decoded_entries(wide):
     feeds = [each.feed for each in wide.cluster.nodes[wide.leader].feeds._watched.values()]
     assert any(feed.decoded._decoded for feed in feeds)
     wide.cluster.run(3_000)
-    assert not any(feed.decoded._decoded or feed._entries._decoded for feed in feeds)
+    assert not any(feed.decoded._decoded or feed._reader._split._decoded for feed in feeds)
 
 
 def test_a_request_outlasts_the_log_that_other_partitions_fill(wide, monkeypatch):
@@ -86,9 +132,9 @@ def test_a_request_outlasts_the_log_that_other_partitions_fill(wide, monkeypatch
         wide.put(busy)
         wide.cluster.run(20)
     assert wide.cluster.nodes[wide.leader].groups.partition(wide.group_of(busy)).raft.log_start.index > 100
-    writes_after, read = leader_feed.writes_after, []
+    entries_of, read = decoded_entries.LogReader.entries_of, []
     monkeypatch.setattr(
-        leader_feed, "writes_after", lambda *span: read.append(span[3] - span[2]) or writes_after(*span)
+        decoded_entries.LogReader, "entries_of", lambda *span: read.append(span[4] - span[3]) or entries_of(*span)
     )
     wide.put(KEYS[0])
     assert wide.keys() == {wide.group_of(KEYS[0]): [KEYS[0]]}
