@@ -366,6 +366,10 @@ class Link:
         """
         missing = {actor for actor, count in replica.vector.items() if self.vector.get(actor, 0) < count}
         self._forwarded_actors &= missing
+        if self.offline_relation is not None and any(
+            before.has != self.vector.get(actor, 0) for actor, before in self._stuck.items()
+        ):
+            self._stuck = {}  # the writes of other actors may come after those that are arriving
         self._stuck = {actor: since for actor, since in self._stuck.items() if actor in missing}
         found, is_waiting = set(), False
         for actor in missing:

@@ -22,7 +22,7 @@ from tests.replication.multileader.cluster import MultileaderCluster
 from tests.replication.multileader.test_random_runs import RandomRun, check_end, check_once
 from tests.seeds import heavy_after
 
-N1, N2, N3, SOME = map(NodeId, ("n1", "n2", "n3", "some"))
+N1, N2, N3, SOME, ALL = map(NodeId, ("n1", "n2", "n3", "some", "all"))
 
 
 class OfflineLeaderRun(RandomRun):
@@ -122,21 +122,10 @@ def test_a_write_waits_for_no_disk_of_an_offline_leader() -> None:
     assert cluster.wrote(handle).on_disk == 2
 
 
-@pytest.mark.parametrize("is_state", [False, True])
-def test_a_slow_link_carries_each_write_about_once(is_state: bool) -> None:
+def carry_slowly(cluster, to, rows):
     """A message with writes takes five seconds, and later messages wait behind it."""
-    limits = {"batch_bytes": 1, "page_records": 1} | ({"log_bytes_max": 1} if is_state else {})
-    cluster = MultileaderCluster(1, 1, {"some": b"a"}, **limits)
-    cluster.run(500)
-    cluster.cut_off(SOME)
-    for number in range(20):
-        cluster.write(N1, b"a%d" % number, b"v")
-        cluster.settle()
-    if is_state:
-        cluster.flush(N1)
-    cluster.heal()
     carried, free_at = [], 0
-    while len(cluster.tables[SOME].rows) < 20:
+    while len(cluster.tables[to].rows) < rows and len(carried) < 2 * rows:
         cluster.now += 100
         for name in cluster.names:
             cluster.handle_event(name, TimePassed())
@@ -150,8 +139,35 @@ def test_a_slow_link_carries_each_write_about_once(is_state: bool) -> None:
                 carried.append(type(message))
             free_at = 0
             cluster.deliver()
-        assert len(carried) < 26
+    return carried
+
+
+@pytest.mark.parametrize("is_state", [False, True])
+def test_a_slow_link_carries_each_write_about_once(is_state: bool) -> None:
+    limits = {"batch_bytes": 1, "page_records": 1} | ({"log_bytes_max": 1} if is_state else {})
+    cluster = MultileaderCluster(1, 1, {"some": b"a"}, **limits)
+    cluster.run(500)
+    cluster.cut_off(SOME)
+    for number in range(20):
+        cluster.write(N1, b"a%d" % number, b"v")
+        cluster.settle()
+    if is_state:
+        cluster.flush(N1)
+    cluster.heal()
+    carried = carry_slowly(cluster, SOME, 20)
+    assert len(carried) < 26
     assert (StateFetched in carried) == is_state
+
+
+def test_a_write_behind_the_backlog_of_a_slow_link_causes_no_repetition() -> None:
+    cluster = MultileaderCluster(2, 1, {"all": b""}, batch_bytes=1)
+    cluster.run(500)
+    cluster.cut_off(ALL)
+    for number in range(41):
+        cluster.write(N1 if number < 40 else N2, b"a%d" % number, b"v")
+        cluster.settle()
+    cluster.heal_between(N1, ALL)
+    assert len(carry_slowly(cluster, ALL, 41)) < 45
 
 
 def test_an_interrupted_state_transfer_allows_reads_only_after_a_refusal() -> None:
