@@ -12,7 +12,9 @@ between. A scanned row is skipped if its key had a change, because the row may b
 import asyncio
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -86,6 +88,13 @@ class WatchCall:
         for source in self._all_sources():
             self._sources.add(source)
         self._pending: dict[Source, asyncio.Task[FeedFound]] = {}
+        self._answered: dict[Source, None] = {}
+        """Sources whose pending request has ended, in that order."""
+        self._has_answer = asyncio.Event()
+        self._unsent: list[pb.Event] = []
+        """Events of several sources for one reply, because its cursor grows with the number of partitions."""
+        self._unsent_bytes = self._behind_ms = 0
+        self._checked_at = -inf
         self._cursor = Cursor(encoder.timeline, encoder.keyspace.id, {})
         """The position after all changes that were sent."""
         self._recent_writes = RecentWrites()
@@ -114,6 +123,7 @@ class WatchCall:
         for source in self._sources.follow_replicas(list(self._all_sources()), self._cursor.positions):
             if source in self._pending:
                 _cancel(self._pending.pop(source))
+                self._answered.pop(source, None)
 
     async def replies(self) -> AsyncGenerator[pb.WatchReply, None]:
         """Yield replies endlessly; the caller must close the generator. Raises the error of an unreachable
@@ -137,10 +147,11 @@ class WatchCall:
 
     def _cancel_requests(self) -> None:
         """Cancel pending requests and stop the snapshot."""
-        pending, self._pending = self._pending, {}
+        pending, self._pending, self._answered = self._pending, {}, {}
         for task in pending.values():
             _cancel(task)
         self._rows = None
+        self._unsent, self._unsent_bytes, self._behind_ms = [], 0, 0
         self._changed_keys.clear()
 
     # ── start ─────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -188,12 +199,26 @@ class WatchCall:
         is_scanning = self._cursor.scanned is not None
         replies = await self._next_snapshot_rows() if is_scanning else []
         wait_s = 0.0 if is_scanning else min(CHECK_INTERVAL_S, self._progress_s())
-        done, _ = await asyncio.wait(self._pending.values(), timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
-        for source in [source for source, task in self._pending.items() if task in done]:
+        if not self._answered:
+            self._has_answer.clear()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await self._has_answer.wait()
+        answered, self._answered = self._answered, {}
+        for source in answered:
             replies += self._on_answer(source, self._pending.pop(source))
+        replies += self._flush_events()
         self._reset_position(self._sources.pop_restartable(FeedCompacted(), self._clock()))
+        if replies and self._clock() - self._checked_at < CHECK_INTERVAL_S:
+            return replies
+        self._checked_at = self._clock()
         is_whole = self._check_contact() and not self._sources.unreachable_s(self._clock())
         return replies or ([self._reply()] if is_whole and self._progress_s() == 0.0 else [])
+
+    def _on_done(self, source: Source, task: "asyncio.Task[FeedFound]") -> None:
+        if self._pending.get(source) is task:
+            self._answered[source] = None
+            self._has_answer.set()
 
     def _progress_s(self) -> float:
         """Return the seconds until the next progress reply is due."""
@@ -220,6 +245,7 @@ class WatchCall:
                 position = self._sources.position_for(source, self._cursor.positions, self._clock())
                 wait_ms = WAIT_MS if self._sources.on_request(source, position, self._clock()) else 0
                 self._pending[source] = asyncio.ensure_future(self._request_feed(source, position, wait_ms))
+                self._pending[source].add_done_callback(partial(self._on_done, source))
 
     async def _request_feed(self, source: Source, position: bytes, wait_ms: int) -> FeedFound:
         group, node = source
@@ -270,30 +296,32 @@ class WatchCall:
         )
 
     def _feed_replies(self, source: Source, found: FeedFound) -> Iterator[pb.WatchReply]:
-        """Split an answer into replies that clients accept. Changes that were written together stay together, unless
-        they are too large.
+        """Add the events of an answer to the unsent ones, and yield the replies that are full. Changes that were
+        written together stay together, unless they are too large.
         """
-        events: list[pb.Event] = []
-        size = 0
         for position, rows in self._changes(source, found.feed):
             batch = [self._event(key, row) for key, row in rows]
             batch_size = sum(event.ByteSize() for event in batch)
-            if events and size + batch_size > PART_BYTES:
-                yield self._reply(events, behind_ms=found.behind_ms)
-                events, size = [], 0
+            if self._unsent_bytes + batch_size > PART_BYTES:
+                yield from self._flush_events()
             if batch_size > WHOLE_BYTES_MAX:
                 *complete_parts, batch = split_messages(batch)
                 for part in complete_parts:
                     yield self._reply(part, behind_ms=found.behind_ms, more=True)
-            events += batch
-            size += batch_size
+            self._unsent += batch
+            self._unsent_bytes += batch_size
+            self._behind_ms = max(self._behind_ms, found.behind_ms)
             self._advance(source, position)
         self._advance(source, found.position)
-        if events:
-            yield self._reply(events, behind_ms=found.behind_ms)
+
+    def _flush_events(self) -> list[pb.WatchReply]:
+        """Return the reply with the unsent events, if there are any."""
+        replies = [self._reply(self._unsent, behind_ms=self._behind_ms)] if self._unsent else []
+        self._unsent, self._unsent_bytes, self._behind_ms = [], 0, 0
+        return replies
 
     def _advance(self, source: Source, position: bytes) -> None:
-        self._cursor = self._cursor.with_position(source, self._sources.for_cursor(source, position, self._clock()))
+        self._cursor.positions[source] = self._sources.for_cursor(source, position, self._clock())
 
     def _changes(
         self, source: Source, feed: bytes
