@@ -122,7 +122,9 @@ class SessionState:
         """Return the token."""
         positions = [(group, sorted(position.items())) for group, position in sorted(self.positions.copy().items())]
         keys = [(*key, seen.copies, sorted(seen.context.items())) for key, seen in self.keys.copy().items()]
-        body = zlib.compress(msgspec.msgpack.encode((self.keys_evicted, positions, keys)), 9)
+        body = zlib.compress(
+            msgspec.msgpack.encode((self.keys_evicted, positions, keys)), 4
+        )  # 9 takes ten times as long
         packed = _HEAD.pack(_SESSION, self.timeline) + body
         return token_text(packed + _CHECKSUM.pack(zlib.crc32(packed)))
 
