@@ -23,8 +23,9 @@ STRETCHES_KEPT: Final = 4
 ENTRY_BYTES: Final = 512
 """An entry counts with this much more than its payload."""
 BLOCK_ENTRIES: Final = 32
+MANY_FEEDS: Final = 32
 LAGGING_KEPT_MS: Final = 5_000
-"""Time for which entries are kept after a request that lagged. Otherwise they are dropped at each heartbeat."""
+"""Time for which the entries of so many feeds are kept after a request that lagged."""
 
 
 class DecodedEntries(Generic[T]):
@@ -119,10 +120,12 @@ class LogReader:
                 by_partition[partition].append(entry)
         return self._blocks.put(after, _Block(entries[-1], size, by_partition), size)
 
-    def on_heartbeat(self, now: Millis) -> None:
-        if self._has_lagging_request:
+    def on_heartbeat(self, now: Millis, feeds: int) -> None:
+        """Drop the entries, unless many feeds are catching up."""
+        if self._has_lagging_request and feeds >= MANY_FEEDS:
             self._has_lagging_request, self._kept_until = False, now + LAGGING_KEPT_MS
         elif now >= self._kept_until:
+            self._has_lagging_request = False
             self._split.clear()
             self._blocks.clear()
 
