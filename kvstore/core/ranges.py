@@ -1,5 +1,7 @@
 """Key ranges: from a start key to before an end key; an empty end means no end."""
 
+from math import ceil, sqrt
+
 
 def range_after(prefix: bytes) -> bytes:
     """Return the first key after all keys with that prefix; empty if there is none.
@@ -20,12 +22,16 @@ def is_within(key: bytes, start: bytes, end: bytes) -> bool:
     return key >= start and (not end or key < end)
 
 
-def page_limit(left: int, pages: int) -> int:
+def page_limit(left: int, partitions: int, pages: int) -> int:
     """Return the number of rows to ask a partition for, after it has sent `pages` to a scan that needs `left` more.
 
+    Keys are spread by their hashes, so a partition rarely has more than its share and three standard deviations.
     Leaderless replicas count deleted keys as rows, so the number grows with each page. 0 is no limit.
 
-    >>> [page_limit(1, pages) for pages in range(4)], page_limit(0, 5)
+    >>> [page_limit(1, 8, pages) for pages in range(4)], page_limit(0, 8, 5)
     ([1, 4, 16, 64], 0)
+    >>> [page_limit(1_000, partitions, 0) for partitions in (1, 8, 4_096)]
+    [1000, 161, 4]
     """
-    return min(left << 2 * min(pages, 16), (1 << 32) - 1)
+    share = left / partitions
+    return min(min(left, ceil(share + 3 * sqrt(share)) + 2) << 2 * min(pages, 16), (1 << 32) - 1)

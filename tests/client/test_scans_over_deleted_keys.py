@@ -73,3 +73,14 @@ def test_a_leaderless_scan_with_a_limit_does_not_ask_for_each_tombstone(pages):
     with SimCluster(3, mode="leaderless", partitions=1) as cluster:
         db = thin_out(cluster.client())
         assert list(db.scan(limit=1, keys_only=True)) == LEFT[:1] and len(pages) <= 6
+
+
+def test_a_scan_with_a_limit_asks_each_partition_for_about_its_share(pages, monkeypatch):
+    limits, page = [], ScanCursor._page
+    monkeypatch.setattr(ScanCursor, "_page", lambda *each: limits.append(page(*each).limit) or page(*each))
+    rows = {b"k%04d" % number: b"v" for number in range(3_000)}
+    with SimCluster(1, partitions=64) as cluster:
+        db = cluster.client()
+        db.put_many(rows)
+        assert list(db.scan(limit=200)) == list(rows.items())[:200]
+    assert len(pages) < 70 and sum(limits) < 1_000

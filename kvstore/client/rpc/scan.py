@@ -46,20 +46,18 @@ class PartitionPages:
     """The pages of one partition. The next page is requested while the current one is in use."""
 
     def __init__(self, group: GroupId, request_page: Callable[[GroupId, bytes], "Future[Any]"], start: bytes) -> None:
-        self.group = group
+        self.group, self.has_more = group, True
         self._request, self._start = request_page, start
         self._next: Future[Any] | None = request_page(group, start)
 
-    @property
-    def has_more(self) -> bool:
-        return self._next is not None
-
-    async def next_rows(self) -> list[PageRow]:
-        """Wait for the next page that has rows, and request the page after it. Return no rows at the end."""
+    async def next_rows(self, *, reads_ahead: bool) -> list[PageRow]:
+        """Wait for the next page that has rows; none at the end. `reads_ahead`: request the page after it, too."""
         rows: list[PageRow] = []
-        while not rows and self._next is not None:
+        while not rows and self.has_more:
+            self._next = self._next or self._request(self.group, self._start)
             start, (rows, self._start) = self._start, await self._next
-            self._next = self._request(self.group, self._start) if self._start else None
+            self.has_more = bool(self._start)
+            self._next = self._request(self.group, self._start) if self.has_more and reads_ahead else None
             self.on_page(rows, start, self._start)
         return rows
 
@@ -71,7 +69,7 @@ class PartitionPages:
     def close(self) -> None:
         if self._next is not None:
             self._next.cancel()
-        self._next = None
+        self._next, self.has_more = None, False
 
 
 class ScanCursor:
@@ -110,11 +108,11 @@ class ScanCursor:
 
     def _page(self, group: GroupId, start: bytes) -> pb.Page:
         """Build the request for a page."""
-        what = self._range
+        what, limit = self._range, page_limit(self._left, len(self.route.groups), self._requested.get(group, 0))
         return pb.Page(
             start=start,
             end=what.end,
-            limit=page_limit(self._left, self._requested.get(group, 0) if self.route.is_causal else 0),
+            limit=limit if self.route.is_causal else min(limit, self._left),
             bytes_max=self._page_bytes,
             keys_only=what.keys_only,
             level=self._mode.level,  # type: ignore[arg-type]  # the number of an enum; the stub expects the enum
@@ -155,7 +153,8 @@ class ScanCursor:
 
     async def _merge(self, merger: PageMerger[Row]) -> list[PageRow]:
         for pages in [self._partitions[group] for group in merger.used_up]:
-            merger.add(pages.group, await pages.next_rows(), has_more=pages.has_more)
+            may_be_enough = self._range.limit and self._requested[pages.group] == 1
+            merger.add(pages.group, await pages.next_rows(reads_ahead=not may_be_enough), has_more=pages.has_more)
         rows = merger.pop_rows()
         return [row for row in rows if self._exists(row[1])] if self.route.is_causal else rows
 

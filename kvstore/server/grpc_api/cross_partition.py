@@ -139,6 +139,8 @@ def _conflict(key: bytes) -> TransactionConflict:
 BUFFER_BYTES: Final = 8 << 20
 """Approximate size of the pages of all partitions together that a scan keeps in memory."""
 PAGE_BYTES_MIN, PAGE_BYTES_MAX = 16 << 10, 1 << 20
+YIELDED_BYTES_MIN: Final = 256 << 10
+"""Rows are collected until this much was read: each reply of a snapshot has a cursor for all partitions."""
 Row = tuple[bytes, KeyState]
 RequestPage = Callable[[PageRequest], Awaitable[Answer]]
 
@@ -163,21 +165,25 @@ class Scan:
         """Yield lists of rows, up to the key that every partition was read to. Raises what reads raise."""
         merger = PageMerger[KeyState](partition.group for partition in self._encoder.keyspace.partitions)
         cursors, pages = dict.fromkeys(merger.used_up, self._request.start), Counter[GroupId]()
-        left = self._request.limit or None
+        left, merged, size = self._request.limit or None, list[Row](), 0
         while left != 0 and not merger.has_ended:
             for group in merger.used_up:
                 rows, has_more = list[Row](), True
                 while has_more and not rows:
-                    page = await self._fetch_page(group, cursors[group], page_limit(left or 0, pages[group]))
+                    limit = page_limit(left or 0, len(cursors), pages[group])
+                    page = await self._fetch_page(group, cursors[group], limit)
                     rows, has_more, pages[group] = self._encoder.page(page.rows), page.more, pages[group] + 1
                     cursors[group] = rows[-1][0] + b"\0" if rows and not page.resume else page.resume
+                    size += len(page.rows)
                 merger.add(group, rows, has_more=has_more)
             rows = [row for row in merger.pop_rows() if not (isinstance(row[1], Versions) and row[1].is_deleted)]
             if left is not None:
                 rows = rows[:left]
                 left -= len(rows)
-            if rows:
-                yield rows
+            merged += rows
+            if merged and (size >= YIELDED_BYTES_MIN or left == 0 or merger.has_ended):
+                yield merged
+                merged, size = [], 0
 
     async def _fetch_page(self, group: GroupId, start: bytes, limit: int) -> PageFound:
         request = self._request
