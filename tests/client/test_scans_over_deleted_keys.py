@@ -84,3 +84,16 @@ def test_a_scan_with_a_limit_asks_each_partition_for_about_its_share(pages, monk
         db.put_many(rows)
         assert list(db.scan(limit=200)) == list(rows.items())[:200]
     assert len(pages) < 70 and sum(limits) < 1_000
+
+
+def test_first_pages_without_their_share_of_the_limit_are_followed_together():
+    keys = [b"k%04d" % number for number in range(2_000)]
+    with SimCluster(1, mode="leaderless", partitions=64) as cluster:
+        db = cluster.client()
+        db.put_many(dict.fromkeys(keys, b"v"))
+        with db.batch() as batch:
+            for key in keys[:1_000]:
+                batch.delete(key)
+        began = cluster.now
+        assert list(db.scan(limit=100, keys_only=True)) == keys[1_000:1_100]
+        assert cluster.now - began < 0.03, "one round trip after the other takes 0.09 s"

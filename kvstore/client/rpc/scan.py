@@ -50,15 +50,20 @@ class PartitionPages:
         self._request, self._start = request_page, start
         self._next: Future[Any] | None = request_page(group, start)
 
-    async def next_rows(self, *, reads_ahead: bool) -> list[PageRow]:
-        """Wait for the next page that has rows; none at the end. `reads_ahead`: request the page after it, too."""
+    def request_next(self) -> None:
+        if self.has_more and self._next is None:
+            self._next = self._request(self.group, self._start)
+
+    async def next_rows(self) -> list[PageRow]:
+        """Wait for the next page that has rows; none at the end."""
         rows: list[PageRow] = []
-        while not rows and self.has_more:
-            self._next = self._next or self._request(self.group, self._start)
+        self.request_next()
+        while self._next is not None:
             start, (rows, self._start) = self._start, await self._next
-            self.has_more = bool(self._start)
-            self._next = self._request(self.group, self._start) if self.has_more and reads_ahead else None
+            self._next, self.has_more = None, bool(self._start)
             self.on_page(rows, start, self._start)
+            if not rows:
+                self.request_next()
         return rows
 
     def on_page(self, rows: list[PageRow], start: bytes, end: bytes) -> None:
@@ -153,9 +158,18 @@ class ScanCursor:
 
     async def _merge(self, merger: PageMerger[Row]) -> list[PageRow]:
         for pages in [self._partitions[group] for group in merger.used_up]:
-            may_be_enough = self._range.limit and self._requested[pages.group] == 1
-            merger.add(pages.group, await pages.next_rows(reads_ahead=not may_be_enough), has_more=pages.has_more)
-        rows = merger.pop_rows()
+            rows = await pages.next_rows()
+            if not self._may_be_enough(pages.group, rows):
+                pages.request_next()
+            merger.add(pages.group, rows, has_more=pages.has_more)
+        return self._existing(merger.pop_rows())
+
+    def _may_be_enough(self, group: GroupId, rows: list[PageRow]) -> bool:
+        """Return whether this is the first page of a partition, and has its share of the limit."""
+        share = page_limit(self._range.limit, len(self.route.groups), 0)
+        return self._requested[group] == 1 and 0 < share <= len(self._existing(rows))
+
+    def _existing(self, rows: list[PageRow]) -> list[PageRow]:
         return [row for row in rows if self._exists(row[1])] if self.route.is_causal else rows
 
     def _exists(self, row: Row) -> bool:
