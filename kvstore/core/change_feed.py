@@ -148,7 +148,7 @@ Source = tuple[GroupId, str]
 
 
 class Cursor(NamedTuple):
-    """The position of a watch in all partitions; immutable. The module describes the fields."""
+    """The position of a watch in all partitions; immutable once it is shared. The module describes the fields."""
 
     timeline: TimelineId
     keyspace: int

@@ -94,7 +94,8 @@ class WatchCall:
         self._unsent: list[pb.Event] = []
         """Events of several sources for one reply, because its cursor grows with the number of partitions."""
         self._unsent_bytes = self._behind_ms = 0
-        self._checked_at = -inf
+        self._checked_at, self._is_whole = -inf, True
+        """When it was last checked that all partitions can be read, and the result. If not, no progress is sent."""
         self._cursor = Cursor(encoder.timeline, encoder.keyspace.id, {})
         """The position after all changes that were sent."""
         self._recent_writes = RecentWrites()
@@ -198,7 +199,8 @@ class WatchCall:
         self._request_all()
         is_scanning = self._cursor.scanned is not None
         replies = await self._next_snapshot_rows() if is_scanning else []
-        wait_s = 0.0 if is_scanning else min(CHECK_INTERVAL_S, self._progress_s())
+        progress_s = self._progress_s() if self._is_whole else CHECK_INTERVAL_S
+        wait_s = 0.0 if is_scanning else min(CHECK_INTERVAL_S, progress_s)
         if not self._answered:
             self._has_answer.clear()
             with suppress(TimeoutError):
@@ -212,8 +214,8 @@ class WatchCall:
         if replies and self._clock() - self._checked_at < CHECK_INTERVAL_S:
             return replies
         self._checked_at = self._clock()
-        is_whole = self._check_contact() and not self._sources.unreachable_s(self._clock())
-        return replies or ([self._reply()] if is_whole and self._progress_s() == 0.0 else [])
+        self._is_whole = self._check_contact() and not self._sources.unreachable_s(self._clock())
+        return replies or ([self._reply()] if self._is_whole and self._progress_s() == 0.0 else [])
 
     def _on_done(self, source: Source, task: "asyncio.Task[FeedFound]") -> None:
         if self._pending.get(source) is task:
