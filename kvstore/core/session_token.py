@@ -36,6 +36,8 @@ UNKNOWN_WRITES: Final = (
 )
 """The message for a request that demands a position which no replica will ever reach."""
 _SESSION: Final = 3
+_ZLIB_LEVEL: Final = 4
+"""With thousands of partitions, level 9 takes ten times as long and saves a quarter."""
 _HEAD, _CHECKSUM = Struct(">BI"), Struct(">I")
 
 
@@ -122,9 +124,7 @@ class SessionState:
         """Return the token."""
         positions = [(group, sorted(position.items())) for group, position in sorted(self.positions.copy().items())]
         keys = [(*key, seen.copies, sorted(seen.context.items())) for key, seen in self.keys.copy().items()]
-        body = zlib.compress(
-            msgspec.msgpack.encode((self.keys_evicted, positions, keys)), 4
-        )  # 9 takes ten times as long
+        body = zlib.compress(msgspec.msgpack.encode((self.keys_evicted, positions, keys)), _ZLIB_LEVEL)
         packed = _HEAD.pack(_SESSION, self.timeline) + body
         return token_text(packed + _CHECKSUM.pack(zlib.crc32(packed)))
 

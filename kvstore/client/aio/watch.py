@@ -189,7 +189,8 @@ class AsyncWatch(KeyspaceView[V]):
         """
         events: list[Event[V]] = []
         if page.behind_s < LAGGING_S:
-            self._lagging.discard(source)
+            if page.feed or not page.behind_s:  # a part of the log without changes does not show the lag
+                self._lagging.discard(source)
         elif source not in self._lagging:
             self._lagging.add(source)
             events.append(Event(EventKind.LAGGING, behind=page.behind_s, place=partial(_return_cursor, cursor)))

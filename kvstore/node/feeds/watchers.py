@@ -329,7 +329,10 @@ class Feeds:
             self._fail(out, watched, error)
 
     def _skip_examined(self, watched: WatchedPartition, feed: LogFeed) -> None:
-        """Advance over the entries that had nothing for a partition. The log may be cut there by now."""
+        """Advance over the entries that had nothing for a partition. The log may be cut there by now.
+
+        A feed with expirations is also queued for its next one.
+        """
         carrier, partition = feed.partition.carrier, feed.partition.group
         log = self._watched_by_log[carrier.group]
         examined = log.examined_position(carrier, partition)
@@ -353,7 +356,9 @@ class Feeds:
                 size += sum(map(len, rows))
                 self.changes_sent += len(rows)
             if size >= FEED_BYTES_MAX or examined >= examined_max or together.ends_answer:
-                upto, last = together.position, together.stamp
+                upto = together.position
+                if batches or not together.ends_answer:  # otherwise only the writes of other partitions are old
+                    last = together.stamp
                 if isinstance(feed, ExpiryFeed):
                     upto = without_foreign_key(upto, prefix, is_key=is_key)
                 break

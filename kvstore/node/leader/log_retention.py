@@ -286,7 +286,7 @@ def archived_writes_after(group: "PartitionGroup", partition: GroupId, position:
 def writes_after(
     group: "PartitionGroup", partition: GroupId, position: int, upto: int
 ) -> Iterator[LoggedWrites | Entry]:
-    """Yield the same, and then the entries of the log up to another position."""
+    """Yield `archived_writes_after`, and then the entries of the log up to another position."""
     offset, start = group.offset_of(partition), group.log_start_of(partition)
     yield from archived_writes_after(group, partition, position)
     for index in range(max(start, position - offset), upto - offset, ENTRIES_AT_ONCE):

@@ -154,3 +154,14 @@ def test_all_requests_fail_when_their_partitions_cannot_be_served(wide, cause, m
     assert [type(answer) for answer in wide.answers().values()] == [Failure] * 32
     wide.cluster.run(watchers.IDLE_MS + 2_000)
     assert not wide.cluster.nodes[wide.leader].feeds._watched_by_log
+
+
+def test_a_stretch_without_changes_reports_no_lag(monkeypatch):
+    monkeypatch.setattr(decoded_entries, "STRETCH_BYTES", 1)
+    wide = Wide(log_entries_max=10_000)
+    quiet = wide.group_of(KEYS[0])
+    wide.put(next(key for key in KEYS if wide.group_of(key) != quiet))
+    wide.cluster.run(6_000)
+    wide.put(KEYS[0])
+    answer = wide.cluster.answer(wide.leader, FeedRequest(quiet, wide.positions[quiet], wait_ms=1_000))
+    assert (decode_changes(answer.feed), answer.behind_ms) == ([], 1)
