@@ -206,6 +206,8 @@ class WatchCall:
             with suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
                     await self._has_answer.wait()
+        if not self._is_whole:
+            self._check_contact()  # its error names the cause better than that of a source
         answered, self._answered = self._answered, {}
         for source in answered:
             replies += self._on_answer(source, self._pending.pop(source))
