@@ -1,7 +1,7 @@
-"""Copies and packs branches, the elements of a set or the fields of a map, in a time that hardly depends on their size.
+"""Copies and packs branches, the elements of a set or the fields of a map.
 
 Each update encodes the whole value. So a large branch keeps the columns into which it was packed, and passes them on to
-its copies. These pack only the names that have changed.
+its copies. These pack only the names that have changed; copying still takes time in proportion to the size.
 """
 
 from bisect import bisect_left
