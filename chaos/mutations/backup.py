@@ -24,8 +24,7 @@ Function = Callable[..., Any]
 
 def _at_own_stamps(in_entry: Function) -> Function:
     def broken(self: ExecutedWrites, logged: Any) -> Any:
-        position, writes = in_entry(self, logged)
-        return position, [replace(each, committed=each.stamp) for each in writes]
+        return [replace(each, committed=each.stamp) for each in in_entry(self, logged)]
 
     return broken
 

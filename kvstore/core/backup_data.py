@@ -40,3 +40,4 @@ class BackupAnswer(msgspec.Struct, array_like=True, frozen=True, gc=False):
     operations: int = 0
     boot: int = 0
     uptime_ms: int = 0
+    is_late: bool = False

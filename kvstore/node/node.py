@@ -220,6 +220,7 @@ class Node:
             self.ledger.sweep(out)
             self.ledger_hand_over.on_heartbeat(out)
             self.feeds.on_heartbeat(out, groups.partition)
+            self.backups.on_heartbeat(out.now.monotonic)
         if out.lost:
             self.ledger.record(out)
 

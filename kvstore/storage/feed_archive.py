@@ -59,6 +59,9 @@ class FeedArchive:
         self._engine, self._group, self._headers = engine, group, headers
         self._rows_max, self._bytes_max = rows_max, bytes_max
 
+    def has(self, partition: GroupId) -> bool:
+        return self._header(partition) is not None
+
     def upto(self, partition: GroupId) -> int:
         """Return the position up to which the entries of a partition were added."""
         header = self._header(partition)

@@ -377,7 +377,7 @@ class RestorePageRequest(_message.Message):
     def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., rows: _Optional[bytes] = ..., after: _Optional[bytes] = ...) -> None: ...
 
 class BackupReply(_message.Message):
-    __slots__ = ("position", "stamp", "data", "count", "upto", "more", "digest", "operations", "boot", "uptime_ms")
+    __slots__ = ("position", "stamp", "data", "count", "upto", "more", "digest", "operations", "boot", "uptime_ms", "is_late")
     POSITION_FIELD_NUMBER: _ClassVar[int]
     STAMP_FIELD_NUMBER: _ClassVar[int]
     DATA_FIELD_NUMBER: _ClassVar[int]
@@ -388,6 +388,7 @@ class BackupReply(_message.Message):
     OPERATIONS_FIELD_NUMBER: _ClassVar[int]
     BOOT_FIELD_NUMBER: _ClassVar[int]
     UPTIME_MS_FIELD_NUMBER: _ClassVar[int]
+    IS_LATE_FIELD_NUMBER: _ClassVar[int]
     position: bytes
     stamp: int
     data: bytes
@@ -398,7 +399,8 @@ class BackupReply(_message.Message):
     operations: int
     boot: int
     uptime_ms: int
-    def __init__(self, position: _Optional[bytes] = ..., stamp: _Optional[int] = ..., data: _Optional[bytes] = ..., count: _Optional[int] = ..., upto: _Optional[bytes] = ..., more: _Optional[bool] = ..., digest: _Optional[bytes] = ..., operations: _Optional[int] = ..., boot: _Optional[int] = ..., uptime_ms: _Optional[int] = ...) -> None: ...
+    is_late: bool
+    def __init__(self, position: _Optional[bytes] = ..., stamp: _Optional[int] = ..., data: _Optional[bytes] = ..., count: _Optional[int] = ..., upto: _Optional[bytes] = ..., more: _Optional[bool] = ..., digest: _Optional[bytes] = ..., operations: _Optional[int] = ..., boot: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., is_late: _Optional[bool] = ...) -> None: ...
 
 class WhyNotGcRequest(_message.Message):
     __slots__ = ("keyspace", "key")

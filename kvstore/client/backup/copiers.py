@@ -85,7 +85,10 @@ class Copier(ABC):
         pause_s = POLL_S
         while source in self.positions:
             reply = await self._read_next(source)
-            pause_s = POLL_S if reply.more or len(reply.data) >= LARGE_REPLY_BYTES else min(idle_s, 2 * pause_s)
+            if reply.more or len(reply.data) >= LARGE_REPLY_BYTES:
+                pause_s = POLL_S
+            else:
+                pause_s = max(POLL_S, pause_s / 2) if reply.is_late else min(idle_s, 2 * pause_s)
             if not reply.more:
                 await sleep(pause_s)
 

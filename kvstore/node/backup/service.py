@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from kvstore.core.backup_data import BackupAnswer
 from kvstore.core.errors import NotReady, NotYetAvailable
 from kvstore.core.hybrid_clock import Stamp, stamp_at
-from kvstore.core.ids import METADATA_GROUP, Millis
+from kvstore.core.ids import METADATA_GROUP, GroupId, Millis
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.backup.loading import load
 from kvstore.node.backup.sources import source_of
@@ -19,6 +19,7 @@ from kvstore.node.cluster_requests import (
     BackupRequest,
     RestorePageRequest,
 )
+from kvstore.node.feeds.decoded_entries import LogReader
 from kvstore.node.open_requests import check_bound
 from kvstore.node.requests import AdminResult
 from kvstore.node.step_output import StepOutput
@@ -43,6 +44,16 @@ class BackupService:
         self._node, self._started_at = node, started_at
         self.bytes = {"pages": 0, "logs": 0, "restored": 0}
         """Bytes that were sent to backups, and received from restores."""
+        self._readers: dict[GroupId, LogReader] = {}
+
+    def on_heartbeat(self, now: Millis) -> None:
+        for group, reader in list(self._readers.items()):
+            reader.on_heartbeat(now)
+            if reader.is_idle:
+                del self._readers[group]
+
+    def _reader_of(self, group: GroupId) -> LogReader:
+        return self._readers.get(group) or self._readers.setdefault(group, LogReader(group))
 
     def on_request(self, out: StepOutput, handle: int, request: BackupRequest) -> None:
         """Answer when the disk has all that the answer contains: after a crash, a multileader replica gives the
@@ -66,7 +77,7 @@ class BackupService:
         place, host = node.groups.place_of(request.group), node.groups.partition(request.group)
         if host is None:
             raise NotReady(f"{node.me} holds no replica of partition {place.number} of {place.keyspace.name}")
-        source = source_of(host, node.me, place)
+        source = source_of(host, node.me, place, self._reader_of)
         match request:
             case BackupMarkRequest():
                 node.clock.check(out.now.wall, Stamp(request.closes))

@@ -5,7 +5,7 @@ come after that position. So, unlike a change feed, a log here never repeats or 
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from hashlib import blake2b
 from typing import Any, Final
 
@@ -18,16 +18,16 @@ from kvstore.core.change_feed import ACTOR_KEY
 from kvstore.core.commands import Command, Kind, Status
 from kvstore.core.errors import FeedCompacted, NotReady
 from kvstore.core.hybrid_clock import COUNTER_BITS
-from kvstore.core.ids import Index, NodeId
-from kvstore.core.log_entries import Entry, shares_of
+from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.log_entries import Entry
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.core.transaction_messages import PLAIN_BATCHES, Decision, LogBatch, PrepareRequest, decode_logged
 from kvstore.node.client_records import decode_rows
 from kvstore.node.cluster_requests import BackupPageRequest
 from kvstore.node.feeds.causal_feeds import ENTRIES_AT_ONCE
+from kvstore.node.feeds.decoded_entries import LogReader, StretchEnd
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.leader.client_table import Answer
-from kvstore.node.leader.log_retention import writes_after
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leaderless.log import read_payload
 from kvstore.node.leaderless.partition import LeaderlessPartition
@@ -42,7 +42,11 @@ from kvstore.storage.feed_archive import LoggedWrites
 PAGE_BYTES: Final = 512 << 10
 """A page, or a part of a log, ends after this many bytes. Small rows of this size take a node some 10 ms."""
 LOG_STEPS_MAX: Final = 2_000
-"""Entries and writes that are examined for one answer."""
+"""Entries and writes that are examined for one answer. Each KiB of an entry of a group counts as one more."""
+STRETCHES_MAX: Final = 8
+"""An answer passes so many stretches of a log (`feeds/decoded_entries.py`) that has little of its partition."""
+LATE_FRACTION: Final = 4
+"""A request is late if it reaches back further than this fraction of the entries that a log keeps."""
 _WRITTEN: Final = int(Status.WRITTEN)
 
 
@@ -83,10 +87,10 @@ class Source(ABC):
         """Return the next writes after a position. Raises FeedCompacted or NotReady."""
 
 
-def source_of(host: AnyPartition, me: NodeId, place: Place) -> Source:
+def source_of(host: AnyPartition, me: NodeId, place: Place, reader_of: Callable[[GroupId], LogReader]) -> Source:
     """Return the source of a replica, by its mode. Raises NotReady."""
     if isinstance(host, LeaderPartition):
-        return RaftSource(host, me, place)
+        return RaftSource(host, me, place, reader_of(host.carrier.group))
     return MultileaderSource(host, me) if isinstance(host, MultileaderPartition) else LeaderlessSource(host, me)
 
 
@@ -100,33 +104,51 @@ def _catching_up(me: NodeId) -> NotReady:
 class RaftSource(Source):
     """A leader or a follower. Both apply only committed entries, so all have the same rows at the same position."""
 
-    def __init__(self, host: LeaderPartition, me: NodeId, place: Place) -> None:
+    def __init__(self, host: LeaderPartition, me: NodeId, place: Place, reader: LogReader) -> None:
         state, group = host.state, host.carrier.state
         if state is None or group is None or not host.carrier.is_healthy:  # without a leader it may fall far behind
             raise NotReady(f"the replica on {me} has no leader, or is catching up with it")
         if not state.is_consistent or state.has_applied(group.applied.index + 1):
             raise _catching_up(me)
         super().__init__(me, {LOG: state.applied.index}, state.stamp)
-        self._host, self._state, self._writes = host, state, ExecutedWrites(host, me, place)
+        self._host, self._state, self._writes = host, state, ExecutedWrites(host, me, place, reader)
 
     def _rows(self, start: bytes, end: bytes, bytes_max: int) -> tuple[Sequence[Any], bytes]:
         return self._state.page(start, end, 0, bytes_max, keys_only=False, may_be_empty=True)
 
     def log(self, after: bytes) -> BackupAnswer:
         self.check_applied(after)
-        index, last = decode_position(after).get(LOG, 0), self._state.last_change
-        entries = writes_after(self._host.carrier, self._host.group, index, last) if index < last else ()
+        index, reached = decode_position(after).get(LOG, 0), int(self._state.applied.index)
         writes: list[LoggedWrite] = []
-        size, reached = 0, self._state.applied.index
-        for examined, logged in enumerate(entries):
-            position, found = self._writes.in_entry(logged)
-            writes += found
-            size += sum([len(each.key) + len(each.value) for each in found])
-            if size >= PAGE_BYTES or examined + len(writes) >= LOG_STEPS_MAX:
-                reached = Index(position)
+        size = steps = 0
+        for logged in self._writes.logged_after(index):
+            if isinstance(logged, StretchEnd):
+                logged, steps = logged.entry, steps + LOG_STEPS_MAX // STRETCHES_MAX
+            else:
+                found = self._writes.in_entry(logged)
+                writes += found
+                size += sum([len(each.key) + len(each.value) for each in found])
+                steps += 1 + len(found) + (len(logged.payload) >> 10 if isinstance(logged, Entry) else 0)
+            if size >= PAGE_BYTES or steps >= LOG_STEPS_MAX:
+                reached = self._writes.position_of(logged)
                 break
-        position_after = encode_context({LOG: reached})
-        return BackupAnswer(position_after, self._stamp, encode(writes), len(writes), more=reached < last)
+        return BackupAnswer(
+            encode_context({LOG: reached}),
+            self._stamp,
+            encode(writes),
+            len(writes),
+            more=reached < self._state.last_change,
+            is_late=self._is_late(index, has_writes=bool(writes)),
+        )
+
+    def _is_late(self, position: int, *, has_writes: bool) -> bool:
+        """Return whether the log may be cut beyond a request that reaches back a few times as far.
+
+        That does not matter for a quiet keyspace, whose writes go to the archive.
+        """
+        carrier = self._host.carrier
+        is_far = self._state.applied.index - position > carrier.compaction.limits.entries_max // LATE_FRACTION
+        return is_far and (has_writes or not carrier.archive.has(self._host.group))
 
 
 def _expiry_of(command: Command, stamp: int, wall: int) -> int:
@@ -137,14 +159,9 @@ def _expiry_of(command: Command, stamp: int, wall: int) -> int:
 class ExecutedWrites(LogFeed):
     """Finds the commands of a log entry that were executed, and when they took effect."""
 
-    def in_entry(self, logged: LoggedWrites | Entry) -> tuple[int, list[LoggedWrite]]:
-        """Return the position of an entry, and its writes. Raises FeedCompacted if they are not known any more."""
-        carrier, group = self.partition.carrier, self.partition.group
-        if isinstance(logged, LoggedWrites):
-            position, shares = logged.position, logged.shares
-        else:
-            position = logged.index + carrier.offset_of(group)
-            shares = shares_of(logged.payload, carrier.group, group.__eq__)[1] if logged.payload else []
+    def in_entry(self, logged: LoggedWrites | Entry) -> list[LoggedWrite]:
+        """Return the writes of an entry. Raises FeedCompacted if they are not known any more."""
+        position, _, shares = self._writes_in(logged)
         writes = []
         for share in shares:
             stamp, wall = share.first_stamp, share.first_stamp >> COUNTER_BITS
@@ -154,7 +171,7 @@ class ExecutedWrites(LogFeed):
                     for each, own, at in self._executed(batch, stamp)
                 ]
                 stamp += len(batch)
-        return position, writes
+        return writes
 
     def _executed(self, batch: LogBatch, stamp: int) -> Iterator[tuple[Command, int, int]]:
         """Yield each command that was executed, its stamp, and the stamp at which it took effect."""

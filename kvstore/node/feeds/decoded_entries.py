@@ -3,10 +3,10 @@
 The log of a group has the writes of up to thousands of partitions, and a watch that lags asks for each of them. If each
 request decoded all entries after its cursor, the watch would cost entries times partitions. So the feeds of a log share
 a `LogReader`, and an answer ends after a *stretch* of the log: the requests of all partitions then pass the same
-entries at about the same time, and find them in the cache.
+entries at about the same time, and find them in the cache. The backups of a log share one, too.
 """
 
-from collections import OrderedDict, defaultdict
+from collections import OrderedDict
 from collections.abc import Iterator
 from typing import Final, Generic, NamedTuple, TypeVar
 
@@ -23,9 +23,11 @@ STRETCHES_KEPT: Final = 4
 ENTRY_BYTES: Final = 512
 """An entry counts with this much more than its payload."""
 BLOCK_ENTRIES: Final = 32
-MANY_FEEDS: Final = 32
+PARTITION_BYTES: Final = 80
+"""Memory for a partition in the index of a block."""
+MANY_PARTITIONS: Final = 32
 LAGGING_KEPT_MS: Final = 5_000
-"""Time for which the entries of so many feeds are kept after a request that lagged."""
+"""If the requests of so many partitions lag, the entries are kept until none has lagged for this time."""
 
 
 class DecodedEntries(Generic[T]):
@@ -63,8 +65,8 @@ class _Block(NamedTuple):
 
     last: Entry
     size_bytes: int
-    entries: dict[GroupId, list[Entry]] | None
-    """Those with writes of each partition; None if the block is too large to be split at once."""
+    places: dict[GroupId, int] | None
+    """For each partition a bit for each entry with its writes; None if the block is too large to be split at once."""
 
 
 class LogReader:
@@ -74,7 +76,8 @@ class LogReader:
         self._group = group
         self._split: DecodedEntries[SplitEntry] = DecodedEntries(STRETCHES_KEPT * STRETCH_BYTES)
         self._blocks: DecodedEntries[_Block] = DecodedEntries(STRETCHES_KEPT * STRETCH_BYTES)
-        self._has_lagging_request, self._kept_until = False, 0
+        self._lagging: set[GroupId] = set()
+        self._has_lagging_request, self._lagged_at = False, 0
 
     def split(self, entry: Entry) -> SplitEntry:
         """Split an entry that has a payload. Raises VersionSkew."""
@@ -88,14 +91,18 @@ class LogReader:
         size = 0
         while after < upto:
             block = self._block(log, Index(after - after % BLOCK_ENTRIES), upto)
-            if block is not None and block.entries is not None:
-                own = [entry for entry in block.entries.get(partition, ()) if entry.index > after]
+            if block is not None and block.places is not None:
+                places = block.places.get(partition, 0) >> after % BLOCK_ENTRIES
+                entries = log.between(Index(after), Index(after + places.bit_length())) if places else ()
+                own = [entry for place, entry in enumerate(entries) if places >> place & 1]
                 last, size = block.last, size + block.size_bytes
             else:
                 (last,) = log.between(Index(after), Index(after + 1))
                 own = [last] if last.payload and partition in self.split(last).partitions else []
                 size += _size_of(last)
-            self._has_lagging_request |= size > STRETCH_BYTES // 8
+            if size > STRETCH_BYTES // 8:
+                self._has_lagging_request = True
+                self._lagging.add(partition)
             yield from own
             after = last.index
             if size >= STRETCH_BYTES and after < upto:
@@ -114,18 +121,25 @@ class LogReader:
         size = sum(map(_size_of, entries))
         if size > STRETCH_BYTES // 2:
             return self._blocks.put(after, _Block(entries[-1], size, None), _size_of(entries[-1]))
-        by_partition = defaultdict(list)
-        for entry in entries:
+        places: dict[GroupId, int] = {}
+        for place, entry in enumerate(entries):
             for partition in self.split(entry).partitions if entry.payload else ():
-                by_partition[partition].append(entry)
-        return self._blocks.put(after, _Block(entries[-1], size, by_partition), size)
+                places[partition] = places.get(partition, 0) | 1 << place
+        memory = _size_of(entries[-1]) + PARTITION_BYTES * len(places)
+        return self._blocks.put(after, _Block(entries[-1], size, places), memory)
 
-    def on_heartbeat(self, now: Millis, feeds: int) -> None:
-        """Drop the entries, unless many feeds are catching up."""
-        if self._has_lagging_request and feeds >= MANY_FEEDS:
-            self._has_lagging_request, self._kept_until = False, now + LAGGING_KEPT_MS
-        elif now >= self._kept_until:
-            self._has_lagging_request = False
+    @property
+    def is_idle(self) -> bool:
+        """Whether no request has lagged lately."""
+        return not self._lagging
+
+    def on_heartbeat(self, now: Millis) -> None:
+        """Drop the entries, unless many partitions are catching up."""
+        if self._has_lagging_request:
+            self._has_lagging_request, self._lagged_at = False, now
+        elif now - self._lagged_at >= LAGGING_KEPT_MS:
+            self._lagging.clear()
+        if len(self._lagging) < MANY_PARTITIONS:
             self._split.clear()
             self._blocks.clear()
 

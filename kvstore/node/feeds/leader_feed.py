@@ -12,7 +12,6 @@ A value that expires has an event only in the feed of `expiry_feed.py`.
 """
 
 from collections.abc import Iterator
-from itertools import chain
 
 from kvstore.core.causality import Context, encode_context
 from kvstore.core.change_feed import COMMANDS_OF_NEXT, ChangeBatch, FeedChange, encode_row, log_position
@@ -49,9 +48,9 @@ CountedChanges = tuple[int, ChangeBatch]
 class LogFeed:
     """The feed of one partition. Only a leader serves it, because it is the first to know what is committed."""
 
-    def __init__(self, partition: LeaderPartition, me: NodeId, where: Place, reader: LogReader | None = None) -> None:
+    def __init__(self, partition: LeaderPartition, me: NodeId, where: Place, reader: LogReader) -> None:
         """The feeds of one log share a `reader`."""
-        self._reader = reader or LogReader(partition.carrier.group)
+        self._reader = reader
         self.partition, self._me, self._partition_place = partition, me, where
         self.decoded: DecodedEntries[list[CountedChanges]] = DecodedEntries()
         self._has_lease = False
@@ -108,40 +107,48 @@ class LogFeed:
             if self._has_lease:
                 raise InvalidRequest(UNKNOWN_WRITES)
             raise NoLeader("this leader may be outdated: its log ends before the cursor")
-        last = self._state.last_change  # later entries have nothing of this partition
-        if index >= last:
-            return
-        carrier, group = self.partition.carrier, self.partition.group
-        offset = carrier.offset_of(group)
-        first = max(carrier.log_start_of(group), index - offset)
-        in_log = self._reader.entries_of(carrier.raft.log, group, first, last - offset)
-        for logged in chain(archived_writes_after(carrier, group, index), in_log):
+        for logged in self.logged_after(index):
             if isinstance(logged, StretchEnd):
-                yield self._stretch_end(logged.entry, offset)
+                yield self._stretch_end(logged.entry)
                 continue
-            at, changes = self._changes_in(logged)
-            for count, together in changes:
-                if at > index + 1 or count > delivered:
+            is_later = self.position_of(logged) > index + 1
+            for count, together in self._changes_in(logged):
+                if is_later or count > delivered:
                     yield together
 
-    def _stretch_end(self, entry: Entry, offset: int) -> ChangeBatch:
-        stamp = self._reader.split(entry).first_stamp if entry.payload else 0
-        return ChangeBatch(
-            encode_context(log_position(entry.index + offset)), stamp or self.stamp, [], ends_answer=True
-        )
+    def logged_after(self, position: int) -> Iterator[LoggedWrites | Entry | StretchEnd]:
+        """Yield the writes of the partition in its archive, and then the entries of the log that have any."""
+        last = self._state.last_change  # later entries have nothing of this partition
+        if position < last:
+            carrier, group = self.partition.carrier, self.partition.group
+            offset = carrier.offset_of(group)
+            first = max(carrier.log_start_of(group), position - offset)
+            yield from archived_writes_after(carrier, group, position)
+            yield from self._reader.entries_of(carrier.raft.log, group, first, last - offset)
 
-    def _changes_in(self, logged: LoggedWrites | Entry) -> tuple[int, list[CountedChanges]]:
-        """Return the position of an entry, and its changes."""
+    def position_of(self, logged: LoggedWrites | Entry) -> int:
         if isinstance(logged, LoggedWrites):
-            return logged.position, list(self._read(logged))
-        carrier, group = self.partition.carrier, self.partition.group
-        position = logged.index + carrier.offset_of(group)
+            return logged.position
+        return logged.index + self.partition.carrier.offset_of(self.partition.group)
+
+    def _writes_in(self, logged: LoggedWrites | Entry) -> LoggedWrites:
+        if isinstance(logged, LoggedWrites):
+            return logged
+        entry = self._reader.split(logged)
+        return LoggedWrites(self.position_of(logged), entry.first_stamp, entry.shares_of(self.partition.group))
+
+    def _stretch_end(self, entry: Entry) -> ChangeBatch:
+        stamp = self._reader.split(entry).first_stamp if entry.payload else 0
+        position = encode_context(log_position(self.position_of(entry)))
+        return ChangeBatch(position, stamp or self.stamp, [], ends_answer=True)
+
+    def _changes_in(self, logged: LoggedWrites | Entry) -> list[CountedChanges]:
+        if isinstance(logged, LoggedWrites):
+            return list(self._read(logged))
         known = self.decoded.get(logged.index)
         if known is None:
-            entry = self._reader.split(logged)
-            own = LoggedWrites(position, entry.first_stamp, entry.shares_of(group))
-            known = self.decoded.put(logged.index, list(self._read(own)), len(logged.payload))
-        return position, known
+            known = self.decoded.put(logged.index, list(self._read(self._writes_in(logged))), len(logged.payload))
+        return known
 
     def _read(self, logged: LoggedWrites) -> Iterator[CountedChanges]:
         first = logged.first_stamp

@@ -266,7 +266,7 @@ class Feeds:
             for handle in list(self._due.get(second, ())):
                 self._end_wait(out, handle)
         for log in self._watched_by_log.values():
-            log.reader.on_heartbeat(now, len(log.feeds))
+            log.reader.on_heartbeat(now)
         count = max(CHECKED_AT_ONCE_MIN, len(self._watched) // CHECK_HEARTBEATS_MAX)
         for feed_id in list(islice(self._watched, count)):
             watched = self._watched[feed_id] = self._watched.pop(feed_id)  # its next turn is the last

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, KeyspaceId
-from kvstore.core.log_entries import Entry, shares_of
+from kvstore.core.log_entries import shares_of
 from kvstore.node.step_output import StepOutput
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import LoggedWrites
@@ -281,13 +281,3 @@ def archived_writes_after(group: "PartitionGroup", partition: GroupId, position:
         if not group.carries_partitions and group.archive.upto(partition) < start:  # left by a cancelled hand-over
             raise FeedCompacted(f"the log begins after entry {start}; the cursor is at {position}")
         yield from group.archive.read(partition, position, start + offset)
-
-
-def writes_after(
-    group: "PartitionGroup", partition: GroupId, position: int, upto: int
-) -> Iterator[LoggedWrites | Entry]:
-    """Yield `archived_writes_after`, and then the entries of the log up to another position."""
-    offset, start = group.offset_of(partition), group.log_start_of(partition)
-    yield from archived_writes_after(group, partition, position)
-    for index in range(max(start, position - offset), upto - offset, ENTRIES_AT_ONCE):
-        yield from group.raft.log.between(Index(index), Index(min(upto - offset, index + ENTRIES_AT_ONCE)))

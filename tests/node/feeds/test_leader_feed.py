@@ -12,6 +12,7 @@ from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import GroupId, Index, NodeId, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.core.transaction_messages import Decision, DecisionQuery, LogBatch, PrepareRequest
+from kvstore.node.feeds.decoded_entries import LogReader
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.leader.client_table import WINDOW_STAMPS
 from kvstore.replication.raft.log import Log
@@ -54,7 +55,7 @@ def reported(
             group=1, raft=SimpleNamespace(log=log), offset_of=lambda _: 0, log_start_of=lambda _: 0
         ),
     )
-    feed = LogFeed(cast(Any, host), NodeId("n1"), cast(Any, None))
+    feed = LogFeed(cast(Any, host), NodeId("n1"), cast(Any, None), LogReader(host.carrier.group))
     return [
         [(key, msgspec.msgpack.decode(row)[1]) for key, row in together.rows]
         for together in feed.after(log_position(0))
