@@ -138,6 +138,8 @@ class PeerRefused(msgspec.Struct, frozen=True, gc=False):
 
     peer: NodeId
     why: str
+    keyspace: str = ""
+    """At an offline leader: the keyspace that the peer's cluster no longer synchronizes."""
 
 
 class MemberListArrived(msgspec.Struct, frozen=True, gc=False):

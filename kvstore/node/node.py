@@ -240,9 +240,10 @@ class Node:
                 self.groups.on_peer_up(out, peer)
             case OfflineLeaderDisconnected(peer=peer):
                 self.groups.on_peer_down(out, peer)
-            case PeerRefused(peer=peer, why=why):
+            case PeerRefused(peer=peer, why=why, keyspace=keyspace):
                 self.refused_peers[peer] = why
-                self.groups.on_peer_refused(out, peer)
+                if keyspace:
+                    self.groups.on_home_refused(out, keyspace)
             case MemberListArrived():
                 self.member_tracker.on_member_list(out, event.sender, event.member_list)
             case Stopping():

@@ -364,10 +364,10 @@ class Replicas:
             if isinstance(host, MultileaderPartition):
                 host.receive(out, peer, message)
 
-    def on_peer_refused(self, out: StepOutput, peer: NodeId) -> None:
-        """Notify the partitions of a keyspace, if this is an offline leader and the peer a node of its cluster."""
+    def on_home_refused(self, out: StepOutput, keyspace: str) -> None:
+        """Notify the partitions of an offline leader that their cluster no longer synchronizes them."""
         for host in list(self.multileader_partitions()):
-            if host.replica.is_offline_leader and peer.partition("@")[0] == self.place_of(host.group).keyspace.name:
+            if host.replica.is_offline_leader and self.place_of(host.group).keyspace.name == keyspace:
                 self.touch(host.group)
                 host.step_replica(out, HomeRefused())
 

@@ -145,7 +145,7 @@ class HomeClusterClient:
             why = f"{name} is no longer synchronized: {error}"
             log.warning("%s", why)
             _, home = self._keyspace(name)
-            self._runtime.submit(PeerRefused(home.peer(home.replicas[0][0]), why))
+            self._runtime.submit(PeerRefused(home.peer(home.replicas[0][0]), why, name))
 
     async def _begin_session(self, name: str) -> HomeCluster:
         """Begin a new session. Keep the current one if the cluster has never accepted it and the folder was not

@@ -62,7 +62,7 @@ REMARKS = (b"//", b"#", b"```")
 _LISTS = re.compile(rb'\s*\{\s*(?:"header"\s*:\s*\{[^{}]*\}\s*,\s*)?"(?:kvs|Items)"\s*:\s*(?=\[)')
 """The beginning of an object that contains a list of documents: etcd's and DynamoDB's answers."""
 _LIST_NAMES = (b'"kvs"', b'"Items"')
-_NEXT_LINE = re.compile(rb"(?:\s|(?://|#|```)[^\n]*\n)*+\{")
+_NEXT_LINE = re.compile(rb"(?:\s|(?:%b)[^\n]*\n)*+\{" % b"|".join(map(re.escape, REMARKS)))
 _LINE_END = re.compile(rb"[\r\n]")
 _COLON = re.compile(rb"\s*:")
 

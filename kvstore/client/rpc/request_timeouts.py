@@ -126,13 +126,13 @@ class TimeoutMonitor:
 
     def _overdue(self, connection: NodeConnection, now: float) -> tuple[list[RequestBatch], float]:
         """Return the overdue requests in flight, and the time of the next check. May mark the node as silent."""
-        late, nearest, has_polls = list[RequestBatch](), inf, False
+        late, nearest = list[RequestBatch](), inf
         for batch in connection.in_flight.values():  # in the order in which they were sent
             if now < batch.last_sent + TIMEOUT_S_MIN:
                 nearest = min(nearest, batch.last_sent + TIMEOUT_S_MIN)
                 break
             if now < batch.last_sent + batch.poll_s and not connection.is_silent:  # a watch has thousands of these
-                has_polls = True
+                nearest = min(nearest, batch.last_sent + batch.poll_s)
                 continue
             limits = timeouts_of(batch, connection)
             if now >= limits.silent:
@@ -145,7 +145,7 @@ class TimeoutMonitor:
                 batch.timeouts += 1  # it cannot be retried, only given more time
             elif self._can_retry(batch, connection, now) and (now >= limits.stopped or self.budget.spend()):
                 late.append(batch)
-        return late, min(nearest, now + TIMEOUT_S_MIN) if has_polls else nearest
+        return late, nearest
 
     def _can_retry(self, batch: RequestBatch, connection: NodeConnection, now: float) -> bool:
         """Return whether there is time for another attempt, and another node for it."""

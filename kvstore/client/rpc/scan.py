@@ -102,6 +102,7 @@ class ScanCursor:
         self.route = await self._find_route(self._deadline())
         self._mode = self.options.read_mode(self.route.info, self.route.timeline)
         self._page_bytes = min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, SCAN_BYTES // (2 * len(self.route.groups))))
+        self._first_share = page_limit(self._range.limit, len(self.route.groups), 0)
         self._partitions = {group: self._pages(group) for group in self._groups()}
         return PageMerger(self._partitions)
 
@@ -166,8 +167,7 @@ class ScanCursor:
 
     def _may_be_enough(self, group: GroupId, rows: list[PageRow]) -> bool:
         """Return whether this is the first page of a partition, and has its share of the limit."""
-        share = page_limit(self._range.limit, len(self.route.groups), 0)
-        return self._requested[group] == 1 and 0 < share <= len(self._existing(rows))
+        return self._requested[group] == 1 and 0 < self._first_share <= len(self._existing(rows))
 
     def _existing(self, rows: list[PageRow]) -> list[PageRow]:
         return [row for row in rows if self._exists(row[1])] if self.route.is_causal else rows

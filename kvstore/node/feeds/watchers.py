@@ -151,6 +151,13 @@ class WatchedPartition:
             cursor = min(cursor, self.cursors.pop()[1])
         self.cursors.append((now // IDLE_MS, cursor))
 
+    def skip_to(self, examined: int) -> None:
+        """Advance over entries that had nothing for this partition. The log may be cut there by now."""
+        if isinstance(self.feed, ExpiryFeed) and examined >= self.feed.end:
+            return  # `end_position` advances the mark, too
+        if examined > self.end:
+            self.end, self.position = examined, self.position | log_position(examined)
+
     def add(self, handle: int, key_filter: KeyFilter) -> None:
         if key_filter not in self.waiting:
             self.waiting[key_filter] = set()
@@ -314,7 +321,10 @@ class Feeds:
         try:
             feed.check(out.now.monotonic)
             if isinstance(feed, LogFeed):
-                self._skip_examined(watched, feed)
+                log = self._watched_by_log[feed.partition.carrier.group]
+                if isinstance(feed, ExpiryFeed):
+                    log.expiries.add(feed.partition.group, feed.next_expiry)
+                watched.skip_to(log.examined_position(feed.partition.carrier, feed.partition.group))
             if feed.end == watched.end:
                 return
             since, watched.position, watched.end = watched.position, feed.end_position, feed.end
@@ -327,21 +337,6 @@ class Feeds:
                     out.reply(handle, found)
         except KvError as error:
             self._fail(out, watched, error)
-
-    def _skip_examined(self, watched: WatchedPartition, feed: LogFeed) -> None:
-        """Advance over the entries that had nothing for a partition. The log may be cut there by now.
-
-        A feed with expirations is also queued for its next one.
-        """
-        carrier, partition = feed.partition.carrier, feed.partition.group
-        log = self._watched_by_log[carrier.group]
-        examined = log.examined_position(carrier, partition)
-        if isinstance(feed, ExpiryFeed):
-            log.expiries.add(partition, feed.next_expiry)
-            if examined >= feed.end:
-                return  # the caller advances the mark, too
-        if examined > watched.end:
-            watched.end, watched.position = examined, watched.position | log_position(examined)
 
     def _find_changes(self, feed: Feed, position: Context, key_filter: KeyFilter) -> FeedFound:
         """Return the changes after a position that match. Raises KvError."""

@@ -13,7 +13,7 @@ import asyncio
 import random
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from typing import Final
@@ -69,6 +69,20 @@ class WatchBackend:
     """Returns a partition with the replicas that it has now."""
 
 
+@dataclass(slots=True)
+class _Unsent:
+    """Events of several sources for one reply, because its cursor grows with the number of partitions."""
+
+    events: list[pb.Event] = field(default_factory=list)
+    size_bytes: int = 0
+    behind_ms: int = 0
+
+    def add(self, events: list[pb.Event], size_bytes: int, behind_ms: int) -> None:
+        self.events += events
+        self.size_bytes += size_bytes
+        self.behind_ms = max(self.behind_ms, behind_ms)
+
+
 def _cancel(task: "asyncio.Task[FeedFound]") -> None:
     if not task.cancel() and not task.cancelled():
         task.exception()  # mark the exception as retrieved
@@ -91,9 +105,7 @@ class WatchCall:
         self._answered: dict[Source, None] = {}
         """Sources whose pending request has ended, in that order."""
         self._has_answer = asyncio.Event()
-        self._unsent: list[pb.Event] = []
-        """Events of several sources for one reply, because its cursor grows with the number of partitions."""
-        self._unsent_bytes = self._behind_ms = 0
+        self._unsent = _Unsent()
         self._checked_at, self._is_whole = -inf, True
         """When it was last checked that all partitions can be read, and the result. If not, no progress is sent."""
         self._cursor = Cursor(encoder.timeline, encoder.keyspace.id, {})
@@ -151,8 +163,7 @@ class WatchCall:
         pending, self._pending, self._answered = self._pending, {}, {}
         for task in pending.values():
             _cancel(task)
-        self._rows = None
-        self._unsent, self._unsent_bytes, self._behind_ms = [], 0, 0
+        self._rows, self._unsent = None, _Unsent()
         self._changed_keys.clear()
 
     # ── start ─────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -306,23 +317,20 @@ class WatchCall:
         for position, rows in self._changes(source, found.feed):
             batch = [self._event(key, row) for key, row in rows]
             batch_size = sum(event.ByteSize() for event in batch)
-            if self._unsent_bytes + batch_size > PART_BYTES:
+            if self._unsent.size_bytes + batch_size > PART_BYTES:
                 yield from self._flush_events()
             if batch_size > WHOLE_BYTES_MAX:
                 *complete_parts, batch = split_messages(batch)
                 for part in complete_parts:
                     yield self._reply(part, behind_ms=found.behind_ms, more=True)
-            self._unsent += batch
-            self._unsent_bytes += batch_size
-            self._behind_ms = max(self._behind_ms, found.behind_ms)
+            self._unsent.add(batch, batch_size, found.behind_ms)
             self._advance(source, position)
         self._advance(source, found.position)
 
     def _flush_events(self) -> list[pb.WatchReply]:
         """Return the reply with the unsent events, if there are any."""
-        replies = [self._reply(self._unsent, behind_ms=self._behind_ms)] if self._unsent else []
-        self._unsent, self._unsent_bytes, self._behind_ms = [], 0, 0
-        return replies
+        unsent, self._unsent = self._unsent, _Unsent()
+        return [self._reply(unsent.events, behind_ms=unsent.behind_ms)] if unsent.events else []
 
     def _advance(self, source: Source, position: bytes) -> None:
         self._cursor.positions[source] = self._sources.for_cursor(source, position, self._clock())
