@@ -239,7 +239,8 @@ class AsyncClient(AsyncSpace[bytes]):
             ttl_ms=ttl_ms_of(ttl),
             quota_bytes=check_count("quota_bytes", quota_bytes, 64),
         )
-        if request.ttl_ms or request.quota_bytes:  # an older node would ignore them
+        has_limits = request.ttl_ms or request.quota_bytes  # an older node would ignore them
+        if has_limits and self._runtime.cluster_map.level < GROUPS_LEVEL:
             await fetch_ring(self._runtime, self._deadline(timeout))
             if self._runtime.cluster_map.level < GROUPS_LEVEL:
                 raise NotYetAvailable(LIMITS_NEED_LEVEL)

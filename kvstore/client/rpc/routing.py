@@ -177,6 +177,8 @@ class ClusterMap:
         self._next_keyspace = 0
         self.restriction: ring_pb2.RingRestriction | None = None
         """Set if the ring has only the keyspaces in which the user has rights."""
+        self._mirrors_ring = False
+        """Whether the keyspaces are exactly those of the ring of `epoch`: none is hidden, added or removed."""
         self._ids: dict[str, int] = {}
         self._names: dict[int, str] = {}
         """The ids of all keyspaces by their names, and the reverse."""
@@ -186,6 +188,8 @@ class ClusterMap:
         self._groups: dict[int, Group] = {}
         """The partitions of the keyspaces that have a route."""
         self._raft_groups: dict[int, Group] = {}
+        self._last_leaders: dict[int, str] = {}
+        """The leader that a ring last named for each Raft group. A node without a replica of it names none."""
         self._hinted: set[int] = set()
         """Partitions whose leaders may differ from those of their Raft groups."""
 
@@ -221,30 +225,34 @@ class ClusterMap:
         if ring.base_epoch > max(0, self.epoch):
             raise NotConnected("a change of the ring has overtaken an earlier one")
         led_anew = self._update_raft_groups(ring)
-        if ring.epoch > self.epoch or is_latest:
+        if ring.epoch > self.epoch or (is_latest and not self._has_keyspaces_of(ring)):
             self._update_keyspaces(ring, change)
         for keyspace in () if ring.raft_groups else ring.keyspaces:
             change.new_leaders += self._take_leaders(keyspace)
+        undecided = set()
         for number in self._groups if led_anew else self._hinted & self._groups.keys():
             group = self._groups[number]
             leader = self._raft_groups[group.raft_group].leader if group.raft_group in self._raft_groups else ""
             if leader and leader != group.leader and (group.raft_group in led_anew or number in self._hinted):
                 group.leader = leader
                 change.new_leaders.append(number)
-        self._hinted.clear()
+            elif not leader and number in self._hinted and group.raft_group in self._raft_groups:
+                undecided.add(number)
+        self._hinted = undecided
         return change
+
+    def _has_keyspaces_of(self, ring: ring_pb2.Ring) -> bool:
+        """Return whether a ring of the current epoch can have no news about keyspaces."""
+        return self._mirrors_ring and ring.timeline == self.timeline and not ring.HasField("restricted_to")
 
     def _update_raft_groups(self, ring: ring_pb2.Ring) -> set[int]:
         """Return the groups that have a new leader."""
         if not ring.raft_groups and ring.epoch == self.epoch:
             return set()  # the full form has none, and unused keyspaces still refer to them
-        before = self._raft_groups
+        before = self._last_leaders
         self._raft_groups = {each.group: Group(tuple(each.replicas), each.leader) for each in ring.raft_groups}
-        return {
-            number
-            for number, group in self._raft_groups.items()
-            if group.leader and (number not in before or before[number].leader != group.leader)
-        }
+        self._last_leaders = {each.group: each.leader or before.get(each.group, "") for each in ring.raft_groups}
+        return {number for number, leader in self._last_leaders.items() if leader != before.get(number, "")}
 
     def _update_keyspaces(self, ring: ring_pb2.Ring, change: ClusterMapChange) -> None:
         self.epoch, self.cluster, self.timeline = ring.epoch, ring.cluster, TimelineId(ring.timeline)
@@ -252,10 +260,12 @@ class ClusterMap:
         self._next_keyspace = ring.next_keyspace
         self.restriction = ring.restricted_to if ring.HasField("restricted_to") else None
         self.nodes = {node.id: decode_node(node) for node in ring.nodes}
+        mirrors_ring = self.restriction is None and (self._mirrors_ring or not ring.base_epoch)
         dropped = ring.dropped if ring.base_epoch else self._names.keys() - {each.id for each in ring.keyspaces}
         gone = [self.remove_keyspace(self._names[each]) for each in dropped if each in self._names]
         gone += map(self._put_keyspace, ring.keyspaces)
         change.dropped += filter(None, gone)
+        self._mirrors_ring = mirrors_ring
 
     def _put_keyspace(self, keyspace: ring_pb2.RingKeyspace) -> Route | None:
         """Add a keyspace, or a new version of one. Return the route of another one that had its name."""
@@ -303,6 +313,7 @@ class ClusterMap:
         A ring that has arrived may show that it was dropped again, and no delta would repeat that.
         """
         if keyspace.id >= self._next_keyspace:
+            self._mirrors_ring = False
             if (replaced := self._put_keyspace(keyspace)) is not None:
                 replaced.invalidate()
             self._take_leaders(keyspace)
@@ -313,6 +324,7 @@ class ClusterMap:
 
     def remove_keyspace(self, name: str) -> Route | None:
         """Remove a keyspace that was dropped. Return its route, if it has one."""
+        self._mirrors_ring = False
         self._names.pop(self._ids.pop(name, 0), None)
         self._unused.pop(name, None)
         route = self.used_routes.pop(name, None)

@@ -186,3 +186,39 @@ def test_a_node_without_a_ring_is_not_taken_for_a_restored_cluster() -> None:
     directory.check(cluster.cluster, 0)
     with pytest.raises(WrongCluster):
         directory.check("other", 0)
+
+
+def test_a_latest_ring_is_read_again_only_if_the_map_may_differ_from_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    keyspaces = [ring_pb2.RingKeyspace(id=1, name="a", raft_groups=[9])]
+    ring = ring_pb2.Ring(epoch=1, cluster="c", timeline=1, next_keyspace=2, keyspaces=keyspaces)
+    ring.raft_groups.add(group=9, replicas=["n1"])
+    restricted = ring_pb2.Ring(epoch=1, cluster="c", timeline=1, restricted_to=ring_pb2.RingRestriction(user="u"))
+    directory = ClusterMap()
+    directory.update(restricted)
+    directory.update(ring, is_latest=True)
+    assert directory.names == ["a"]
+    directory.remove_keyspace("a")
+    directory.update(ring, is_latest=True)
+    assert directory.names == ["a"]
+    with monkeypatch.context() as patch:
+        patch.delattr(ClusterMap, "_put_keyspace")
+        directory.update(ring, is_latest=True)
+    directory.update(restricted, is_latest=True)
+    assert directory.names == []
+
+
+def test_a_ring_that_names_no_leader_does_not_make_the_same_leader_new() -> None:
+    def ring(leader, **fields):
+        groups = [ring_pb2.RingPartition(group=9, replicas=["n1", "n2"], leader=leader)]
+        return ring_pb2.Ring(epoch=1, cluster="c", timeline=1, raft_groups=groups, **fields)
+
+    directory = ClusterMap()
+    keyspace = ring_pb2.RingKeyspace(id=1, name="a", mode="leader", first_partition=10, raft_groups=[9, 9])
+    directory.update(ring("n1", keyspaces=[keyspace]))
+    directory.route("a")
+    directory.update(ring("n1", base_epoch=1))
+    directory.clear_leader(10, "n1")
+    directory._groups[11].leader = "unvisited"
+    directory.update(ring("", base_epoch=1))
+    assert directory.update(ring("n1", base_epoch=1)).new_leaders == [10]
+    assert directory.update(ring("n2", base_epoch=1)).new_leaders == [10, 11]
