@@ -21,6 +21,7 @@ At that level, the log of any Raft group may also have configurations (`replicat
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
+from functools import cached_property
 from typing import Final, NamedTuple
 
 import msgspec
@@ -238,17 +239,22 @@ class SplitEntry:
 
     def __init__(self, payload: bytes, group: GroupId) -> None:
         """Raises VersionSkew."""
-        self.payload, (self.first_stamp, logged) = payload, _logged_shares(payload, group)
-        self._parts: defaultdict[GroupId, list[tuple[Share, WriteBatch | None, int, int]]] = defaultdict(list)
-        for share in logged:
+        self.payload, (self.first_stamp, self._logged) = payload, _logged_shares(payload, group)
+
+    @cached_property
+    def partitions(self) -> Collection[GroupId]:
+        return {partition for share in self._logged for partition, _ in share.runs or [(share.partition, 0)]}
+
+    @cached_property
+    def _parts(self) -> dict[GroupId, list[tuple[Share, WriteBatch | None, int, int]]]:
+        """Decoded only if a reader wants the writes of some partition."""
+        parts = defaultdict(list)
+        for share in self._logged:
             start, batch = 0, decode_batch(share.batches[0]) if share.runs else None
             for partition, count in share.runs or [(share.partition, 0)]:
-                self._parts[partition].append((share, batch, start, start + count))
+                parts[partition].append((share, batch, start, start + count))
                 start += count
-
-    @property
-    def partitions(self) -> Collection[GroupId]:
-        return self._parts.keys()
+        return parts
 
     def shares_of(self, partition: GroupId) -> list[Share]:
         return [

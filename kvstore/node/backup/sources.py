@@ -43,7 +43,7 @@ PAGE_BYTES: Final = 512 << 10
 """A page, or a part of a log, ends after this many bytes. Small rows of this size take a node some 10 ms."""
 LOG_STEPS_MAX: Final = 2_000
 """Entries and writes that are examined for one answer. Each KiB of an entry of a group counts as one more."""
-STRETCHES_MAX: Final = 8
+STRETCHES_MAX: Final = 2
 """An answer passes so many stretches of a log (`feeds/decoded_entries.py`) that has little of its partition."""
 LATE_FRACTION: Final = 4
 """A request is late if it reaches back further than this fraction of the entries that a log keeps."""
@@ -147,7 +147,7 @@ class RaftSource(Source):
         That does not matter for a quiet keyspace, whose writes go to the archive.
         """
         carrier = self._host.carrier
-        is_far = self._state.applied.index - position > carrier.compaction.limits.entries_max // LATE_FRACTION
+        is_far = self._state.applied.index - position > carrier.compaction.entries_kept // LATE_FRACTION
         return is_far and (has_writes or not carrier.archive.has(self._host.group))
 
 

@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 BYTES_MAX: Final = 1 << 20
 STRETCH_BYTES: Final = 2 << 20
-"""Splitting the entries of a stretch takes some 30 ms."""
+"""Splitting the entries of a stretch takes some 30 ms, and five times as long with the smallest writes."""
 STRETCHES_KEPT: Final = 4
 ENTRY_BYTES: Final = 512
 """An entry counts with this much more than its payload."""

@@ -77,6 +77,15 @@ class LogCompaction:
     def _log_bytes_max(self) -> int:
         return self.limits.bytes_max
 
+    @property
+    def entries_kept(self) -> int:
+        """About how many entries the limits allow, if they are as large as the recent ones."""
+        index, appended = self._sizes[0] if self._sizes else (0, self.appended_bytes)
+        entries, size = self._raft.last.index - index, self.appended_bytes - appended
+        if entries <= 0 or size <= 0:
+            return self.limits.entries_max
+        return min(self.limits.entries_max, self._log_bytes_max * entries // size)
+
     def _needed_after(self) -> Index | None:
         """Return the index after which followers that are catching up need the log; None: the limits alone count."""
         learners = self._raft.configuration.learners if self._group.group != METADATA_GROUP else ()

@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvstore.client.backup import take
+from kvstore.client.backup import copiers, take
 from kvstore.node.feeds import decoded_entries
 from kvstore.testing import SimCluster
 from tests.client.backup.test_take import kinds, restored
@@ -30,17 +30,19 @@ def test_an_increment_splits_each_entry_about_once(tmp_path, stretch_bytes, monk
         assert not cluster._cluster.machines["n1"].node.backups._readers
 
 
-def test_the_log_is_read_more_often_when_it_would_be_cut_in_between(tmp_path, monkeypatch):
+@pytest.mark.parametrize(("limit", "size"), [({"log_entries_max": 100}, 1), ({"log_bytes_max": 1 << 20}, 20_000)])
+def test_the_log_is_read_more_often_when_it_would_be_cut_in_between(tmp_path, limit, size, monkeypatch):
+    monkeypatch.setattr(copiers, "LARGE_REPLY_BYTES", 1 << 30)
     monkeypatch.setattr(take, "IDLE_POLLS_PER_S", 0.1)
     monkeypatch.setattr(take, "CHECKPOINT_S", 1_000)
-    settings = {"raft": {"log_entries_max": 100}, "storage": {"flush_interval_ms": 300}}
+    settings = {"raft": limit, "storage": {"flush_interval_ms": 300}}
     with SimCluster(1, partitions=2, settings=settings) as cluster:
 
         async def write_during_a_backup():
             db = cluster.async_client()
             backup, step = asyncio.create_task(cluster.async_client().backup(tmp_path, follow=60)), 0
             while not backup.done():
-                await db.put(f"key{(step := step + 1) % 50}", b"%d" % step)
+                await db.put(f"key{(step := step + 1) % 50}", bytes(size))
                 await asyncio.sleep(0.05)
             return backup.result()
 
