@@ -412,6 +412,21 @@ def test_the_archive_pauses_for_writers_for_some_time(monkeypatch, has_writers, 
     assert len(gaps) >= 20 and (gaps[len(gaps) // 2] >= 4) == pauses, gaps
 
 
+def test_the_archive_skips_the_entries_after_the_last_write_of_its_partition(monkeypatch):
+    cluster = SteppedCluster()
+    cluster.run(3_000)
+    _, position = changes(cluster, b"")
+    write(cluster, cluster.put(KEY, b"mine"))
+    other = next(key for key in (b"%d" % i for i in range(9)) if cluster.group_of(key) != cluster.group_of(KEY))
+    for _ in range(50):
+        write(cluster, cluster.put(other, b"other"))
+    cluster.run(500)
+    shares_of, read = log_retention.shares_of, []
+    monkeypatch.setattr(log_retention, "shares_of", lambda *arguments: read.append(1) or shares_of(*arguments))
+    hand_over(cluster)
+    assert len(read) < 30 and changes(cluster, position)[0] == [b"mine"]
+
+
 def test_the_archive_has_one_piece_at_a_time_on_its_way_to_the_disk(monkeypatch):
     """A leader proposes the writes of clients only while its disk is idle."""
     cluster = SteppedCluster()

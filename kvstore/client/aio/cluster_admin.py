@@ -17,6 +17,9 @@ from kvstore.placement.recovery_plan import RecoveryPlan
 from kvstore.v1 import admin_pb2 as pb
 
 POLL_INTERVAL_S: Final = 0.25
+POLL_PAUSE_FACTOR: Final = 10
+POLL_INTERVAL_S_MAX: Final = 2.0
+"""The pause grows with the time of the last request: a plan of many partitions keeps the metadata's leader busy."""
 RECOVERY_TIMEOUT_S: Final = 60.0
 _PLANS = msgspec.json.Decoder(ClusterPlan)
 
@@ -36,6 +39,7 @@ class AsyncClusterAdmin:
 
     def __init__(self, runtime: ClientRuntime, deadline: Callable[[float | str | None], float]) -> None:
         self._runtime, self._deadline = runtime, deadline
+        self._pause_s = POLL_INTERVAL_S
 
     async def plan(self, *, timeout: float | str | None = None) -> ClusterPlan:
         """Return the members, the staged and committed changes, and the moves that are running or still to come."""
@@ -152,7 +156,7 @@ class AsyncClusterAdmin:
         return plan
 
     async def progress(self, *, timeout: float | str | None = None) -> AsyncIterator[ClusterPlan]:
-        """Yield the plan several times a second, until the caller stops. Raises ChangeIncomplete at the timeout."""
+        """Yield the plan up to four times a second, until the caller stops. Raises ChangeIncomplete at the timeout."""
         ends_at, plan = self._end_of(timeout), None
         while True:
             plan = await self._poll(plan, ends_at)
@@ -166,15 +170,19 @@ class AsyncClusterAdmin:
         if last is None:
             return await self._request(None)
         if self._runtime.clock() >= ends_at:
-            reasons = "; ".join(obstacles(last)) or f"{len(last.running) + len(last.moves)} moves remain"
+            hand_overs = f" and {last.hand_overs} hand-overs" if last.hand_overs else ""
+            reasons = "; ".join(obstacles(last)) or f"{len(last.running) + len(last.moves)} moves{hand_overs} remain"
             raise ChangeIncomplete(f"the change continues after the timeout: {reasons}")
-        await sleep(POLL_INTERVAL_S)
+        await sleep(max(POLL_INTERVAL_S, min(self._pause_s, ends_at - self._runtime.clock())))
+        began = self._runtime.clock()
         try:
-            return await self._request(None)
+            plan = await self._request(None)
         except KvError as error:
             if not error.retryable:
                 raise
             return msgspec.structs.replace(last, waits_for=(f"the plan cannot be read: {error}",))
+        self._pause_s = min(POLL_INTERVAL_S_MAX, POLL_PAUSE_FACTOR * (self._runtime.clock() - began))
+        return plan
 
     async def _request(self, timeout: float | str | None, **action: Any) -> ClusterPlan:
         request = build_message(pb.PlanRequest, **action)

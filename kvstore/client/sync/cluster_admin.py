@@ -2,7 +2,9 @@
 
 from collections.abc import Iterator, Sequence
 
-from kvstore.client.aio.cluster_admin import AsyncClusterAdmin
+from kvstore.client.aio.cluster_admin import (
+    AsyncClusterAdmin,
+)
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.placement.cluster_plan import ClusterPlan
 from kvstore.placement.recovery_plan import RecoveryPlan
@@ -112,7 +114,7 @@ class ClusterAdmin(Handle):
         return self._thread.run(self._inner.wait(timeout=timeout))
 
     def progress(self, *, timeout: float | str | None = None) -> Iterator[ClusterPlan]:
-        """Yield the plan several times a second, until the caller stops. Raises ChangeIncomplete at the timeout."""
+        """Yield the plan up to four times a second, until the caller stops. Raises ChangeIncomplete at the timeout."""
         ends_at, plan = (self._inner._end_of(timeout), None)
         while True:
             plan = self._thread.run(self._inner._poll(plan, ends_at))

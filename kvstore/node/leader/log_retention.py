@@ -275,10 +275,12 @@ def archive_next_piece(batch: DiskBatch, group: "PartitionGroup", partition: Gro
     if not group.carries_partitions:  # such a group cuts its log without regard to the archive
         group.archive.discard(batch, partition, unless_upto=start)
     after = Index(max(start, group.archive.upto(partition) - offset))
+    state = group.state_of(partition)
+    changed = upto if state is None else min(upto, state.last_change)  # later entries have nothing of this partition
     found, last = _next_piece(
-        group, after, Index(max(after, upto - offset)), lambda each, at: at + offset if each == partition else None
+        group, after, Index(max(after, changed - offset)), lambda each, at: at + offset if each == partition else None
     )
-    end = last + offset
+    end = max(last + offset, upto) if last + offset >= changed else last + offset
     group.archive.add(batch, partition, start + offset, end, found.get(partition, ()))
     return end >= upto
 
