@@ -4,7 +4,7 @@ The full form has the nodes and the leader of each partition. The compact form h
 the bytes of its keyspaces can be reused, and a session needs only those that have changed (`RingFeed`).
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable
 from weakref import WeakKeyDictionary
 
 from kvstore.core.ids import ClusterId, GroupId, KeyspaceId, NodeId, TimelineId
@@ -27,22 +27,30 @@ class RingFeed:
         self.wants_deltas = wants_deltas
         self._sent: Ring | None = None
 
-    def encode(self, ring: Ring, leader_of: LeaderOf) -> pb.Ring:
-        """Return the next ring of the session. The client must get every one, in order."""
+    def encode(self, ring: Ring, leader_of: LeaderOf, only: Collection[str] | None = None) -> pb.Ring:
+        """Return the next ring of the session. The client must get every one, in order.
+
+        A whole ring has `only` the keyspaces with these names. A delta has all that have changed.
+        """
         if not self.wants_deltas:
-            return encode_ring(ring, leader_of)
+            return encode_ring(ring, leader_of, only)
         base, self._sent = self._sent, ring
-        return encode_compact(ring, leader_of) if base is None else _encode_delta(base, ring, leader_of)
+        return encode_compact(ring, leader_of, only) if base is None else _encode_delta(base, ring, leader_of)
 
 
-def encode_ring(ring: Ring, leader_of: LeaderOf) -> pb.Ring:
-    """Encode the ring in the full form."""
+def _named(ring: Ring, names: Iterable[str]) -> list[Keyspace]:
+    """Return the keyspaces with these names that exist, in the order of their ids."""
+    return sorted(filter(None, map(ring.keyspaces.get, names)), key=lambda keyspace: keyspace.id)
+
+
+def encode_ring(ring: Ring, leader_of: LeaderOf, only: Collection[str] | None = None) -> pb.Ring:
+    """Encode the ring in the full form, with all keyspaces or `only` those with these names."""
     encoded = _encode_nodes(ring)
     shared = {
         group.id: pb.RingPartition(replicas=group.replicas, leader=leader_of(group.id)).SerializeToString()
         for group in ring.groups
     }
-    for keyspace in ring.keyspaces:
+    for keyspace in ring.keyspaces if only is None else _named(ring, only):
         if keyspace.has_own_replicas:
             encoded.keyspaces.append(encode_keyspace(keyspace, leader_of))
             continue
@@ -55,9 +63,12 @@ def encode_ring(ring: Ring, leader_of: LeaderOf) -> pb.Ring:
     return encoded
 
 
-def encode_compact(ring: Ring, leader_of: LeaderOf) -> pb.Ring:
-    """Encode the ring in the compact form."""
+def encode_compact(ring: Ring, leader_of: LeaderOf, only: Collection[str] | None = None) -> pb.Ring:
+    """Encode the ring in the compact form, with all keyspaces or `only` those with these names."""
     encoded = _encode_groups(ring, leader_of)
+    if only is not None:
+        encoded.keyspaces.extend(map(_compact_keyspace, _named(ring, only)))
+        return encoded
     for page in ring.keyspaces.pages:
         if page not in _COMPACT_PAGES:
             _COMPACT_PAGES[page] = pb.Ring(keyspaces=map(_compact_keyspace, page.keyspaces)).SerializeToString()

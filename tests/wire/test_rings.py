@@ -8,7 +8,7 @@ from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
 from kvstore.v1 import ring_pb2 as pb
-from kvstore.wire.rings import decode_keyspace, decode_ring, encode_keyspace, encode_ring
+from kvstore.wire.rings import RingFeed, decode_keyspace, decode_ring, encode_keyspace, encode_ring
 
 NODES = [NodeInfo(NodeId(f"n{i}"), f"z{i}", f"h{i}:1", f"h{i}:2", f"h{i}:3") for i in range(1, 5)]
 SETTINGS = st.builds(
@@ -48,3 +48,13 @@ def test_the_leader_hints_of_the_sender_are_included(ring: Ring, leader: NodeId 
         wire = encode_keyspace(keyspace, lambda group: leader)
         assert {partition.leader for partition in wire.partitions} == {leader or ""}
         assert decode_keyspace(wire) == keyspace
+
+
+@given(rings(), st.booleans())
+def test_a_feed_encodes_only_the_named_keyspaces(ring: Ring, wants_deltas: bool) -> None:
+    names = {keyspace.name for keyspace in list(ring.keyspaces)[::2]} | {"no-such"}
+    whole, part = (
+        RingFeed(wants_deltas=wants_deltas).encode(ring, lambda group: NodeId("n1"), only) for only in (None, names)
+    )
+    assert list(part.keyspaces) == [keyspace for keyspace in whole.keyspaces if keyspace.name in names]
+    assert (part.nodes, part.raft_groups) == (whole.nodes, whole.raft_groups)

@@ -39,6 +39,11 @@ def restrict_reply(caller: Caller, request: Any, reply: Message) -> None:
         reply.values.extend(allowed)
 
 
+def visible_keyspaces(caller: Caller | None) -> set[str] | None:
+    """Return the names that `restrict_ring` keeps, so that no others need to be encoded; None for all."""
+    return None if caller is None or caller.sees_all else {WATCH_GROUPS, *caller.keyspaces}
+
+
 def restrict_ring(caller: Caller, ring: ring_pb2.Ring) -> None:
     """Remove the keyspaces in which the caller has no right."""
     if caller.sees_all:

@@ -53,7 +53,7 @@ from kvstore.placement.ring import Ring
 from kvstore.server.access.admin_rules import WITH_KNOWN_RIGHTS, WITHOUT_METADATA_LEADER, check_admin_call
 from kvstore.server.access.audit import audited, client_address
 from kvstore.server.access.caller import Caller
-from kvstore.server.access.views import restrict_reply, unknown_keyspace_for
+from kvstore.server.access.views import restrict_reply, unknown_keyspace_for, visible_keyspaces
 from kvstore.server.grpc_api.access import AccessApi
 from kvstore.server.grpc_api.alter_keyspace import KeyspaceAlteration
 from kvstore.server.grpc_api.backup import BackupApi
@@ -131,7 +131,8 @@ class AdminApi(AccessApi, BackupApi):
     async def get_ring(self, request: pb.GetRingRequest, deadline_ms: int) -> ring_pb2.Ring:
         if request.latest:
             await self._wait_for_latest_ring(deadline_ms)
-        return (encode_compact if request.compact else encode_ring)(self._ring(), self._host.node.leader_of)
+        encode = encode_compact if request.compact else encode_ring
+        return encode(self._ring(), self._host.node.leader_of, visible_keyspaces(self._caller))
 
     async def _wait_for_latest_ring(self, deadline_ms: int) -> None:
         leader = self._host.node.leader_of(METADATA_GROUP)

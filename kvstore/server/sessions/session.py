@@ -35,7 +35,7 @@ from kvstore.node.requests import Answer, Failure, FeedFound, Found, PageFound
 from kvstore.placement.ring import Ring
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.fairness import Share
-from kvstore.server.access.views import restrict_ring
+from kvstore.server.access.views import restrict_ring, visible_keyspaces
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_request, encode_failure, put_reply, reply_size
 from kvstore.wire.rings import RingFeed
@@ -305,7 +305,8 @@ class ServerSession:
             self._welcome = None
         if ring is not None:
             self._must_send_ring = False
-            message.ring.CopyFrom(self._rings.encode(ring, self._runtime.node.leader_of))
+            only = visible_keyspaces(self._caller)
+            message.ring.CopyFrom(self._rings.encode(ring, self._runtime.node.leader_of, only))
             restrict_ring(self._caller, message.ring)
         replies, add, size = self._replies, message.replies.add, 0
         while replies and (not size or size + replies[0][0] <= REPLY_BYTES_MAX):
