@@ -206,6 +206,10 @@ class Node:
             self.lifecycle.finish(out)
             if groups.metadata_group.is_flush_urgent:
                 self.flush_scheduler.flush_now(groups.metadata_group)
+        if self.feeds.backlog.examined or self.feeds.backlog.deferred:
+            for handle, request in self.feeds.backlog.resume(out.now.monotonic):
+                if self.open_requests.is_open(handle):
+                    route_request(self, out, handle, request, True)  # a former leader names the new one
         if self.feeds.polls:
             self.feeds.finish(out, groups)
         if out.now.monotonic >= self.scrubber.wake_at:
@@ -288,7 +292,7 @@ class Node:
             wake_at = min(wake_at, self._hand_over_member.wake_at)
         if self._is_coordinating and (retry_at := self.transaction_coordinators.wake_at(now)) is not None:
             wake_at = min(wake_at, retry_at)
-        effects.wake_at = wake_at if wake_at > now else now
+        effects.wake_at = wake_at if wake_at > now and not self.feeds.backlog.deferred else now
         return effects
 
     def _add_position_reports(self, out: StepOutput) -> None:

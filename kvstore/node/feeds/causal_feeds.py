@@ -38,6 +38,7 @@ from kvstore.core.log_entries import Entry
 from kvstore.core.session_token import LOG
 from kvstore.node.causal_partition import CausalPartition
 from kvstore.node.feeds.decoded_entries import DecodedEntries
+from kvstore.node.feeds.examined_keys import LogPlace
 from kvstore.node.feeds.feed_history import HISTORY_BYTES_MAX, FeedHistory
 from kvstore.node.leaderless.log import read_payload
 from kvstore.node.leaderless.partition import LeaderlessPartition
@@ -88,7 +89,7 @@ class CausalFeed(ABC, Generic[P]):
 
     def after(self, position: Context) -> Iterator[ChangeBatch]:
         """Yield the changes after a position. Raises FeedCompacted or Corruption."""
-        start = self._start_in_log(position)
+        start = self.place_in_log(position)
         if start is None:
             history = self.usable_history()
             earlier = None if history is None else history.after(partial(self._has_read, position))
@@ -123,20 +124,20 @@ class CausalFeed(ABC, Generic[P]):
         history = self.partition.feed_history
         if history is None or history.continues_at is None:
             return None
-        if self._start_in_log(history.continues_at) is None:
+        if self.place_in_log(history.continues_at) is None:
             history.clear()
             return None
         return history
 
     @abstractmethod
-    def _start_in_log(self, position: Context) -> tuple[int, int] | None:
+    def place_in_log(self, position: Context) -> LogPlace | None:
         """Return the entry after which a position continues, and how many changes of the next one it has read; None if
         the log does not reach back to it.
         """
 
     @abstractmethod
     def _log_after(self, index: int, delivered: int) -> Iterator[ChangeBatch]:
-        """Yield the changes after the result of `_start_in_log`."""
+        """Yield the changes after the result of `place_in_log`."""
 
     @abstractmethod
     def _first_in_log(self) -> Context:
@@ -185,7 +186,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         read = _read_of(position, at[ACTOR_KEY])
         return read is not None and read >= (at[LOG], at.get(REPLICA_SENT_KEY, 0))
 
-    def _start_in_log(self, position: Context) -> tuple[int, int] | None:
+    def place_in_log(self, position: Context) -> LogPlace | None:
         read = _read_of(position, self.partition.replica.actor)
         return None if read is None or read[0] < self.partition.tail.begins else read
 
@@ -260,7 +261,7 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
 
     # ── the log ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _start_in_log(self, position: Context) -> tuple[int, int] | None:
+    def place_in_log(self, position: Context) -> LogPlace | None:
         log, end = self.partition.replica.log, Index(self.end)
         index: Index | None = Index(position.get(LOG, 0))
         delivered = position.get(VECTOR_SENT_KEY, 0)

@@ -69,6 +69,9 @@ class ExpiryFeed(LogFeed):
     def end_position(self) -> Context:
         return Mark(self._state.log_time).added_to(super().end_position)
 
+    def place_in_log(self, position: Context) -> None:
+        """The expirations depend on the mark, too."""
+
     def after(self, position: Context) -> Iterator[ChangeBatch]:
         state = self._state
         mark = Mark.of(position, state.log_time)

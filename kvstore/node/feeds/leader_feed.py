@@ -31,6 +31,7 @@ from kvstore.core.transaction_messages import (
     decode_logged,
 )
 from kvstore.node.feeds.decoded_entries import DecodedEntries, LogReader, StretchEnd
+from kvstore.node.feeds.examined_keys import LogPlace
 from kvstore.node.leader.client_table import WINDOW_STAMPS, Answer
 from kvstore.node.leader.log_retention import archived_writes_after
 from kvstore.node.leader.partition import LeaderPartition
@@ -99,6 +100,9 @@ class LogFeed:
         )
 
     # ── the log ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def place_in_log(self, position: Context) -> LogPlace | None:
+        return position.get(LOG, 0), position.get(COMMANDS_OF_NEXT, 0)
 
     def after(self, position: Context) -> Iterator[ChangeBatch]:
         """Yield the changes after a position. Raises FeedCompacted, InvalidRequest, NoLeader or Corruption."""

@@ -5,22 +5,24 @@ towards no limit, and costs nothing until a matching key is written. It is found
 that watch other keys cost a write nothing. A request that has waited long enough is answered with the present position.
 """
 
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterator
 from itertools import islice
 from typing import Any, Final, NamedTuple, Protocol
 
-from msgspec import Raw
-
 from kvstore.core.causality import Context, encode_context
-from kvstore.core.change_feed import FEED_BYTES_MAX, ChangeBatch, encode_feed, log_position
+from kvstore.core.change_feed import ChangeBatch, encode_feed, log_position
 from kvstore.core.errors import KvError, NotReady, WrongMode
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, decode_position
+from kvstore.node.feeds import examined_keys
+from kvstore.node.feeds.backlog import FeedBacklog
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
 from kvstore.node.feeds.decoded_entries import DecodedEntries
+from kvstore.node.feeds.examined_keys import ExaminedKeys, LogPlace
 from kvstore.node.feeds.expiry_feed import ExpiryFeed, without_foreign_key
+from kvstore.node.feeds.found_changes import FoundChanges
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.feeds.watched_log import FeedId, WatchedLog
 from kvstore.node.leader.partition import LeaderPartition
@@ -89,6 +91,10 @@ class Feed(Protocol):
         """The stamp of the last write."""
         ...
 
+    def place_in_log(self, position: Context) -> LogPlace | None:
+        """Return where a position continues; None if the changes after it depend on more than that."""
+        ...
+
     def receipt(self) -> Receipt: ...
     def after(self, position: Context) -> Iterator[ChangeBatch]:
         """Yield the changes after a position. Raises FeedCompacted, InvalidRequest or Corruption."""
@@ -142,6 +148,7 @@ class WatchedPartition:
         """Up to where the log was examined for all waiting requests."""
         self.cursors: deque[tuple[int, int]] = deque(maxlen=2)
         """The oldest cursor that was requested, for each of the last periods of `IDLE_MS` that had a request."""
+        self.examined = ExaminedKeys()
         self.waiting: dict[KeyFilter, set[int]] = {}
         self._lengths: Counter[int] = Counter()
         """Lengths of the prefixes that requests wait for."""
@@ -186,14 +193,25 @@ class WatchedPartition:
             if length <= len(key) and (key[:length], False) in self.waiting:
                 yield key[:length], False
 
-    def filters_with_changes(self, since: Context) -> list[KeyFilter]:
-        """Return those that match a change after a position; all, if more values expired than a step may examine."""
+    def changes_by_filter(self, since: Context) -> dict[KeyFilter, FoundChanges]:
+        """Find the changes after a position for all waiting requests, in one pass.
+
+        If more values have expired than a step may examine, all requests get an answer that ends there.
+        """
         limit = _examined_max(self.feed) if isinstance(self.feed, ExpiryFeed) else None
-        batches = list(islice(self.feed.after(since), limit))
-        if len(batches) == limit:
-            return list(self.waiting)
-        keys = (key for together in batches for key, _ in together.rows)
-        return list({key_filter: None for key in keys for key_filter in self.filters_matching(key)})
+        found: defaultdict[KeyFilter, FoundChanges] = defaultdict(FoundChanges)
+        for examined, together in enumerate(self.feed.after(since), 1):
+            matching = defaultdict(list)
+            for key, row in together.rows:
+                for key_filter in self.filters_matching(key):
+                    matching[key_filter].append(row)
+            for key_filter, rows in matching.items():
+                found[key_filter].add(together, rows)
+            if examined == limit:
+                for key_filter in self.waiting:
+                    found[key_filter].last = found[key_filter].last or together
+                break
+        return found
 
 
 class Feeds:
@@ -205,6 +223,7 @@ class Feeds:
         self._watched_by_log: dict[GroupId, WatchedLog] = {}
         """Watched partitions by the group whose log has their changes."""
         self.polls: dict[int, WaitingPoll] = {}
+        self.backlog = FeedBacklog()
         self._due: dict[int, set[int]] = {}
         """Requests by the second in which their wait ends. They are answered up to a second later."""
         self.changes_sent = 0
@@ -238,7 +257,9 @@ class Feeds:
         if not request.after:
             out.reply(handle, self._empty_answer(watched))
             return
-        found = self._find_changes(watched.feed, position, key_filter)
+        if position != watched.position and self.backlog.defers(now, handle, request):
+            return
+        found = self._find_changes(now, watched, position, key_filter)
         if found.feed != EMPTY_FEED or found.behind_ms or not request.wait_ms:
             out.reply(handle, found)
             return
@@ -282,6 +303,7 @@ class Feeds:
             self._notify_if_cut_off(out, watched)
             if now - watched.requested_at > DECODED_KEPT_MS:
                 watched.feed.decoded.clear()
+            watched.examined.drop_old(now)
             if not watched.waiting and now - watched.requested_at > IDLE_MS:
                 self._close(feed_id)
 
@@ -330,35 +352,49 @@ class Feeds:
             since, watched.position, watched.end = watched.position, feed.end_position, feed.end
             if not watched.waiting:
                 return
-            for key_filter in watched.filters_with_changes(since):
-                found = self._find_changes(feed, since, key_filter)
+            for key_filter, found in watched.changes_by_filter(since).items():
+                answer = self._answer_with(feed, found, key_filter)
                 for handle in list(watched.waiting[key_filter]):
                     self._remove_waiting(handle)
-                    out.reply(handle, found)
+                    out.reply(handle, answer)
         except KvError as error:
+            watched.examined.spans.clear()  # a recovery may replace the log
             self._fail(out, watched, error)
 
-    def _find_changes(self, feed: Feed, position: Context, key_filter: KeyFilter) -> FeedFound:
+    def _find_changes(
+        self, now: Millis, watched: WatchedPartition, position: Context, key_filter: KeyFilter
+    ) -> FeedFound:
         """Return the changes after a position that match. Raises KvError."""
-        prefix, is_key = key_filter
-        batches: list[tuple[bytes, list[Raw]]] = []
-        size, examined_max = 0, _examined_max(feed)
-        upto, last = b"", feed.stamp
+        feed, (prefix, is_key) = watched.feed, key_filter
+        if watched.examined.spans and (start := feed.place_in_log(position)) is not None:
+            position = watched.examined.skip(start, prefix, is_key=is_key) or position
+        found, examined_max, passed = FoundChanges(), _examined_max(feed), []
         for examined, together in enumerate(feed.after(position), 1):
-            rows = [row for key, row in together.rows if (key == prefix if is_key else key.startswith(prefix))]
-            if rows:
-                batches.append((together.position, rows))
-                size += sum(map(len, rows))
-                self.changes_sent += len(rows)
-            if size >= FEED_BYTES_MAX or examined >= examined_max or together.ends_answer:
-                upto = together.position
-                if batches or not together.ends_answer:  # otherwise only the writes of other partitions are old
-                    last = together.stamp
-                if isinstance(feed, ExpiryFeed):
-                    upto = without_foreign_key(upto, prefix, is_key=is_key)
+            passed += [key for key, _ in together.rows]
+            self.backlog.examined += examined_max if together.ends_answer else len(together.rows) or 1
+            if rows := [row for key, row in together.rows if (key == prefix if is_key else key.startswith(prefix))]:
+                found.add(together, rows)
+            if found.last is not None or examined >= examined_max or together.ends_answer:
+                found.last = together
                 break
-        behind_ms = min(max(1, wall_of(Stamp(feed.stamp)) - wall_of(Stamp(last))), BEHIND_MS_MAX) if upto else 0
-        return FeedFound(encode_feed(batches), upto or encode_context(feed.end_position), behind_ms, feed.receipt())
+        if not found.batches and len(passed) >= examined_keys.KEYS_MIN:
+            reached = feed.end_position if found.last is None else decode_position(found.last.position)
+            start, end = feed.place_in_log(position), feed.place_in_log(reached)
+            if start is not None and end is not None:
+                watched.examined.add(now, start, end, reached, passed)
+        return self._answer_with(feed, found, key_filter)
+
+    def _answer_with(self, feed: Feed, found: FoundChanges, key_filter: KeyFilter) -> FeedFound:
+        self.changes_sent += sum([len(rows) for _, rows in found.batches])
+        last, changes = found.last, encode_feed(found.batches)
+        if last is None:
+            return FeedFound(changes, encode_context(feed.end_position), 0, feed.receipt())
+        upto = last.position
+        if isinstance(feed, ExpiryFeed):
+            upto = without_foreign_key(upto, key_filter[0], is_key=key_filter[1])
+        is_lagging = found.batches or not last.ends_answer  # otherwise only the writes of other partitions are old
+        behind_ms = wall_of(Stamp(feed.stamp)) - wall_of(Stamp(last.stamp)) if is_lagging else 0
+        return FeedFound(changes, upto, min(max(1, behind_ms), BEHIND_MS_MAX), feed.receipt())
 
     def _empty_answer(self, watched: WatchedPartition, behind_ms: int = 0) -> FeedFound:
         """Return an answer without changes, with the present position."""

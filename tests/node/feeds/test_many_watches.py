@@ -1,0 +1,112 @@
+"""Many watches of one partition: they share their passes over the log, and no step does too much for them."""
+
+import asyncio
+from collections import Counter
+from random import Random
+
+import pytest
+
+from kvstore.core.commands import Command
+from kvstore.node.effects import ClientRequest
+from kvstore.node.feeds import backlog, examined_keys, watchers
+from kvstore.node.feeds.leader_feed import LogFeed
+from kvstore.node.requests import FeedRequest
+from kvstore.testing import SimCluster
+from tests.node.feeds.test_watchers import PUT, Watched, changes, cluster, watched
+
+__all__ = ["cluster", "watched"]
+
+
+def test_requests_for_other_keys_share_one_pass(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
+    for number in range(50):
+        watched.put(b"k%d" % number, b"")
+    after, examined = LogFeed.after, []
+    monkeypatch.setattr(LogFeed, "after", lambda *each: (examined.append(one) or one for one in after(*each)))
+    for number in range(10):
+        request = FeedRequest(watched.group, watched.position, b"w%d" % number, False, 0)
+        assert not changes(watched.cluster.answer(watched.leader, request))
+    assert len(examined) == 50
+
+
+@pytest.mark.parametrize(
+    ("prefix", "is_key"), [(b"k1", False), (b"k1", True), (b"k49", True), (b"", False), (b"z", True)]
+)
+def test_no_change_is_skipped(watched: Watched, monkeypatch: pytest.MonkeyPatch, prefix: bytes, is_key: bool) -> None:
+    monkeypatch.setattr(watchers, "EXAMINED_MAX", 12)  # so that spans end within an entry
+    monkeypatch.setattr(examined_keys, "KEYS_MIN", 8)
+    keys = [b"k%d" % number for number in range(50)]
+    watched.write(*(Command(number, PUT, key, b"") for number, key in enumerate(keys, 1)), client=5)
+
+    def read(prefix: bytes, is_key: bool) -> list[bytes]:
+        position, found = watched.position, []
+        for _ in range(6):
+            request = FeedRequest(watched.group, position, prefix, is_key, 0)
+            answer = watched.cluster.answer(watched.leader, request)
+            position, found = answer.position, found + [change.key for change in changes(answer)]
+        return found
+
+    assert read(b"other", False) == []
+    watched.put(b"z", b"")
+    assert read(prefix, is_key) == [
+        key for key in [*keys, b"z"] if (key == prefix if is_key else key.startswith(prefix))
+    ]
+
+
+def test_a_batch_for_many_waiting_requests_is_examined_once(watched, monkeypatch):
+    cluster, keys = watched.cluster, [b"k%d" % number for number in range(50)]
+    polls = [cluster.request(watched.leader, FeedRequest(watched.group, watched.position, k, True, 900)) for k in keys]
+    cluster.run(100)
+    after, examined = LogFeed.after, []
+    monkeypatch.setattr(LogFeed, "after", lambda *each: (examined.append(one) or one for one in after(*each)))
+    watched.write(*(Command(number, PUT, key, b"") for number, key in enumerate(keys, 1)), client=5)
+    assert [change.key for poll in polls for change in changes(cluster.answers[poll])] == keys
+    assert len(examined) == 50
+
+
+def test_requests_that_arrive_together_are_served_in_turn_over_several_steps(watched, monkeypatch):
+    monkeypatch.setattr(backlog, "STEP_WRITES_MAX", 100)
+    cluster, handles = watched.cluster, list(range(10_000, 10_020))
+    watched.write(*(Command(number, PUT, b"k%d" % number, b"") for number in range(1, 51)), client=5)
+    request = FeedRequest(watched.group, watched.position, b"k")
+    cluster.step(watched.leader, [ClientRequest(handle, request, cluster.now + 5_000) for handle in handles])
+    for served in range(2, 21, 2):
+        assert [handle for handle in cluster.answers if handle in handles] == handles[:served]
+        cluster.step(watched.leader, [])
+    assert all(len(changes(cluster.answers[handle])) == 50 for handle in handles)
+
+
+@pytest.mark.parametrize("mode", ["leader", "multileader", "leaderless"])
+def test_watches_with_old_cursors_get_their_changes_in_every_mode(mode, monkeypatch):
+    monkeypatch.setattr(backlog, "STEP_WRITES_MAX", 30)
+    monkeypatch.setattr(watchers, "EXAMINED_MAX", 7)
+    monkeypatch.setattr(examined_keys, "KEYS_MIN", 1)
+    skip, skipped, rng = examined_keys.ExaminedKeys.skip, [], Random(1)
+    monkeypatch.setattr(
+        examined_keys.ExaminedKeys, "skip", lambda *a, **k: skipped.append(skip(*a, **k)) or skipped[-1]
+    )
+
+    async def keys_since(db, prefix, cursor):
+        found = []
+        async with db.watch(prefix=prefix, since=cursor) as watch:
+            while not (key := (await anext(watch)).key).endswith(b"end"):
+                found.append(key)
+        return found
+
+    async def run(db):
+        cursors, written = {}, {}
+        for number in range(20):
+            async with db.watch(prefix=f"{number}:") as watch:
+                cursors[f"{number}:"], written[f"{number}:"] = watch.cursor, []
+            for step in range(3):
+                batch = [(rng.choice([*written, *["other"] * 40]), f"{number}.{step}.{i}") for i in range(5)]
+                await db.put_many({prefix + rest: b"" for prefix, rest in batch})
+                for prefix, rest in batch:
+                    written.get(prefix, []).append((prefix + rest).encode())
+        await asyncio.sleep(1)
+        await db.put_many({prefix + "end": b"" for prefix in cursors})
+        found = await asyncio.gather(*(keys_since(db, *each) for each in cursors.items()))
+        assert list(map(Counter, found)) == list(map(Counter, written.values()))
+
+    with SimCluster(3, mode=mode, partitions=1) as cluster:
+        cluster.run(run(cluster.async_client()), patience=100)
+    assert any(skipped)
