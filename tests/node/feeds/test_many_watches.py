@@ -11,7 +11,7 @@ from kvstore.node.effects import ClientRequest
 from kvstore.node.feeds import backlog, examined_keys, watchers
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.requests import FeedRequest
-from kvstore.testing import SimCluster
+from kvstore.testing import LocalCluster, SimCluster
 from tests.node.feeds.test_watchers import PUT, Watched, changes, cluster, watched
 
 __all__ = ["cluster", "watched"]
@@ -110,3 +110,22 @@ def test_watches_with_old_cursors_get_their_changes_in_every_mode(mode, monkeypa
     with SimCluster(3, mode=mode, partitions=1) as cluster:
         cluster.run(run(cluster.async_client()), patience=100)
     assert any(skipped)
+
+
+@pytest.mark.heavy
+def test_a_thousand_idle_watches_continue_at_a_new_leader_of_real_nodes():
+    async def run(db):
+        watches = [db.watch(prefix=f"w{number}:") for number in range(1_000)]
+        for watch in watches:
+            await watch.begin()
+        events = asyncio.gather(*map(anext, watches))
+        await asyncio.sleep(1)
+        for _ in range(16):
+            await db.put_many({f"other{number}": b"" for number in range(1_000)})
+        written = await db.write("other", b"")
+        await db.transfer_leader(written.version.group, "n2" if written.receipt.node != "n2" else "n3")
+        await db.put_many({f"w{number}:": b"" for number in range(1_000)})
+        assert [event.key for event in await asyncio.wait_for(events, 20)] == [b"w%d:" % i for i in range(1_000)]
+
+    with LocalCluster(nodes=3) as cluster:
+        cluster.run(run(cluster.async_client(timeout=20)), patience=120)
