@@ -6,7 +6,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Break, Patch, Rule, do_nothing, replace_with, return_true, wrap_with
-from kvstore.node.feeds import watchers
+from kvstore.node.feeds import change_search
 from kvstore.server.access import data_rules, guard, stamps, sync_rules, views
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.data_rules import DataRules
@@ -71,7 +71,7 @@ RULES = (
     Rule(
         "positions-hide-keys",
         "The position of a watch of expirations has no key outside the watch.",
-        replace_with(watchers, "without_foreign_key", lambda position, prefix, is_key: position),
+        replace_with(change_search, "without_foreign_key", lambda position, prefix, is_key: position),
     ),
     Rule(
         "operation-ids-have-a-user",

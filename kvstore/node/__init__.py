@@ -17,7 +17,7 @@ of its groups, with the state that it has applied. One rule connects messages an
     config_sections.py   its tables and their settings
     change_reports.py    progress of moves, for group 0          node_reports.py     sizes and load, for plans
     ledger_hand_over.py  the ledger of a node that leaves        disaster_recovery.py  groups without a quorum
-    client_records.py    checks of restored and offline writes
+    backlog.py           requests that wait for a later step     client_records.py   checks of restores, offline writes
 
     leader/       partitions in leader mode, transactions
     leaderless/   partitions in leaderless mode, hints

@@ -17,6 +17,7 @@ from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry, Merger
 from kvstore.node.feeds.feed_history import FeedHistory
+from kvstore.node.leader.mvcc_store import ROW_EFFORT
 from kvstore.node.leaderless.state import CausalState
 from kvstore.node.requests import Failure
 from kvstore.node.step_output import StepOutput
@@ -212,3 +213,8 @@ def check_response_size(records: list[bytes]) -> None:
             f"the siblings of this key make {size >> 20} MiB, and at most {RECORD_BYTES_MAX >> 20} fit into a "
             "message: they cannot be resolved any more, but delete removes them"
         )
+
+
+def page_effort(records: list[tuple[bytes, bytes]]) -> int:
+    """Return what a page adds to `StepOutput.read_effort`."""
+    return ROW_EFFORT * len(records) + sum([len(record) for _, record in records])

@@ -1,5 +1,6 @@
 """A whole node as a function, `step(now, events) -> Effects`, without a socket, a clock or randomness of its own."""
 
+from collections.abc import Iterable
 from heapq import heappop, heappush
 from random import Random
 
@@ -11,6 +12,7 @@ from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Instant, Millis, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.node.backlog import Backlog
 from kvstore.node.backup.service import BackupService
 from kvstore.node.change_reports import change_reports
 from kvstore.node.config import NodeConfig
@@ -41,6 +43,7 @@ from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.forwards import HOPS_MAX, Forwarded, Forwards
 from kvstore.node.leader.hand_over import HandOverMember
 from kvstore.node.leader.raft_group import RaftGroup
+from kvstore.node.leader.reads import STEP_EFFORT_MAX
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.transaction_coordinator import TransactionCoordinators
 from kvstore.node.ledger_hand_over import LedgerHandOver
@@ -60,6 +63,7 @@ from kvstore.node.requests import (
     Failure,
     FeedRequest,
     OutcomeRequest,
+    Request,
     UsageReport,
     WriteRequest,
 )
@@ -131,7 +135,7 @@ class Node:
         """Operations that this node served itself, by kind."""
         self.call_durations: dict[str, list[int]] = {}
         """Calls in each bucket of the server's histogram, by kind. The server counts; only reports read them."""
-        self.feeds = Feeds(self.me, self.liveness)
+        self.feeds, self.page_backlog = Feeds(self.me, self.liveness), Backlog()
         self.epoch_waiters = EpochWaiters(self.open_requests)
         self.stored_epoch_waiters = EpochWaiters(self.open_requests)
         self._pending_writes = PendingWrites(self.groups.snapshots.on_written)
@@ -198,6 +202,9 @@ class Node:
             self.transaction_coordinators.on_heartbeat(out, groups.on_heartbeat(out, self.open_requests.is_open))
         if groups.hand_over is not None:
             self._hand_over_member.step(out, groups.hand_over, repeat=heartbeats)
+        if self.page_backlog.deferred:
+            effort_max = out.read_effort + STEP_EFFORT_MAX
+            self._route_deferred(out, self.page_backlog.resume(out.now.monotonic, lambda: out.read_effort < effort_max))
         self._is_coordinating = not self.transaction_coordinators.is_idle
         if self._is_coordinating:
             self._complete_internal_requests(out)
@@ -206,10 +213,8 @@ class Node:
             self.lifecycle.finish(out)
             if groups.metadata_group.is_flush_urgent:
                 self.flush_scheduler.flush_now(groups.metadata_group)
-        if self.feeds.backlog.examined or self.feeds.backlog.deferred:
-            for handle, request in self.feeds.backlog.resume(out.now.monotonic):
-                if self.open_requests.is_open(handle):
-                    route_request(self, out, handle, request, True)  # a former leader names the new one
+        if self.feeds.examined or self.feeds.backlog.deferred:
+            self._route_deferred(out, self.feeds.resume(out.now.monotonic))
         if self.feeds.polls:
             self.feeds.finish(out, groups)
         if out.now.monotonic >= self.scrubber.wake_at:
@@ -227,6 +232,11 @@ class Node:
             self.backups.on_heartbeat(out.now.monotonic)
         if out.lost:
             self.ledger.record(out)
+
+    def _route_deferred(self, out: StepOutput, requests: Iterable[tuple[int, Request]]) -> None:
+        for handle, request in requests:
+            if self.open_requests.is_open(handle):
+                route_request(self, out, handle, request, forwarded=handle < 0)
 
     def _on_rare_event(self, out: StepOutput, event: Event) -> None:
         match event:
@@ -292,7 +302,8 @@ class Node:
             wake_at = min(wake_at, self._hand_over_member.wake_at)
         if self._is_coordinating and (retry_at := self.transaction_coordinators.wake_at(now)) is not None:
             wake_at = min(wake_at, retry_at)
-        effects.wake_at = wake_at if wake_at > now and not self.feeds.backlog.deferred else now
+        has_backlog = self.feeds.backlog.deferred or self.page_backlog.deferred
+        effects.wake_at = wake_at if wake_at > now and not has_backlog else now
         return effects
 
     def _add_position_reports(self, out: StepOutput) -> None:

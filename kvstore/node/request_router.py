@@ -40,6 +40,7 @@ from kvstore.node.leader.edit_commands import check_edits
 from kvstore.node.leader.joint_commit import JointCommit
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.read_results import AnyRead
+from kvstore.node.leader.reads import STEP_EFFORT_MAX
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.spanning import refusal
 from kvstore.node.leaderless.partition import LeaderlessPartition
@@ -286,6 +287,10 @@ def _read(node: "Node", out: StepOutput, handle: int, request: AnyRead, forwarde
         node, out, handle, request, host
     ):
         return
+    if type(request) is PageRequest and not (isinstance(host, LeaderPartition) and host.raft.is_leader):
+        is_step_full = out.read_effort >= STEP_EFFORT_MAX  # a leader has a queue of its own
+        if node.page_backlog.defers(out.now.monotonic, handle, request, is_step_full=is_step_full):
+            return
     match request:
         case ReadRequest():
             node.operations["read"] += len(request.keys)

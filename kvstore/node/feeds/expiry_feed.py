@@ -37,7 +37,8 @@ class Mark(NamedTuple):
     def added_to(self, position: Context) -> Context:
         starts = () if self.key == _AFTER_ALL_KEYS else range(0, len(self.key), _PART_BYTES)
         parts = [int.from_bytes(b"\1" + self.key[start : start + _PART_BYTES]) for start in starts]
-        return position | dict(enumerate([self.time, *parts], EXPIRY_MARK))
+        in_log = {actor: number for actor, number in position.items() if actor < EXPIRY_MARK}
+        return in_log | dict(enumerate([self.time, *parts], EXPIRY_MARK))
 
     @classmethod
     def of(cls, position: Context, now: int) -> "Mark":
@@ -69,12 +70,13 @@ class ExpiryFeed(LogFeed):
     def end_position(self) -> Context:
         return Mark(self._state.log_time).added_to(super().end_position)
 
-    def place_in_log(self, position: Context) -> None:
-        """The expirations depend on the mark, too."""
+    def mark_of(self, position: Context) -> Mark:
+        """Raises InvalidRequest."""
+        return Mark.of(position, self._state.log_time)
 
     def after(self, position: Context) -> Iterator[ChangeBatch]:
         state = self._state
-        mark = Mark.of(position, state.log_time)
+        mark = self.mark_of(position)
         if mark < Mark(state.removed_expiry):
             raise FeedCompacted("values have expired since the cursor, and are older than the keyspace's history")
         for together in super().after(position):
@@ -106,7 +108,7 @@ def without_foreign_key(position: bytes, prefix: bytes, *, is_key: bool) -> byte
     if key == prefix or (not is_key and key.startswith(prefix)):
         return position
     mark = Mark(time, _last_key_before(prefix)) if key < prefix else Mark(time)
-    return encode_context(mark.added_to({actor: number for actor, number in at.items() if actor < EXPIRY_MARK}))
+    return encode_context(mark.added_to(at))
 
 
 def _last_key_before(key: bytes) -> bytes:

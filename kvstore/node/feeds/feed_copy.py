@@ -14,8 +14,8 @@ from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.node.cluster_requests import FeedCopyPage, FeedCopyRequest
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
+from kvstore.node.feeds.change_search import EXAMINED_MAX
 from kvstore.node.feeds.feed_history import FeedHistory
-from kvstore.node.feeds.watchers import EXAMINED_MAX
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.step_output import StepOutput

@@ -8,21 +8,17 @@ that watch other keys cost a write nothing. A request that has waited long enoug
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Iterator
 from itertools import islice
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
 from kvstore.core.causality import Context, encode_context
-from kvstore.core.change_feed import ChangeBatch, encode_feed, log_position
+from kvstore.core.change_feed import encode_feed, log_position
 from kvstore.core.errors import KvError, NotReady, WrongMode
-from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, decode_position
-from kvstore.node.feeds import examined_keys
-from kvstore.node.feeds.backlog import FeedBacklog
+from kvstore.node.backlog import Backlog
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
-from kvstore.node.feeds.decoded_entries import DecodedEntries
-from kvstore.node.feeds.examined_keys import ExaminedKeys, LogPlace
-from kvstore.node.feeds.expiry_feed import ExpiryFeed, without_foreign_key
-from kvstore.node.feeds.found_changes import FoundChanges
+from kvstore.node.feeds.change_search import BEHIND_MS_MAX, ChangeSearch, Feed, FoundChanges, KeyFilter
+from kvstore.node.feeds.expiry_feed import ExpiryFeed
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.feeds.watched_log import FeedId, WatchedLog
 from kvstore.node.leader.partition import LeaderPartition
@@ -30,19 +26,15 @@ from kvstore.node.liveness import Liveness
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replica_factory import AnyPartition
 from kvstore.node.replicas import Replicas, reaches_majority
-from kvstore.node.requests import Failure, FeedFound, FeedRequest, Receipt
+from kvstore.node.requests import Failure, FeedFound, FeedRequest, Request
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 
-EXAMINED_MAX = 2_000
-"""Writes that are examined for one answer, which takes some 10 ms."""
-EXPIRY_COST = 4
-"""With expirations a write counts as this many: the version that it has replaced is read, too."""
+STEP_WRITES_MAX = 4_000
+"""Writes that a step examines for requests, in some 20 ms. The others wait in the backlog."""
 WAIT_MS_MAX = 300_000
 EXPIRY_WAIT_MS_MAX = 10_000
 """A cursor with expirations is valid only as long as the history, so its client gets a new one more often."""
-BEHIND_MS_MAX: Final = (1 << 32) - 1
-"""The largest delay that a reply can state: 49 days."""
 DECODED_KEPT_MS: Final = 1_000
 """Time after the last request for which a feed keeps its decoded entries. The last one may be large."""
 CUT_OFF_NOTICE_MS = 10_000
@@ -54,51 +46,6 @@ CHECK_HEARTBEATS_MAX = 20
 """A heartbeat checks that many watched partitions in turn, or so many that a round takes that many heartbeats."""
 
 EMPTY_FEED: Final = encode_feed([])
-
-KeyFilter = tuple[bytes, bool]
-"""What a request waits for: a prefix, or one key if the second value is True."""
-
-
-class Feed(Protocol):
-    """The changes of a partition, in the order of this replica's log."""
-
-    @property
-    def partition(self) -> AnyPartition:
-        """The replica whose log is read."""
-        ...
-
-    @property
-    def decoded(self) -> DecodedEntries[Any]:
-        """The changes of the entries that were read last."""
-        ...
-
-    def check(self, now: Millis) -> None:
-        """Check that this node can serve the feed. Raises an error if the client has to query another node."""
-        ...
-
-    @property
-    def end(self) -> int:
-        """A number that changes whenever there is something new."""
-        ...
-
-    @property
-    def end_position(self) -> Context:
-        """The position after everything that can be sent."""
-        ...
-
-    @property
-    def stamp(self) -> int:
-        """The stamp of the last write."""
-        ...
-
-    def place_in_log(self, position: Context) -> LogPlace | None:
-        """Return where a position continues; None if the changes after it depend on more than that."""
-        ...
-
-    def receipt(self) -> Receipt: ...
-    def after(self, position: Context) -> Iterator[ChangeBatch]:
-        """Yield the changes after a position. Raises FeedCompacted, InvalidRequest or Corruption."""
-        ...
 
 
 def feed_of(partition: AnyPartition, me: NodeId, place: Place, log: WatchedLog, *, expirations: bool) -> Feed:
@@ -131,10 +78,6 @@ class WaitingPoll(NamedTuple):
     """Its position in the log of a partition in leader mode."""
 
 
-def _examined_max(feed: Feed) -> int:
-    return max(1, EXAMINED_MAX // EXPIRY_COST) if isinstance(feed, ExpiryFeed) else EXAMINED_MAX
-
-
 class WatchedPartition:
     """A partition that clients watch, and the requests that wait for its changes."""
 
@@ -148,7 +91,7 @@ class WatchedPartition:
         """Up to where the log was examined for all waiting requests."""
         self.cursors: deque[tuple[int, int]] = deque(maxlen=2)
         """The oldest cursor that was requested, for each of the last periods of `IDLE_MS` that had a request."""
-        self.examined = ExaminedKeys()
+        self.search = ChangeSearch(feed)
         self.waiting: dict[KeyFilter, set[int]] = {}
         self._lengths: Counter[int] = Counter()
         """Lengths of the prefixes that requests wait for."""
@@ -198,7 +141,7 @@ class WatchedPartition:
 
         If more values have expired than a step may examine, all requests get an answer that ends there.
         """
-        limit = _examined_max(self.feed) if isinstance(self.feed, ExpiryFeed) else None
+        limit = self.search.examined_max if isinstance(self.feed, ExpiryFeed) else None
         found: defaultdict[KeyFilter, FoundChanges] = defaultdict(FoundChanges)
         for examined, together in enumerate(self.feed.after(since), 1):
             matching = defaultdict(list)
@@ -223,7 +166,9 @@ class Feeds:
         self._watched_by_log: dict[GroupId, WatchedLog] = {}
         """Watched partitions by the group whose log has their changes."""
         self.polls: dict[int, WaitingPoll] = {}
-        self.backlog = FeedBacklog()
+        self.backlog = Backlog()
+        self.examined = 0
+        """Writes that this step has examined for requests."""
         self._due: dict[int, set[int]] = {}
         """Requests by the second in which their wait ends. They are answered up to a second later."""
         self.changes_sent = 0
@@ -257,9 +202,12 @@ class Feeds:
         if not request.after:
             out.reply(handle, self._empty_answer(watched))
             return
-        if position != watched.position and self.backlog.defers(now, handle, request):
+        is_cheap = position == watched.position and not request.expirations
+        if not is_cheap and self.backlog.defers(now, handle, request, is_step_full=self.examined >= STEP_WRITES_MAX):
             return
-        found = self._find_changes(now, watched, position, key_filter)
+        changes = watched.search.find(now, position, key_filter)
+        self.examined += changes.examined
+        found = self._answer_with(watched, changes, key_filter)
         if found.feed != EMPTY_FEED or found.behind_ms or not request.wait_ms:
             out.reply(handle, found)
             return
@@ -267,6 +215,11 @@ class Feeds:
         self.polls[handle] = WaitingPoll(feed_id, key_filter, until, position.get(LOG, 0))
         self._due.setdefault(until // 1_000, set()).add(handle)
         watched.add(handle, key_filter)
+
+    def resume(self, now: Millis) -> Iterator[tuple[int, Request]]:
+        """At the end of a step: yield the deferred requests that still fit into it."""
+        yield from self.backlog.resume(now, lambda: self.examined < STEP_WRITES_MAX)
+        self.examined = 0
 
     def oldest_cursors(self, log: GroupId) -> dict[GroupId, int]:
         """Return the oldest position that running watches may request, for each watched partition of a Raft group."""
@@ -303,7 +256,7 @@ class Feeds:
             self._notify_if_cut_off(out, watched)
             if now - watched.requested_at > DECODED_KEPT_MS:
                 watched.feed.decoded.clear()
-            watched.examined.drop_old(now)
+            watched.search.known.drop_old(now)
             if not watched.waiting and now - watched.requested_at > IDLE_MS:
                 self._close(feed_id)
 
@@ -353,48 +306,17 @@ class Feeds:
             if not watched.waiting:
                 return
             for key_filter, found in watched.changes_by_filter(since).items():
-                answer = self._answer_with(feed, found, key_filter)
+                answer = self._answer_with(watched, found, key_filter)
                 for handle in list(watched.waiting[key_filter]):
                     self._remove_waiting(handle)
                     out.reply(handle, answer)
         except KvError as error:
-            watched.examined.spans.clear()  # a recovery may replace the log
+            watched.search.known.spans.clear()  # a recovery may replace the log
             self._fail(out, watched, error)
 
-    def _find_changes(
-        self, now: Millis, watched: WatchedPartition, position: Context, key_filter: KeyFilter
-    ) -> FeedFound:
-        """Return the changes after a position that match. Raises KvError."""
-        feed, (prefix, is_key) = watched.feed, key_filter
-        if watched.examined.spans and (start := feed.place_in_log(position)) is not None:
-            position = watched.examined.skip(start, prefix, is_key=is_key) or position
-        found, examined_max, passed = FoundChanges(), _examined_max(feed), []
-        for examined, together in enumerate(feed.after(position), 1):
-            passed += [key for key, _ in together.rows]
-            self.backlog.examined += examined_max if together.ends_answer else len(together.rows) or 1
-            if rows := [row for key, row in together.rows if (key == prefix if is_key else key.startswith(prefix))]:
-                found.add(together, rows)
-            if found.last is not None or examined >= examined_max or together.ends_answer:
-                found.last = together
-                break
-        if not found.batches and len(passed) >= examined_keys.KEYS_MIN:
-            reached = feed.end_position if found.last is None else decode_position(found.last.position)
-            start, end = feed.place_in_log(position), feed.place_in_log(reached)
-            if start is not None and end is not None:
-                watched.examined.add(now, start, end, reached, passed)
-        return self._answer_with(feed, found, key_filter)
-
-    def _answer_with(self, feed: Feed, found: FoundChanges, key_filter: KeyFilter) -> FeedFound:
+    def _answer_with(self, watched: WatchedPartition, found: FoundChanges, key_filter: KeyFilter) -> FeedFound:
         self.changes_sent += sum([len(rows) for _, rows in found.batches])
-        last, changes = found.last, encode_feed(found.batches)
-        if last is None:
-            return FeedFound(changes, encode_context(feed.end_position), 0, feed.receipt())
-        upto = last.position
-        if isinstance(feed, ExpiryFeed):
-            upto = without_foreign_key(upto, key_filter[0], is_key=key_filter[1])
-        is_lagging = found.batches or not last.ends_answer  # otherwise only the writes of other partitions are old
-        behind_ms = wall_of(Stamp(feed.stamp)) - wall_of(Stamp(last.stamp)) if is_lagging else 0
-        return FeedFound(changes, upto, min(max(1, behind_ms), BEHIND_MS_MAX), feed.receipt())
+        return found.answer(watched.feed, key_filter)
 
     def _empty_answer(self, watched: WatchedPartition, behind_ms: int = 0) -> FeedFound:
         """Return an answer without changes, with the present position."""

@@ -413,9 +413,11 @@ class PartitionRows:
             in_memory += [(at, table.keys[place]) for place, at in table.expiries.items() if time <= at <= now]
         rows = self._engine.scan(expiry_key(self.data, time, key), expiry_key(self.data, now + 1))
         on_disk = ((expiry_of_row(row), key_of_row(row)) for row, _ in rows)
-        for found, _ in groupby(merge(sorted(in_memory), on_disk)):
+        for found, _ in groupby(merge(sorted([each for each in in_memory if each > (time, key)]), on_disk)):
+            if found <= (time, key):
+                continue
             stamp, _, expires = next(self.iter_versions(found[1]), (0, None, 0))
-            if found > (time, key) and expires == found[0]:
+            if expires == found[0]:
                 yield expires, found[1], stamp
 
     # ── removal of outdated rows ──────────────────────────────────────────────────────────────────────────────────────

@@ -11,7 +11,7 @@ A leader may have to wait before it can answer: for the log's time, if a value h
 progress, if the read is a snapshot read (`proposals.py`). Such reads are tried again after every entry.
 
 A leader serves reads in one step only up to `STEP_EFFORT_MAX`, and the others in the next steps. So many large reads
-delay neither its heartbeats nor its other clients for long.
+delay neither its heartbeats nor its other clients for long. The pages of other replicas wait in `node/backlog.py`.
 """
 
 from collections.abc import Callable, Iterator

@@ -32,7 +32,14 @@ from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.session_token import decode_position
 from kvstore.core.text_format import quoted
-from kvstore.node.causal_partition import PAGE_RECORDS_MAX, RECOVERED, RECOVERING, CausalPartition, check_response_size
+from kvstore.node.causal_partition import (
+    PAGE_RECORDS_MAX,
+    RECOVERED,
+    RECOVERING,
+    CausalPartition,
+    check_response_size,
+    page_effort,
+)
 from kvstore.node.leader.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.multileader.replica_change import observe_clocks, progress_of
 from kvstore.node.multileader.session_waits import SessionWaits, decode_seen
@@ -202,6 +209,8 @@ class MultileaderPartition(CausalPartition):
         for peer, message in effects.send_after_fsync:
             out.send_after_fsync(self.group, peer, message)
         for handle, answer in effects.replies:
+            if type(answer) is PageDone:
+                out.read_effort += page_effort(answer.records)
             out.reply(handle, self._answer(answer, out.now.wall))
         out.damaged += [(self.group, f"the row of key {quoted(key)}") for key in effects.damaged]
         out.lost += [(self.group, lost) for lost in effects.lost]

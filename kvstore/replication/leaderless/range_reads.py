@@ -1,6 +1,7 @@
 """Range reads: merges pages of keys from R replicas. Also rebuilds a lost disk page by page from the other replicas."""
 
-from typing import TYPE_CHECKING
+from collections import deque
+from typing import TYPE_CHECKING, Final
 
 from kvstore.core.causality import decode, encode, merged, newest_only
 from kvstore.core.errors import Corruption, KvError, QuorumNotMet
@@ -12,14 +13,23 @@ from kvstore.replication.quorum import majority
 if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
 
+WINDOW_RECORDS: Final = 2_000
+WINDOW_PAGES_MAX: Final = 32
+"""The coordinator requests as many pages at a time as have about that many records, going by the last one. A replica
+reads all requested pages in one step, and would answer the repetitions of a long queue, too.
+"""
+REPEATS_IN_WINDOW: Final = 2
+"""A page that was requested again this often makes room for another, which may need other replicas."""
+
 
 class PageRead:
     """One page request in progress."""
 
-    __slots__ = ("counts_self", "needed", "request", "requested", "responses", "sent_at")
+    __slots__ = ("counts_self", "needed", "repeats", "request", "requested", "responses", "sent_at")
 
     def __init__(self, request: PageRequested, needed: int, now: Millis, *, counts_self: bool) -> None:
         self.request, self.needed, self.sent_at, self.counts_self = request, needed, now, counts_self
+        self.repeats = 0
         self.requested: set[NodeId] = set()
         self.responses: dict[NodeId, PageFetched] = {}
 
@@ -29,23 +39,41 @@ class Pages:
 
     def __init__(self) -> None:
         self._open: dict[int, PageRead] = {}
+        self._queued: deque[PageRequested] = deque()
+        """They wait for room in the window."""
+        self._window = 1
 
     def __len__(self) -> int:
-        return len(self._open)
+        return len(self._open) + len(self._queued)
 
     def handles(self) -> list[int]:
         """Return the handles of the requests that clients wait for."""
-        return [page.request.handle for page in self._open.values()]
+        return [request.handle for request in self._requests()]
+
+    def _requests(self) -> list[PageRequested]:
+        return [*(page.request for page in self._open.values()), *self._queued]
 
     def take_requests(self) -> list[PageRequested]:
         """End all requests without an answer, and return them."""
-        pages, self._open = self._open.values(), {}
-        return [page.request for page in pages]
+        requests, self._open, self._queued = self._requests(), {}, deque()
+        return requests
 
     def on_page_requested(
         self, replica: "LeaderlessReplica", now: Instant, request: PageRequested, out: Effects
     ) -> None:
         """Answer from the coordinator's own records if that is enough; otherwise query other replicas, too."""
+        if replica.quorum(request.needed) == 1 and not replica.is_recovering:
+            self._begin(replica, now, request, out)
+        else:
+            self._queued.append(request)
+            self._begin_queued(replica, now, out)
+
+    def _begin_queued(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
+        while self._queued and sum([page.repeats < REPEATS_IN_WINDOW for page in self._open.values()]) < self._window:
+            if (request := self._queued.popleft()).deadline > now.monotonic:
+                self._begin(replica, now, request, out)
+
+    def _begin(self, replica: "LeaderlessReplica", now: Instant, request: PageRequested, out: Effects) -> None:
         needed, counts_self = replica.quorum(request.needed), not replica.is_recovering
         try:
             replica.check_reachable(needed, counts_self=counts_self)
@@ -72,12 +100,16 @@ class Pages:
         fetch = FetchPage(number, request.start, request.end, request.limit, request.bytes_max)
         out.send += [(peer, fetch) for peer in waiting]
 
-    def on_page_fetched(self, replica: "LeaderlessReplica", peer: NodeId, reply: PageFetched, out: Effects) -> None:
+    def on_page_fetched(
+        self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, reply: PageFetched, out: Effects
+    ) -> None:
         """Handle the response of a replica."""
         page = self._open.get(reply.id)
         if page is not None and peer in page.requested and not reply.recovering:
             page.responses[peer] = reply
+            self._window = min(WINDOW_PAGES_MAX, 1 + WINDOW_RECORDS // (1 + len(reply.records)))
             self._finish_if_complete(replica, reply.id, page, out)
+            self._begin_queued(replica, now, out)
 
     def _finish_if_complete(self, replica: "LeaderlessReplica", number: int, page: PageRead, out: Effects) -> None:
         request = page.request
@@ -112,7 +144,9 @@ class Pages:
                 error = QuorumNotMet(needed=page.needed, got=got, replicas=" ".join(page.responses))
                 out.replies.append((request.handle, Refused(error)))
             elif now.monotonic - page.sent_at >= replica.settings.retry_ms:
+                page.repeats += 1
                 self._send_requests(replica, now, number, page, out)
+        self._begin_queued(replica, now, out)
 
 
 def merged_pages(parts: list[tuple[list[Record], bytes]], *, lww: bool) -> tuple[list[Record], bytes]:

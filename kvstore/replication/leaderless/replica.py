@@ -298,7 +298,7 @@ class LeaderlessReplica:
         if self.catch_up is not None and self.catch_up.on_page_fetched(self, now, message):
             return
         if self.rebuild is None or not self.rebuild.on_page_fetched(self, now, sender, message, out):
-            self.pages.on_page_fetched(self, sender, message, out)
+            self.pages.on_page_fetched(self, now, sender, message, out)
 
     def _on_repair_requested(self, now: Instant, request: RepairRequested, out: Effects) -> None:
         if self.anti_entropy is None:

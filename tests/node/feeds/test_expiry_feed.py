@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.core import format_levels
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NotYetAvailable, WrongMode
-from kvstore.node.feeds import watchers
+from kvstore.node.feeds import change_search
 from kvstore.node.feeds.expiry_feed import Mark
 from kvstore.testing import SimCluster
 
@@ -50,7 +50,7 @@ async def write_at_random(db, rng, count):
 
 @pytest.mark.parametrize("seed", range(2))
 def test_every_watch_gets_each_expiration_once_and_in_the_order_of_its_key(seed, monkeypatch):
-    monkeypatch.setattr(watchers, "EXAMINED_MAX", 3)
+    monkeypatch.setattr(change_search, "EXAMINED_MAX", 3)
 
     async def scenario(cluster):
         db, rng = cluster.async_client(timeout=30), Random(seed)
@@ -76,7 +76,7 @@ def test_every_watch_gets_each_expiration_once_and_in_the_order_of_its_key(seed,
 
 
 def test_a_waiting_watch_gets_its_key_after_many_commands_of_which_one_has_no_effect(monkeypatch):
-    monkeypatch.setattr(watchers, "EXAMINED_MAX", 20)
+    monkeypatch.setattr(change_search, "EXAMINED_MAX", 20)
 
     async def scenario(cluster):
         db = cluster.async_client(timeout=30)

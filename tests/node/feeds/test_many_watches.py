@@ -8,7 +8,8 @@ import pytest
 
 from kvstore.core.commands import Command
 from kvstore.node.effects import ClientRequest
-from kvstore.node.feeds import backlog, examined_keys, watchers
+from kvstore.node.feeds import change_search, examined_keys, watchers
+from kvstore.node.feeds.expiry_feed import ExpiryFeed
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.requests import FeedRequest
 from kvstore.testing import LocalCluster, SimCluster
@@ -32,8 +33,8 @@ def test_requests_for_other_keys_share_one_pass(watched: Watched, monkeypatch: p
     ("prefix", "is_key"), [(b"k1", False), (b"k1", True), (b"k49", True), (b"", False), (b"z", True)]
 )
 def test_no_change_is_skipped(watched: Watched, monkeypatch: pytest.MonkeyPatch, prefix: bytes, is_key: bool) -> None:
-    monkeypatch.setattr(watchers, "EXAMINED_MAX", 12)  # so that spans end within an entry
-    monkeypatch.setattr(examined_keys, "KEYS_MIN", 8)
+    monkeypatch.setattr(change_search, "EXAMINED_MAX", 12)  # so that spans end within an entry
+    monkeypatch.setattr(change_search, "KEYS_MIN", 8)
     keys = [b"k%d" % number for number in range(50)]
     watched.write(*(Command(number, PUT, key, b"") for number, key in enumerate(keys, 1)), client=5)
 
@@ -64,7 +65,7 @@ def test_a_batch_for_many_waiting_requests_is_examined_once(watched, monkeypatch
 
 
 def test_requests_that_arrive_together_are_served_in_turn_over_several_steps(watched, monkeypatch):
-    monkeypatch.setattr(backlog, "STEP_WRITES_MAX", 100)
+    monkeypatch.setattr(watchers, "STEP_WRITES_MAX", 100)
     cluster, handles = watched.cluster, list(range(10_000, 10_020))
     watched.write(*(Command(number, PUT, b"k%d" % number, b"") for number in range(1, 51)), client=5)
     request = FeedRequest(watched.group, watched.position, b"k")
@@ -77,9 +78,9 @@ def test_requests_that_arrive_together_are_served_in_turn_over_several_steps(wat
 
 @pytest.mark.parametrize("mode", ["leader", "multileader", "leaderless"])
 def test_watches_with_old_cursors_get_their_changes_in_every_mode(mode, monkeypatch):
-    monkeypatch.setattr(backlog, "STEP_WRITES_MAX", 30)
-    monkeypatch.setattr(watchers, "EXAMINED_MAX", 7)
-    monkeypatch.setattr(examined_keys, "KEYS_MIN", 1)
+    monkeypatch.setattr(watchers, "STEP_WRITES_MAX", 30)
+    monkeypatch.setattr(change_search, "EXAMINED_MAX", 7)
+    monkeypatch.setattr(change_search, "KEYS_MIN", 1)
     skip, skipped, rng = examined_keys.ExaminedKeys.skip, [], Random(1)
     monkeypatch.setattr(
         examined_keys.ExaminedKeys, "skip", lambda *a, **k: skipped.append(skip(*a, **k)) or skipped[-1]
@@ -110,6 +111,50 @@ def test_watches_with_old_cursors_get_their_changes_in_every_mode(mode, monkeypa
     with SimCluster(3, mode=mode, partitions=1) as cluster:
         cluster.run(run(cluster.async_client()), patience=100)
     assert any(skipped)
+
+
+def test_watches_with_expirations_share_one_pass(monkeypatch):
+    after, examined = ExpiryFeed.after, []
+    monkeypatch.setattr(ExpiryFeed, "after", lambda *each: (examined.append(one) or one for one in after(*each)))
+    monkeypatch.setattr(change_search, "EXAMINED_MAX", 160)
+
+    async def run(db):
+        async with db.watch(expirations=True) as watch:
+            cursor = watch.cursor
+        for number in range(200):
+            await db.put(f"k{number}", b"", ttl=5)
+        await asyncio.sleep(7)
+        await db.put("end", b"")
+        examined.clear()
+        for number in range(10):
+            async with db.watch(prefix=f"w{number}", since=cursor, expirations=True) as watch:
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(next_change(watch), 0.2)
+        assert len(examined) < 1_000  # 4,000 without sharing
+        async with db.watch("k150", since=cursor, expirations=True) as watch:
+            assert [(await next_change(watch)).kind for _ in range(2)] == ["put", "expire"]
+
+    async def next_change(watch):
+        return await anext(event async for event in watch if event.kind != "lagging")
+
+    with SimCluster(3, partitions=1) as cluster:
+        cluster.run(run(cluster.async_client()), patience=100)
+
+
+def test_requests_share_their_passes_over_more_spans_than_are_kept(watched, monkeypatch):
+    monkeypatch.setattr(change_search, "EXAMINED_MAX", 2)
+    monkeypatch.setattr(change_search, "KEYS_MIN", 1)
+    watched.write(*(Command(number, PUT, b"k%d" % number, b"") for number in range(1, 201)), client=5)
+    after, examined = LogFeed.after, []
+    monkeypatch.setattr(LogFeed, "after", lambda *each: (examined.append(one) or one for one in after(*each)))
+    positions = {b"w%d" % number: watched.position for number in range(100)}
+    while positions:
+        for prefix, position in list(positions.items()):
+            answer = watched.cluster.answer(watched.leader, FeedRequest(watched.group, position, prefix, False, 0))
+            positions[prefix] = answer.position
+            if not answer.behind_ms:
+                del positions[prefix]
+    assert len(examined) < 400
 
 
 @pytest.mark.heavy

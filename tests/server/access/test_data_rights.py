@@ -27,7 +27,7 @@ from kvstore.core.transaction_messages import (
     RangeCheck,
     Release,
 )
-from kvstore.node.feeds import watchers
+from kvstore.node.feeds import change_search
 from kvstore.node.feeds.expiry_feed import Mark
 from kvstore.node.requests import DataRequest, StatusRequest
 from kvstore.server.access import data_rules
@@ -306,7 +306,7 @@ async def test_the_position_of_a_watch_of_expirations_contains_no_foreign_key(cl
     await asyncio.gather(*(root.edit(key, edits.Assign(b"", ttl_ms=1)) for key in keys))
     await asyncio.sleep(0.01)
     await root.put("later", b"")  # the time of the log passes the expiry
-    monkeypatch.setattr(watchers, "EXAMINED_MAX", 1)
+    monkeypatch.setattr(change_search, "EXAMINED_MAX", 1)
     expired = []
     for _ in range(16):
         found = (await user.call(group, feed=pb.Feed(after=position, **feed))).feed

@@ -1,0 +1,161 @@
+"""Finds the changes after a cursor that match the key or prefix of a request, in the feed of any mode."""
+
+from collections.abc import Iterator
+from typing import Any, Final, Protocol
+
+from msgspec import Raw
+
+from kvstore.core.causality import Context, encode_context
+from kvstore.core.change_feed import FEED_BYTES_MAX, ChangeBatch, encode_feed
+from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.ids import Millis
+from kvstore.core.session_token import decode_position
+from kvstore.node.feeds.decoded_entries import DecodedEntries
+from kvstore.node.feeds.examined_keys import ExaminedKeys, LogPlace
+from kvstore.node.feeds.expiry_feed import ExpiryFeed, Mark, without_foreign_key
+from kvstore.node.replica_factory import AnyPartition
+from kvstore.node.requests import FeedFound, Receipt
+
+EXAMINED_MAX = 2_000
+"""Writes that are examined for one answer, which takes some 10 ms."""
+EXPIRY_COST = 4
+"""With expirations a write counts as this many: the version that it has replaced is read, too."""
+EXPIRY_SEARCH_WRITES: Final = 50
+"""The search for expired values counts as this many writes: it passes all expiries in memory."""
+BEHIND_MS_MAX: Final = (1 << 32) - 1
+"""The largest delay that a reply can state: 49 days."""
+REQUEST_WRITES: Final = 10
+"""Any request counts as this many."""
+KEYS_MIN = 32
+"""Fewer keys are not kept for other requests."""
+
+KeyFilter = tuple[bytes, bool]
+"""What a request waits for: a prefix, or one key if the second value is True."""
+
+
+class Feed(Protocol):
+    """The changes of a partition, in the order of this replica's log."""
+
+    @property
+    def partition(self) -> AnyPartition:
+        """The replica whose log is read."""
+        ...
+
+    @property
+    def decoded(self) -> DecodedEntries[Any]:
+        """The changes of the entries that were read last."""
+        ...
+
+    def check(self, now: Millis) -> None:
+        """Check that this node can serve the feed. Raises an error if the client has to query another node."""
+        ...
+
+    @property
+    def end(self) -> int:
+        """A number that changes whenever there is something new."""
+        ...
+
+    @property
+    def end_position(self) -> Context:
+        """The position after everything that can be sent."""
+        ...
+
+    @property
+    def stamp(self) -> int:
+        """The stamp of the last write."""
+        ...
+
+    def place_in_log(self, position: Context) -> LogPlace | None:
+        """Return where a position continues; None if the log does not reach back to it."""
+        ...
+
+    def receipt(self) -> Receipt: ...
+    def after(self, position: Context) -> Iterator[ChangeBatch]:
+        """Yield the changes after a position. Raises FeedCompacted, InvalidRequest or Corruption."""
+        ...
+
+
+class FoundChanges:
+    """The changes for one answer."""
+
+    def __init__(self) -> None:
+        self.batches: list[tuple[bytes, list[Raw]]] = []
+        self._size_bytes = 0
+        self.last: ChangeBatch | None = None
+        """Set if the answer ends with this batch, and not at the end of the feed."""
+        self.examined = REQUEST_WRITES
+        """The work of the search, in writes."""
+
+    def add(self, together: ChangeBatch, rows: list[Raw]) -> None:
+        """Add the matching rows of a batch, unless the answer has ended."""
+        if self.last is None:
+            self.batches.append((together.position, rows))
+            self._size_bytes += sum(map(len, rows))
+            if self._size_bytes >= FEED_BYTES_MAX:
+                self.last = together
+
+    def answer(self, feed: Feed, key_filter: KeyFilter) -> FeedFound:
+        last, changes = self.last, encode_feed(self.batches)
+        if last is None:
+            return FeedFound(changes, encode_context(feed.end_position), 0, feed.receipt())
+        upto = last.position
+        if isinstance(feed, ExpiryFeed):
+            upto = without_foreign_key(upto, key_filter[0], is_key=key_filter[1])
+        is_lagging = self.batches or not last.ends_answer  # otherwise only the writes of other partitions are old
+        behind_ms = wall_of(Stamp(feed.stamp)) - wall_of(Stamp(last.stamp)) if is_lagging else 0
+        return FeedFound(changes, upto, min(max(1, behind_ms), BEHIND_MS_MAX), feed.receipt())
+
+
+class ChangeSearch:
+    """The searches in one feed. They skip the parts in which an earlier one has seen no key of theirs."""
+
+    def __init__(self, feed: Feed) -> None:
+        self._feed, self.known = feed, ExaminedKeys()
+        self._write_cost, self._search_cost = (
+            (EXPIRY_COST, EXPIRY_SEARCH_WRITES) if isinstance(feed, ExpiryFeed) else (1, 0)
+        )
+
+    @property
+    def examined_max(self) -> int:
+        return max(1, EXAMINED_MAX // self._write_cost)
+
+    def find(self, now: Millis, position: Context, key_filter: KeyFilter) -> FoundChanges:
+        """Return the next changes after a position that match. Raises KvError."""
+        feed, found, (prefix, is_key) = self._feed, FoundChanges(), key_filter
+        if self.known.spans and (later := self._skip(position, key_filter)) != position:
+            if self.known.would_drop(feed.place_in_log(position)):  # the other requests must pass these spans first
+                found.last = ChangeBatch(encode_context(later), feed.stamp, [], ends_answer=True)
+                return found
+            position = later
+        found.examined += self._search_cost
+        examined_max, passed = self.examined_max, []
+        for examined, together in enumerate(feed.after(position), 1):
+            passed += [key for key, _ in together.rows]
+            found.examined += self._write_cost * (examined_max if together.ends_answer else len(together.rows) or 1)
+            if rows := [row for key, row in together.rows if (key == prefix if is_key else key.startswith(prefix))]:
+                found.add(together, rows)
+            if found.last is not None or examined >= examined_max or together.ends_answer:
+                found.last = together
+                break
+        if not found.batches and len(passed) >= KEYS_MIN:
+            reached = feed.end_position if found.last is None else decode_position(found.last.position)
+            self._keep(now, position, reached, passed)
+        return found
+
+    def _skip(self, position: Context, key_filter: KeyFilter) -> Context:
+        """Return the latest position up to which other requests have seen no key of this filter."""
+        feed, (prefix, is_key) = self._feed, key_filter
+        if (start := feed.place_in_log(position)) is None:
+            return position
+        later = self.known.skip(start, prefix, is_key=is_key) or position
+        if not isinstance(feed, ExpiryFeed):
+            return later
+        at, mark = feed.place_in_log(later) or start, feed.mark_of(position)
+        return Mark(*self.known.skip_expired(at, mark, prefix, is_key=is_key)).added_to(later)
+
+    def _keep(self, now: Millis, position: Context, reached: Context, keys: list[bytes]) -> None:
+        feed = self._feed
+        start, end = feed.place_in_log(position), feed.place_in_log(reached)
+        if start is not None and end is not None:
+            marks = (feed.mark_of(position), feed.mark_of(reached)) if isinstance(feed, ExpiryFeed) else None
+            self.known.add(now, start, end, reached, keys, marks)
