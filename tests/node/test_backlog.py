@@ -62,7 +62,17 @@ def test_a_page_that_waits_for_a_silent_replica_makes_room(monkeypatch):
         assert await asyncio.wait_for(anext(db.scan()), 1) == (b"key", b"v") and not stuck.done()
         stuck.cancel()
 
-    monkeypatch.setattr(range_reads, "WINDOW_RECORDS", 0)
+    monkeypatch.setattr(range_reads, "OPEN_PAGES_MAX", 1)
     with SimCluster(3, mode="leaderless", partitions=1) as cluster:
         cluster.client().put("key", b"v")
         cluster.run(run(cluster.async_client(near="n1", timeout=20)))
+
+
+def test_a_long_round_trip_does_not_limit_the_rate_of_leaderless_pages(monkeypatch):
+    monkeypatch.setattr(range_reads, "WINDOW_RECORDS", 10)
+    with SimCluster(3, mode="leaderless", partitions=1) as cluster:
+        cluster.slow("n2", 75)
+        cluster.slow("n3", 75)
+        began = cluster.now
+        scan_at_once(cluster, 60)
+        assert cluster.now - began < 5

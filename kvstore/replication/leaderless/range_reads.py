@@ -14,22 +14,26 @@ if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
 
 WINDOW_RECORDS: Final = 2_000
-WINDOW_PAGES_MAX: Final = 32
-"""The coordinator requests as many pages at a time as have about that many records, going by the last one. A replica
-reads all requested pages in one step, and would answer the repetitions of a long queue, too.
+RECORD_BYTES: Final = 1_024
+"""The coordinator requests as many pages at a time as have about that many records, going by the last ones; so many
+bytes count as another record. A replica reads all requested pages in one step, and the coordinator merges them in one.
 """
-REPEATS_IN_WINDOW: Final = 2
-"""A page that was requested again this often makes room for another, which may need other replicas."""
+WINDOW_MS: Final = 20
+"""A page leaves the window after this time, so that a long round trip does not limit the rate."""
+OPEN_PAGES_MAX: Final = 32
+"""Pages that wait for responses. A busy replica would answer all their repetitions, too."""
+REPEATS_COUNTED: Final = 2
+"""A page that was requested again this often does not count for that limit: the next may need other replicas."""
 
 
 class PageRead:
     """One page request in progress."""
 
-    __slots__ = ("counts_self", "needed", "repeats", "request", "requested", "responses", "sent_at")
+    __slots__ = ("begun_at", "counts_self", "needed", "repeats", "request", "requested", "responses", "sent_at")
 
     def __init__(self, request: PageRequested, needed: int, now: Millis, *, counts_self: bool) -> None:
         self.request, self.needed, self.sent_at, self.counts_self = request, needed, now, counts_self
-        self.repeats = 0
+        self.begun_at, self.repeats = now, 0
         self.requested: set[NodeId] = set()
         self.responses: dict[NodeId, PageFetched] = {}
 
@@ -69,9 +73,19 @@ class Pages:
             self._begin_queued(replica, now, out)
 
     def _begin_queued(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
-        while self._queued and sum([page.repeats < REPEATS_IN_WINDOW for page in self._open.values()]) < self._window:
+        while self._queued and self._has_room(now.monotonic):
             if (request := self._queued.popleft()).deadline > now.monotonic:
                 self._begin(replica, now, request, out)
+
+    def _has_room(self, now: Millis) -> bool:
+        counted = [page for page in self._open.values() if page.repeats < REPEATS_COUNTED]
+        return (
+            len(counted) < OPEN_PAGES_MAX and sum([now - page.begun_at < WINDOW_MS for page in counted]) < self._window
+        )
+
+    def tick_ms(self, retry_ms: int) -> int:
+        """Return the longest time until the next `tick`."""
+        return min(retry_ms, WINDOW_MS) if self._queued else retry_ms
 
     def _begin(self, replica: "LeaderlessReplica", now: Instant, request: PageRequested, out: Effects) -> None:
         needed, counts_self = replica.quorum(request.needed), not replica.is_recovering
@@ -107,7 +121,8 @@ class Pages:
         page = self._open.get(reply.id)
         if page is not None and peer in page.requested and not reply.recovering:
             page.responses[peer] = reply
-            self._window = min(WINDOW_PAGES_MAX, 1 + WINDOW_RECORDS // (1 + len(reply.records)))
+            size = len(reply.records) + sum([len(record) for _, record in reply.records]) // RECORD_BYTES
+            self._window = min(self._window + 1, OPEN_PAGES_MAX, 1 + WINDOW_RECORDS // (1 + size))
             self._finish_if_complete(replica, reply.id, page, out)
             self._begin_queued(replica, now, out)
 

@@ -354,7 +354,7 @@ class LeaderlessReplica:
             or self.row_repair
             or self.rebuild is not None
         )
-        retry_at = Millis(now.monotonic + self.settings.retry_ms)
+        retry_at = Millis(now.monotonic + self.pages.tick_ms(self.settings.retry_ms))
         if (busy or not self.hints.is_empty) and (self.wake_at is None or self.wake_at > retry_at):
             self.wake_at = retry_at
         copy_at = self.catch_up.wake_at(self) if self.catch_up is not None else None
