@@ -84,6 +84,10 @@ class Share(msgspec.Struct, array_like=True, frozen=True, gc=False):
     runs: tuple[Run, ...] = ()
     """If set, the only batch spans these partitions. The share then means the same as one share for each run."""
 
+    @property
+    def partitions(self) -> list[GroupId]:
+        return [partition for partition, _ in self.runs] or [self.partition]
+
 
 class PartitionSettings(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """What a replica needs to know of a partition's keyspace to apply its writes."""
@@ -243,7 +247,7 @@ class SplitEntry:
 
     @cached_property
     def partitions(self) -> Collection[GroupId]:
-        return {partition for share in self._logged for partition, _ in share.runs or [(share.partition, 0)]}
+        return {partition for share in self._logged for partition in share.partitions}
 
     @cached_property
     def _parts(self) -> dict[GroupId, list[tuple[Share, WriteBatch | None, int, int]]]:

@@ -6,40 +6,28 @@ delay the node's heartbeats, and cause the next change.
 
 from collections import deque
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
+from typing import Generic, TypeVar
 
-from msgspec.structs import replace
-
-from kvstore.core.ids import Millis
-from kvstore.node.requests import FeedRequest, PageRequest
+T = TypeVar("T")
 
 
-class _Deferred(NamedTuple):
-    handle: int
-    request: FeedRequest | PageRequest
-    since: Millis
-
-
-class Backlog:
+class Backlog(Generic[T]):
     """The requests of one kind that wait for a later step, in the order of their arrival."""
 
     def __init__(self) -> None:
-        self.deferred: deque[_Deferred] = deque()
+        self.deferred: deque[T] = deque()
         self._is_resuming = False
 
-    def defers(self, now: Millis, handle: int, request: FeedRequest | PageRequest, *, is_step_full: bool) -> bool:
+    def defers(self, request: T, *, is_step_full: bool) -> bool:
         """Keep a request if it is not its turn, and return whether it was kept."""
         if self._is_resuming or not (self.deferred or is_step_full):
             return False
-        self.deferred.append(_Deferred(handle, request, now))
+        self.deferred.append(request)
         return True
 
-    def resume(self, now: Millis, has_room: Callable[[], bool]) -> Iterator[tuple[int, FeedRequest | PageRequest]]:
-        """Yield requests while the step has room for them. The time of a feed request here counts as waiting."""
+    def resume(self, has_room: Callable[[], bool]) -> Iterator[T]:
+        """Yield requests while the step has room for them."""
         self._is_resuming = True
         while self.deferred and has_room():
-            handle, request, since = self.deferred.popleft()
-            if isinstance(request, FeedRequest):
-                request = replace(request, wait_ms=max(0, request.wait_ms - (now - since)))
-            yield handle, request
+            yield self.deferred.popleft()
         self._is_resuming = False

@@ -1,6 +1,5 @@
 """A whole node as a function, `step(now, events) -> Effects`, without a socket, a clock or randomness of its own."""
 
-from collections.abc import Iterable
 from heapq import heappop, heappush
 from random import Random
 
@@ -43,7 +42,6 @@ from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.forwards import HOPS_MAX, Forwarded, Forwards
 from kvstore.node.leader.hand_over import HandOverMember
 from kvstore.node.leader.raft_group import RaftGroup
-from kvstore.node.leader.reads import STEP_EFFORT_MAX
 from kvstore.node.leader.shared_group import SharedGroup
 from kvstore.node.leader.transaction_coordinator import TransactionCoordinators
 from kvstore.node.ledger_hand_over import LedgerHandOver
@@ -57,7 +55,7 @@ from kvstore.node.open_requests import WRITES_PER_BYTE, OpenRequests, needs_disk
 from kvstore.node.replica_factory import check_founders
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.replicas import Replicas
-from kvstore.node.request_router import route_request
+from kvstore.node.request_router import resume_pages, route_deferred, route_request
 from kvstore.node.requests import (
     Answer,
     Failure,
@@ -135,7 +133,7 @@ class Node:
         """Operations that this node served itself, by kind."""
         self.call_durations: dict[str, list[int]] = {}
         """Calls in each bucket of the server's histogram, by kind. The server counts; only reports read them."""
-        self.feeds, self.page_backlog = Feeds(self.me, self.liveness), Backlog()
+        self.feeds, self.page_backlog = Feeds(self.me, self.liveness), Backlog[tuple[int, Request]]()
         self.epoch_waiters = EpochWaiters(self.open_requests)
         self.stored_epoch_waiters = EpochWaiters(self.open_requests)
         self._pending_writes = PendingWrites(self.groups.snapshots.on_written)
@@ -203,8 +201,7 @@ class Node:
         if groups.hand_over is not None:
             self._hand_over_member.step(out, groups.hand_over, repeat=heartbeats)
         if self.page_backlog.deferred:
-            effort_max = out.read_effort + STEP_EFFORT_MAX
-            self._route_deferred(out, self.page_backlog.resume(out.now.monotonic, lambda: out.read_effort < effort_max))
+            resume_pages(self, out)
         self._is_coordinating = not self.transaction_coordinators.is_idle
         if self._is_coordinating:
             self._complete_internal_requests(out)
@@ -214,7 +211,7 @@ class Node:
             if groups.metadata_group.is_flush_urgent:
                 self.flush_scheduler.flush_now(groups.metadata_group)
         if self.feeds.examined or self.feeds.backlog.deferred:
-            self._route_deferred(out, self.feeds.resume(out.now.monotonic))
+            route_deferred(self, out, self.feeds.resume(out.now.monotonic))
         if self.feeds.polls:
             self.feeds.finish(out, groups)
         if out.now.monotonic >= self.scrubber.wake_at:
@@ -232,11 +229,6 @@ class Node:
             self.backups.on_heartbeat(out.now.monotonic)
         if out.lost:
             self.ledger.record(out)
-
-    def _route_deferred(self, out: StepOutput, requests: Iterable[tuple[int, Request]]) -> None:
-        for handle, request in requests:
-            if self.open_requests.is_open(handle):
-                route_request(self, out, handle, request, forwarded=handle < 0)
 
     def _on_rare_event(self, out: StepOutput, event: Event) -> None:
         match event:

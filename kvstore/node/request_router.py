@@ -3,6 +3,7 @@
 A client in the same process can read single keys without a request (`read_key`).
 """
 
+from collections.abc import Iterable
 from itertools import chain
 from typing import TYPE_CHECKING
 
@@ -93,6 +94,19 @@ def route_request(node: "Node", out: StepOutput, handle: int, request: Request, 
             _route_other(node, out, handle, request, forwarded)
     except KvError as error:
         out.reply(handle, Failure.of(error))
+
+
+def route_deferred(node: "Node", out: StepOutput, requests: Iterable[tuple[int, Request]]) -> None:
+    """Route the requests of a backlog again, unless they have expired."""
+    for handle, request in requests:
+        if node.open_requests.is_open(handle):
+            route_request(node, out, handle, request, forwarded=handle < 0)
+
+
+def resume_pages(node: "Node", out: StepOutput) -> None:
+    """Serve deferred pages. They have an effort of their own in each step."""
+    effort_max = out.read_effort + STEP_EFFORT_MAX
+    route_deferred(node, out, node.page_backlog.resume(lambda: out.read_effort < effort_max))
 
 
 def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, forwarded: bool) -> None:
@@ -289,7 +303,7 @@ def _read(node: "Node", out: StepOutput, handle: int, request: AnyRead, forwarde
         return
     if type(request) is PageRequest and not (isinstance(host, LeaderPartition) and host.raft.is_leader):
         is_step_full = out.read_effort >= STEP_EFFORT_MAX  # a leader has a queue of its own
-        if node.page_backlog.defers(out.now.monotonic, handle, request, is_step_full=is_step_full):
+        if node.page_backlog.defers((handle, request), is_step_full=is_step_full):
             return
     match request:
         case ReadRequest():

@@ -31,7 +31,7 @@ def scan_at_once(cluster, count, **options):
     [("leader", {"consistency": "follower"}), ("multileader", {}), ("leaderless", {"read": "one"})],
 )
 def test_pages_beyond_the_effort_of_a_step_wait_for_the_next(mode, options, monkeypatch):
-    for module in (node, request_router, reads):
+    for module in (request_router, reads):
         monkeypatch.setattr(module, "STEP_EFFORT_MAX", len(ROWS) * ROW_EFFORT)
     build, efforts = node.Node._build_effects, []
     monkeypatch.setattr(node.Node, "_build_effects", lambda me, out: efforts.append(out.read_effort) or build(me, out))

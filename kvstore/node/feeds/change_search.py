@@ -122,8 +122,9 @@ class ChangeSearch:
     def find(self, now: Millis, position: Context, key_filter: KeyFilter) -> FoundChanges:
         """Return the next changes after a position that match. Raises KvError."""
         feed, found, (prefix, is_key) = self._feed, FoundChanges(), key_filter
-        if self.known.spans and (later := self._skip(position, key_filter)) != position:
-            if self.known.would_drop(feed.place_in_log(position)):  # the other requests must pass these spans first
+        start = feed.place_in_log(position) if self.known.spans else None
+        if start is not None and (later := self._skip(position, start, key_filter)) != position:
+            if self.known.would_drop(start):  # the other requests must pass these spans first
                 found.last = ChangeBatch(encode_context(later), feed.stamp, [], ends_answer=True)
                 return found
             position = later
@@ -142,11 +143,9 @@ class ChangeSearch:
             self._keep(now, position, reached, passed)
         return found
 
-    def _skip(self, position: Context, key_filter: KeyFilter) -> Context:
+    def _skip(self, position: Context, start: LogPlace, key_filter: KeyFilter) -> Context:
         """Return the latest position up to which other requests have seen no key of this filter."""
         feed, (prefix, is_key) = self._feed, key_filter
-        if (start := feed.place_in_log(position)) is None:
-            return position
         later = self.known.skip(start, prefix, is_key=is_key) or position
         if not isinstance(feed, ExpiryFeed):
             return later

@@ -72,9 +72,9 @@ class ExaminedKeys:
                 mark = end
         return mark
 
-    def would_drop(self, at: LogPlace | None) -> bool:
+    def would_drop(self, at: LogPlace) -> bool:
         """Return whether one more span would replace one that requests from this place still need."""
-        return at is not None and len(self.spans) == SPANS_MAX and at <= self.spans[0].end
+        return len(self.spans) == SPANS_MAX and at <= self.spans[0].end
 
     def drop_old(self, now: Millis) -> None:
         if now - self._added_at > KEPT_MS:

@@ -74,5 +74,5 @@ def _written_partitions(entries: Iterable[Entry]) -> set[GroupId] | None:
         if content.changes:
             return None
         for share in content.shares:
-            written.update([partition for partition, _ in share.runs] or [share.partition])
+            written.update(share.partitions)
     return written

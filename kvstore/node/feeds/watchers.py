@@ -10,6 +10,8 @@ from collections.abc import Callable, Collection, Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from kvstore.core.causality import Context, encode_context
 from kvstore.core.change_feed import encode_feed, log_position
 from kvstore.core.errors import KvError, NotReady, WrongMode
@@ -26,7 +28,7 @@ from kvstore.node.liveness import Liveness
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replica_factory import AnyPartition
 from kvstore.node.replicas import Replicas, reaches_majority
-from kvstore.node.requests import Failure, FeedFound, FeedRequest, Request
+from kvstore.node.requests import Failure, FeedFound, FeedRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 
@@ -166,7 +168,8 @@ class Feeds:
         self._watched_by_log: dict[GroupId, WatchedLog] = {}
         """Watched partitions by the group whose log has their changes."""
         self.polls: dict[int, WaitingPoll] = {}
-        self.backlog = Backlog()
+        self.backlog: Backlog[tuple[int, FeedRequest, Millis]] = Backlog()
+        """Handles and requests, with the time of their arrival."""
         self.examined = 0
         """Writes that this step has examined for requests."""
         self._due: dict[int, set[int]] = {}
@@ -203,7 +206,7 @@ class Feeds:
             out.reply(handle, self._empty_answer(watched))
             return
         is_cheap = position == watched.position and not request.expirations
-        if not is_cheap and self.backlog.defers(now, handle, request, is_step_full=self.examined >= STEP_WRITES_MAX):
+        if not is_cheap and self.backlog.defers((handle, request, now), is_step_full=self.examined >= STEP_WRITES_MAX):
             return
         changes = watched.search.find(now, position, key_filter)
         self.examined += changes.examined
@@ -216,9 +219,10 @@ class Feeds:
         self._due.setdefault(until // 1_000, set()).add(handle)
         watched.add(handle, key_filter)
 
-    def resume(self, now: Millis) -> Iterator[tuple[int, Request]]:
-        """At the end of a step: yield the deferred requests that still fit into it."""
-        yield from self.backlog.resume(now, lambda: self.examined < STEP_WRITES_MAX)
+    def resume(self, now: Millis) -> Iterator[tuple[int, FeedRequest]]:
+        """At the end of a step: yield the deferred requests that still fit into it. Their delay counts as waiting."""
+        for handle, request, since in self.backlog.resume(lambda: self.examined < STEP_WRITES_MAX):
+            yield handle, replace(request, wait_ms=max(0, request.wait_ms - (now - since)))
         self.examined = 0
 
     def oldest_cursors(self, log: GroupId) -> dict[GroupId, int]:
