@@ -16,10 +16,11 @@ from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry, Merger
+from kvstore.core.text_format import quoted
 from kvstore.node.feeds.feed_history import FeedHistory
-from kvstore.node.leader.mvcc_store import ROW_EFFORT
+from kvstore.node.leader.read_results import encode_rows
 from kvstore.node.leaderless.state import CausalState
-from kvstore.node.requests import Failure
+from kvstore.node.requests import Answer, Failure
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
@@ -74,6 +75,7 @@ class CausalPartition(EventDrivenReplica):
     state: CausalState
     replica: LeaderlessReplica | MultileaderReplica
     dirty_since: Millis | None
+    wake_at: Millis | None
     _clock: HybridClock
 
     def __init__(self, me: NodeId, where: Place, functions: MergeFunctionRegistry) -> None:
@@ -102,6 +104,35 @@ class CausalPartition(EventDrivenReplica):
         if isinstance(replica, MultileaderReplica):
             replica.settings = replica.settings._replace(topology=settings.topology, hub=settings.hub)
         replica.settings = replica.settings._replace(value_bytes_max=settings.value_bytes_max, merger=self.merger)
+
+    def step_replica(self, out: StepOutput, event: Any) -> None:
+        """Step the replica and add its effects to the output of the node's step."""
+        effects = self.replica.step(out.now, event)
+        self._persist(out, effects)
+        for peer, message in effects.send:
+            out.send(self.group, peer, message)
+        for peer, message in effects.send_after_fsync:
+            out.send_after_fsync(self.group, peer, message)
+        now = max(out.now.wall, wall_of(self._clock.latest))
+        for handle, answer in effects.replies:
+            try:
+                out.reply(handle, self._convert_answer(out, answer, now))
+            except RequestTooLarge as error:
+                out.reply(handle, Failure.of(error))
+        out.damaged += [(self.group, f"the row of key {quoted(key)}") for key in effects.damaged]
+        out.lost += [(self.group, lost) for lost in effects.lost]
+        self.wake_at = effects.wake_at
+
+    def _persist(self, out: StepOutput, effects: Any) -> None:
+        """Add the disk writes that follow from the replica's effects."""
+        raise NotImplementedError
+
+    def _convert_answer(self, out: StepOutput, answer: Any, now: Millis) -> Answer:
+        """Convert an answer of the replica into one of the node. Values that have expired by `now` count as deleted.
+
+        Raises RequestTooLarge.
+        """
+        raise NotImplementedError
 
     def replicate(self, out: StepOutput, writes: list[Any]) -> None:
         """Pass writes to the replica, which replicates them together."""
@@ -155,6 +186,9 @@ class CausalPartition(EventDrivenReplica):
         """Return encoded versions for a reader: without expired ones, and as one value if there is a merge function."""
         visible = self._unexpired(record, now)
         return visible if self.merger is None else self.merger.merge_for_reader(visible, now)
+
+    def _encode_page(self, out: StepOutput, records: list[tuple[bytes, bytes]], now: Millis) -> bytes:
+        return encode_rows(out, [(key, self._record_for_reader(record, now)) for key, record in records])
 
     def _unexpired(self, record: bytes, now: Millis) -> bytes:
         return visible_at(record, now)
@@ -213,8 +247,3 @@ def check_response_size(records: list[bytes]) -> None:
             f"the siblings of this key make {size >> 20} MiB, and at most {RECORD_BYTES_MAX >> 20} fit into a "
             "message: they cannot be resolved any more, but delete removes them"
         )
-
-
-def page_effort(records: list[tuple[bytes, bytes]]) -> int:
-    """Return what a page adds to `StepOutput.read_effort`."""
-    return ROW_EFFORT * len(records) + sum([len(record) for _, record in records])

@@ -120,12 +120,11 @@ def encode_values(
     return encoded
 
 
-def _page_found(
-    out: StepOutput, rows: Sequence[object], more: bool, receipt: Receipt, resume: bytes = b""
-) -> PageFound:
+def encode_rows(out: StepOutput, rows: Sequence[object]) -> bytes:
+    """Encode the rows of a page in any mode, and count their effort."""
     encoded = encode(rows)
     out.read_effort += len(encoded) + ROW_EFFORT * len(rows)
-    return PageFound(encoded, more, receipt, resume)
+    return encoded
 
 
 def build_answer(
@@ -141,11 +140,12 @@ def build_answer(
             return None if values is None else Found(values, receipt)
         case PageRequest():
             rows, upto = _page(out, state, request)
-            page = _page_found(out, rows, bool(upto), receipt, b"" if rows else upto)
+            page = PageFound(encode_rows(out, rows), bool(upto), receipt, b"" if rows else upto)
             is_due = state.is_expiring and state.next_expiry() <= wall
             return None if is_due and any(has_expired(row[3], wall) for row in rows if len(row) > 3) else page
         case HistoryRequest():
-            return _page_found(out, *_history(state, request), receipt)
+            versions, has_older = _history(state, request)
+            return PageFound(encode_rows(out, versions), has_older, receipt)
         case OutcomeRequest(client=client, sequence=sequence):
             if TransactionId(client, sequence) in state.open.locks.prepared:
                 return OutcomeFound(encode(None), receipt)  # accepted here, and decided elsewhere

@@ -16,19 +16,16 @@ from kvstore.core.errors import (
     ConsistencyNotSupported,
     InvalidRequest,
     NotReady,
-    RequestTooLarge,
 )
-from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
+from kvstore.core.hybrid_clock import HybridClock, Stamp
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
-from kvstore.core.text_format import quoted
 from kvstore.node.causal_partition import (
     PAGE_RECORDS_MAX,
     RECOVERED,
     RECOVERING,
     CausalPartition,
     check_response_size,
-    page_effort,
 )
 from kvstore.node.leader.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.leaderless.log import LogTail
@@ -68,7 +65,6 @@ from kvstore.replication.leaderless.effects import (
     Answer,
     Compared,
     Effects,
-    Event,
     PageDone,
     PageRequested,
     ReadDone,
@@ -201,22 +197,6 @@ class LeaderlessPartition(CausalPartition):
 
     # ── events ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def step_replica(self, out: StepOutput, event: Event) -> None:
-        """Step the replica and add its effects to the output of the node's step."""
-        effects = self.replica.step(out.now, event)
-        self._persist(out, effects)
-        for peer, message in effects.send:
-            out.send(self.group, peer, message)
-        for peer, message in effects.send_after_fsync:
-            out.send_after_fsync(self.group, peer, message)
-        for handle, answer in effects.replies:
-            if type(answer) is PageDone:
-                out.read_effort += page_effort(answer.records)
-            out.reply(handle, self._answer(answer, out.now.wall))
-        out.damaged += [(self.group, f"the row of key {quoted(key)}") for key in effects.damaged]
-        out.lost += [(self.group, lost) for lost in effects.lost]
-        self.wake_at = effects.wake_at
-
     def _persist(self, out: StepOutput, effects: Effects) -> None:
         if effects.append:
             entry_log.append(out.batch, self.group, effects.append, None)
@@ -331,17 +311,7 @@ class LeaderlessPartition(CausalPartition):
         """Report what keeps the tombstone of a key, or remove it now."""
         self.step_replica(out, WhyNotGcRequested(handle, request.key, deadline))
 
-    def _answer(self, answer: Answer, wall: Millis) -> NodeAnswer:
-        """Convert an answer of the replica into one of the node. Values expired by the hybrid clock count as
-        deleted.
-        """
-        try:
-            return self._convert_answer(answer, max(wall, wall_of(self._clock.latest)))
-        except RequestTooLarge as error:
-            return Failure.of(error)
-
-    def _convert_answer(self, answer: Answer, now: Millis) -> NodeAnswer:
-        """Convert an answer. Raises RequestTooLarge."""
+    def _convert_answer(self, out: StepOutput, answer: Answer, now: Millis) -> NodeAnswer:
         match answer:
             case WriteDone(results=results, on_disk=on_disk, siblings=siblings, sloppy=sloppy):
                 receipt = self._receipt(
@@ -354,8 +324,7 @@ class LeaderlessPartition(CausalPartition):
                 siblings = self._siblings_in_receipt(siblings, seen)
                 return Found(encode(seen), self._receipt(answered, siblings=siblings, repaired=repaired))
             case PageDone(records=records, upto=upto, answered=answered):
-                visible = [(key, self._record_for_reader(record, now)) for key, record in records]
-                return PageFound(encode(visible), bool(upto), self._receipt(answered))
+                return PageFound(self._encode_page(out, records, now), bool(upto), self._receipt(answered))
             case Compared(outcomes=outcomes):
                 return AdminResult(json.encode([_comparison_result(outcome) for outcome in outcomes]))
             case TombstoneKept():

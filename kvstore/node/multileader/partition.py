@@ -23,9 +23,8 @@ from kvstore.core.errors import (
     KvError,
     OperationExpired,
     OutsidePrefix,
-    RequestTooLarge,
 )
-from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
+from kvstore.core.hybrid_clock import HybridClock, Stamp
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.core.log_entries import LogPosition
@@ -38,7 +37,6 @@ from kvstore.node.causal_partition import (
     RECOVERING,
     CausalPartition,
     check_response_size,
-    page_effort,
 )
 from kvstore.node.leader.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.multileader.replica_change import observe_clocks, progress_of
@@ -201,20 +199,7 @@ class MultileaderPartition(CausalPartition):
     # ── events ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def step_replica(self, out: StepOutput, event: Event) -> None:
-        """Step the replica and add its effects to the output of the node's step."""
-        effects = self.replica.step(out.now, event)
-        self._persist(out, effects)
-        for peer, message in effects.send:
-            out.send(self.group, peer, message)
-        for peer, message in effects.send_after_fsync:
-            out.send_after_fsync(self.group, peer, message)
-        for handle, answer in effects.replies:
-            if type(answer) is PageDone:
-                out.read_effort += page_effort(answer.records)
-            out.reply(handle, self._answer(answer, out.now.wall))
-        out.damaged += [(self.group, f"the row of key {quoted(key)}") for key in effects.damaged]
-        out.lost += [(self.group, lost) for lost in effects.lost]
-        self.wake_at = effects.wake_at
+        super().step_replica(out, event)
         if len(self.session_waits):
             self.session_waits.on_applied(out, self.replica.vector)
             ends = self.session_waits.wake_at
@@ -407,24 +392,16 @@ class MultileaderPartition(CausalPartition):
             self.wake_at = times_out_at
         return True
 
-    def _answer(self, answer: Answer, wall: Millis) -> NodeAnswer:
-        """Convert an answer of the replica into one of the node. Values expired by the hybrid clock count as
-        deleted.
-        """
-        now = max(wall, wall_of(self._clock.latest))
+    def _convert_answer(self, out: StepOutput, answer: Answer, now: Millis) -> NodeAnswer:
         match answer:
             case WriteDone(results=results, on_disk=on_disk, siblings=siblings):
                 return Written(encode(results), self._receipt(on_disk, self._siblings_in_receipt(siblings)))
             case ReadDone(records=records, siblings=siblings):
-                try:
-                    check_response_size(records)
-                except RequestTooLarge as error:
-                    return Failure.of(error)
+                check_response_size(records)
                 seen = [self._record_for_reader(record, now) if record else None for record in records]
                 return Found(encode(seen), self._receipt(siblings=self._siblings_in_receipt(siblings, seen)))
             case PageDone(records=records, upto=upto):
-                visible = [(key, self._record_for_reader(record, now)) for key, record in records]
-                return PageFound(encode(visible), bool(upto), self._receipt())
+                return PageFound(self._encode_page(out, records, now), bool(upto), self._receipt())
             case Refused(error=error):
                 return Failure.of(error)
 
