@@ -11,9 +11,10 @@ from msgspec.structs import replace
 
 from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions
 from kvstore.core.crdt import deltas
+from kvstore.core.crdt.data_types import counter_value
 from kvstore.core.crdt.maps import Fields
 from kvstore.core.crdt.state import merge_states
-from kvstore.core.crdt.updates import Type
+from kvstore.core.crdt.updates import INTEGER_MAX, Type
 from kvstore.core.errors import WrongMode
 from kvstore.core.hybrid_clock import stamp_at
 from kvstore.node.client_records import ROWS, decode_rows
@@ -65,7 +66,7 @@ def _write_anew(out: StepOutput, host: MultileaderPartition, records: dict[bytes
 
 
 def _crdt_writes(key: bytes, versions: Versions, last: tuple[int, int], stamp: int) -> Iterator[Sibling]:
-    """Yield writes with the dots after `last` that create a CRDT: one, and more for registers with several values."""
+    """Yield writes with the dots after `last` that create a CRDT: one, and more for what a single write cannot hold."""
     (actor, counter), fields = last, merge_states(versions).fields
     while fields:
         counter, rest = counter + 1, _further_values(fields)
@@ -75,10 +76,10 @@ def _crdt_writes(key: bytes, versions: Versions, last: tuple[int, int], stamp: i
 
 
 def _further_values(fields: Fields) -> Fields:
-    """Return all values but the first of each register that holds several."""
+    """Return all but the first value of each register that has several, and part of each counter beyond 64 bits."""
     rest: Fields = {}
     for kind, store in fields.items():
-        if kind == Type.MULTI_REGISTER:
+        if kind == Type.MULTI_REGISTER or (kind == Type.COUNTER and abs(counter_value(store)) > INTEGER_MAX):
             rest[kind] = dict(sorted(store.items())[1:])
         elif kind == Type.MAP:
             rest[kind] = {name: further for name, below in store.items() if (further := _further_values(below))}

@@ -311,3 +311,19 @@ def test_a_backup_from_the_future_keeps_the_removal_that_emptied_a_crdt(tmp_path
     with SimCluster(1, seed="after") as cluster:
         cluster.client().restore(tmp_path)
         assert cluster.client().set("tags").value() == {"kept"}
+
+
+@pytest.mark.parametrize("mode", CAUSAL)
+def test_a_counter_beyond_64_bits_is_restored(tmp_path, mode):
+    part = (1 << 63) - 1
+    with SimCluster(3, mode=mode, conflicts="crdt", partitions=1) as cluster:
+        for node in ("n1", "n2", "n3"):
+            cluster.client(near=node).counter("up").add(part)
+            cluster.client(near=node).map("nested").counter("down").add(-part)
+        cluster.sleep(2)
+        cluster.client().backup(tmp_path)
+    with SimCluster(3, seed="after") as cluster:
+        cluster.client().restore(tmp_path)
+        for node in ("n1", "n2", "n3"):
+            db = cluster.client(near=node)
+            assert (db.counter("up").value(), db.map("nested").value()) == (3 * part, {"down": -3 * part})
