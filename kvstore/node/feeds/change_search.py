@@ -94,30 +94,23 @@ class FoundChanges:
             if self._size_bytes >= FEED_BYTES_MAX:
                 self.last = together
 
-    def answer(self, feed: Feed, key_filter: KeyFilter) -> FeedFound:
-        last, changes = self.last, encode_feed(self.batches)
-        if last is None:
-            return FeedFound(changes, encode_context(feed.end_position), 0, feed.receipt())
-        upto = last.position
-        if isinstance(feed, ExpiryFeed):
-            upto = without_foreign_key(upto, key_filter[0], is_key=key_filter[1])
-        is_lagging = self.batches or not last.ends_answer  # otherwise only the writes of other partitions are old
-        behind_ms = wall_of(Stamp(feed.stamp)) - wall_of(Stamp(last.stamp)) if is_lagging else 0
-        return FeedFound(changes, upto, min(max(1, behind_ms), BEHIND_MS_MAX), feed.receipt())
-
 
 class ChangeSearch:
     """The searches in one feed. They skip the parts in which an earlier one has seen no key of theirs."""
 
+    _write_cost, _search_cost = 1, 0
+
     def __init__(self, feed: Feed) -> None:
         self._feed, self.known = feed, ExaminedKeys()
-        self._write_cost, self._search_cost = (
-            (EXPIRY_COST, EXPIRY_SEARCH_WRITES) if isinstance(feed, ExpiryFeed) else (1, 0)
-        )
 
     @property
     def examined_max(self) -> int:
         return max(1, EXAMINED_MAX // self._write_cost)
+
+    @property
+    def new_changes_max(self) -> int | None:
+        """Limit of one pass for all waiting requests. The writes of a step need none: they are few."""
+        return None
 
     def find(self, now: Millis, position: Context, key_filter: KeyFilter) -> FoundChanges:
         """Return the next changes after a position that match. Raises KvError."""
@@ -143,18 +136,50 @@ class ChangeSearch:
             self._keep(now, position, reached, passed)
         return found
 
+    def answer(self, found: FoundChanges, key_filter: KeyFilter) -> FeedFound:
+        feed, last, changes = self._feed, found.last, encode_feed(found.batches)
+        if last is None:
+            return FeedFound(changes, encode_context(feed.end_position), 0, feed.receipt())
+        is_lagging = found.batches or not last.ends_answer  # otherwise only the writes of other partitions are old
+        behind_ms = wall_of(Stamp(feed.stamp)) - wall_of(Stamp(last.stamp)) if is_lagging else 0
+        upto = self._cursor(last.position, key_filter)
+        return FeedFound(changes, upto, min(max(1, behind_ms), BEHIND_MS_MAX), feed.receipt())
+
+    def _cursor(self, position: bytes, key_filter: KeyFilter) -> bytes:
+        """Return a position as the client of a request gets it."""
+        return position
+
     def _skip(self, position: Context, start: LogPlace, key_filter: KeyFilter) -> Context:
         """Return the latest position up to which other requests have seen no key of this filter."""
-        feed, (prefix, is_key) = self._feed, key_filter
-        later = self.known.skip(start, prefix, is_key=is_key) or position
-        if not isinstance(feed, ExpiryFeed):
-            return later
-        at, mark = feed.place_in_log(later) or start, feed.mark_of(position)
-        return Mark(*self.known.skip_expired(at, mark, prefix, is_key=is_key)).added_to(later)
+        return self.known.skip(start, key_filter[0], is_key=key_filter[1]) or position
 
     def _keep(self, now: Millis, position: Context, reached: Context, keys: list[bytes]) -> None:
-        feed = self._feed
-        start, end = feed.place_in_log(position), feed.place_in_log(reached)
+        start, end = self._feed.place_in_log(position), self._feed.place_in_log(reached)
         if start is not None and end is not None:
-            marks = (feed.mark_of(position), feed.mark_of(reached)) if isinstance(feed, ExpiryFeed) else None
-            self.known.add(now, start, end, reached, keys, marks)
+            self.known.add(now, start, end, reached, keys, self._marks(position, reached))
+
+    def _marks(self, position: Context, reached: Context) -> tuple[Mark, Mark] | None:
+        return None
+
+
+class ExpirySearch(ChangeSearch):
+    """The searches in a feed with expirations. They also skip the expirations that an earlier one has passed."""
+
+    _feed: ExpiryFeed
+    _write_cost, _search_cost = EXPIRY_COST, EXPIRY_SEARCH_WRITES
+
+    @property
+    def new_changes_max(self) -> int:
+        """Any number of values may expire at once."""
+        return self.examined_max
+
+    def _cursor(self, position: bytes, key_filter: KeyFilter) -> bytes:
+        return without_foreign_key(position, key_filter[0], is_key=key_filter[1])
+
+    def _skip(self, position: Context, start: LogPlace, key_filter: KeyFilter) -> Context:
+        later = super()._skip(position, start, key_filter)
+        at, mark = self._feed.place_in_log(later) or start, self._feed.mark_of(position)
+        return Mark(*self.known.skip_expired(at, mark, key_filter[0], is_key=key_filter[1])).added_to(later)
+
+    def _marks(self, position: Context, reached: Context) -> tuple[Mark, Mark]:
+        return self._feed.mark_of(position), self._feed.mark_of(reached)

@@ -19,7 +19,7 @@ from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.node.backlog import Backlog
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
-from kvstore.node.feeds.change_search import BEHIND_MS_MAX, ChangeSearch, Feed, FoundChanges, KeyFilter
+from kvstore.node.feeds.change_search import BEHIND_MS_MAX, ChangeSearch, ExpirySearch, Feed, FoundChanges, KeyFilter
 from kvstore.node.feeds.expiry_feed import ExpiryFeed
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.feeds.watched_log import FeedId, WatchedLog
@@ -93,7 +93,7 @@ class WatchedPartition:
         """Up to where the log was examined for all waiting requests."""
         self.cursors: deque[tuple[int, int]] = deque(maxlen=2)
         """The oldest cursor that was requested, for each of the last periods of `IDLE_MS` that had a request."""
-        self.search = ChangeSearch(feed)
+        self.search = ExpirySearch(feed) if isinstance(feed, ExpiryFeed) else ChangeSearch(feed)
         self.waiting: dict[KeyFilter, set[int]] = {}
         self._lengths: Counter[int] = Counter()
         """Lengths of the prefixes that requests wait for."""
@@ -143,7 +143,7 @@ class WatchedPartition:
 
         If more values have expired than a step may examine, all requests get an answer that ends there.
         """
-        limit = self.search.examined_max if isinstance(self.feed, ExpiryFeed) else None
+        limit = self.search.new_changes_max
         found: defaultdict[KeyFilter, FoundChanges] = defaultdict(FoundChanges)
         for examined, together in enumerate(self.feed.after(since), 1):
             matching = defaultdict(list)
@@ -320,7 +320,7 @@ class Feeds:
 
     def _answer_with(self, watched: WatchedPartition, found: FoundChanges, key_filter: KeyFilter) -> FeedFound:
         self.changes_sent += sum([len(rows) for _, rows in found.batches])
-        return found.answer(watched.feed, key_filter)
+        return watched.search.answer(found, key_filter)
 
     def _empty_answer(self, watched: WatchedPartition, behind_ms: int = 0) -> FeedFound:
         """Return an answer without changes, with the present position."""
