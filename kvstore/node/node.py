@@ -51,7 +51,7 @@ from kvstore.node.metadata.group import EpochWaiters
 from kvstore.node.metadata.leader import MetadataLeader, Report
 from kvstore.node.metadata.level_raise import LevelRaise
 from kvstore.node.node_reports import NodeReporter
-from kvstore.node.open_requests import WRITES_PER_BYTE, OpenRequests, needs_disk_space
+from kvstore.node.open_requests import OpenRequests
 from kvstore.node.replica_factory import check_founders
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.replicas import Replicas
@@ -66,6 +66,7 @@ from kvstore.node.requests import (
     WriteRequest,
 )
 from kvstore.node.step_output import PendingWrites, StepOutput
+from kvstore.node.storage.disk_space import DiskSpace, needs_disk_space
 from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.node.storage.quota_meter import QuotaMeter
 from kvstore.node.storage.rollback import PeerDisks, describe_rollback, is_rolled_back
@@ -102,8 +103,8 @@ class Node:
         self.clock = HybridClock(ahead_ms_max=Millis(config.limits.clock_ahead_ms_max))
         self.liveness = create_liveness(config, identity, engine)
         self.member_tracker = MemberTracker(self, self._open_replicas)
-        self.open_requests = OpenRequests(config.limits)
-        self.open_requests.measure_capacity = self._update_capacity
+        self.disk_space = DiskSpace(self)
+        self.open_requests = OpenRequests(config.limits, self.disk_space)
         self.flush_scheduler = FlushScheduler(config.storage)
         self.forwards = Forwards(self.liveness, self.open_requests, rng.getrandbits(62))
         self.functions = functions or MergeFunctionRegistry()
@@ -119,7 +120,7 @@ class Node:
         self._hand_over_member = HandOverMember(self, self._report)
         self._reporter = NodeReporter(self)
         self.scrubber = Scrubber(config.storage, engine, now.monotonic, identity.boot)
-        self.quota_meter = QuotaMeter(engine, self.groups, self.open_requests.quota_used_bytes)
+        self.quota_meter = QuotaMeter(engine, self.groups, self.disk_space.quota_used_bytes)
         self.ledger = ConflictLedger(config.conflicts, engine)
         self.backups = BackupService(self, now.monotonic)
         self.ledger_hand_over = LedgerHandOver(self)
@@ -218,10 +219,10 @@ class Node:
             self.scrubber.step(out, groups)
         self.flush_scheduler.step(out, groups)
         if heartbeats:  # after the flusher: its rows of a dropped replica are written before they are deleted
-            is_full = self.open_requests.is_disk_full or self.open_requests.needs_space
+            is_full = self.disk_space.is_full or self.disk_space.was_short
             is_verified = any(map(self.liveness.is_up, self.liveness.peers)) and not self.open_requests.is_clock_ahead
             self.lifecycle.reclaim(out, full=is_full, is_clock_verified=is_verified)
-            self.open_requests.needs_space = False
+            self.disk_space.was_short = False
             self.clock_rejections.report_lost(out, groups)
             self.ledger.sweep(out)
             self.ledger_hand_over.on_heartbeat(out)
@@ -277,7 +278,7 @@ class Node:
         if effects.replies or out.refusals:
             self._answer(out)
         if out.batch.operations or out.snapshot_groups:
-            self.open_requests.allocate_for(out.batch.size_bytes)  # entries of other nodes need space, too
+            self.disk_space.allocate_for(out.batch.size_bytes)  # entries of other nodes need space, too
             self._peer_disks.save(out.batch, out.now.monotonic, at_once=self.open_requests.stopping)
             self.history.advance(out.batch)
             self._pending_writes.open(out)
@@ -367,7 +368,7 @@ class Node:
         if self.liveness.on_frame(sender, out.now) is PeerChange.UP:
             self.refused_peers.pop(sender, None)
             self.groups.on_peer_up(out, sender)
-        spares_reserve = self.open_requests.is_disk_full and self._lacks_room(0)
+        spares_reserve = self.disk_space.is_full and self.disk_space.lacks_room(0)
         if not self.liveness.accepts(sender, frame.boot):
             self.forwards.hold(out.now.monotonic, frame)
             return
@@ -375,7 +376,9 @@ class Node:
             for held in self.forwards.release(frame):
                 self._on_node_message(out, sender, held)
         for group, message in frame.messages:
-            if type(message) is SnapshotChunk and self._lacks_room(2 * len(message.data)):  # as pages of a B-tree
+            if type(message) is SnapshotChunk and self.disk_space.lacks_room(
+                2 * len(message.data)
+            ):  # as pages of a B-tree
                 self.groups.on_no_room_for_snapshot(out, group, message)
             elif spares_reserve and needs_disk_space(message):
                 continue
@@ -383,10 +386,6 @@ class Node:
                 self.groups.receive(out, group, sender, message)
             elif not isinstance(message, NodeHeartbeat):
                 self._on_node_message(out, sender, message)
-
-    def _lacks_room(self, more_bytes: int) -> bool:
-        """Return whether more data would reach the half of the disk's reserve that is kept for votes and deletes."""
-        return self.engine.is_exhausted(more_bytes + sum(self.flush_scheduler.unflushed_bytes(self.groups)))
 
     def _on_link_lost(self, out: StepOutput, peer: NodeId) -> None:
         if self.liveness.on_link_lost(peer):
@@ -478,35 +477,9 @@ class Node:
         self.open_requests.expire(out)
         self.forwards.expire(out)
         self.open_requests.clock_ahead_ms = self.liveness.clock_ahead_ms()
-        self._update_capacity()
+        self.disk_space.measure()
         if self.open_requests.clock_ahead_ms > self.config.limits.clock_ahead_ms_max:
             self.groups.transfer_leaderships(out)
-
-    def _update_capacity(self, more_bytes: int = 0) -> None:
-        """Update how much more data the disk can take, and allocate space for the rows in memory that still have to be
-        written and for `more_bytes`. Other programs may fill the disk at any time, but not take this space.
-        """
-        free_bytes = self.engine.free_bytes()
-        waiting_bytes, flushing_bytes = self.flush_scheduler.unflushed_bytes(self.groups)
-        may_wait_bytes = self.flush_scheduler.may_wait_bytes(waiting_bytes, flushing_bytes, more_bytes)
-        # small rows take up to about twice their size in the pages of a B-tree
-        accepted_bytes = 2 * (waiting_bytes + flushing_bytes)
-        # `more_bytes` are those of an open request
-        accepted_bytes += WRITES_PER_BYTE * max(0, self.open_requests.bytes_open - more_bytes)
-        wanted_bytes = accepted_bytes + WRITES_PER_BYTE * more_bytes
-        allocated_bytes = self.engine.allocate(wanted_bytes)
-        self.open_requests.can_allocate = allocated_bytes >= wanted_bytes
-        if not self.open_requests.can_allocate:
-            free_bytes = min(free_bytes, allocated_bytes)
-        self.open_requests.is_disk_full, self.open_requests.free_bytes = self.engine.is_full(), free_bytes
-        self.open_requests.unflushed_bytes_left = min(
-            may_wait_bytes, (allocated_bytes - accepted_bytes) // WRITES_PER_BYTE
-        )
-        self.open_requests.exceeds_unflushed_limit = may_wait_bytes < 0
-        self.open_requests.is_reserve_low = self.open_requests.is_disk_full and self.engine.is_exhausted(
-            accepted_bytes, share_left=4
-        )
-        self.flush_scheduler.on_capacity(waiting_bytes, free_bytes)
 
     def _set_alarms(self) -> None:
         """Record when the replicas with events in this step have to run next."""

@@ -2,15 +2,7 @@
 
 All checks of a request's form, size and keys, and against the settings of its keyspace, are here. A replica checks only
 what depends on its mode or state: the consistency levels that it offers, the age of a retry, and locks.
-
-On a full disk, requests of clients are refused at admission, except those that free space. Peers still send what other
-nodes have accepted, and it is stored in the disk's reserve. Half of the reserve is kept for what frees space (deletes,
-compaction) and for votes: when the other half is used up, messages with more data (`needs_disk_space`) are dropped,
-like messages that the network loses. Their senders repeat them, and the node catches up once there is space. Meanwhile
-a group continues if it has a majority without this replica.
 """
-
-from collections.abc import Callable
 
 from kvstore.core.commands import Command, Condition, Kind, WriteBatch, check_client, check_key, edits_unavailable
 from kvstore.core.crdt import updates
@@ -21,18 +13,15 @@ from kvstore.core.errors import (
     DeadlineExceeded,
     InvalidRequest,
     KeyTooLarge,
-    KvError,
     NotReady,
     Overloaded,
     RequestTooLarge,
-    StorageFull,
     WrongMode,
     WrongPartition,
     WrongType,
 )
-from kvstore.core.ids import CLIENT_ID_MAX, KeyspaceId, Millis
+from kvstore.core.ids import CLIENT_ID_MAX, Millis
 from kvstore.core.limits import KEY_BYTES_MAX
-from kvstore.core.log_entries import Entry, batches_of
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
     PLAIN_BATCHES,
@@ -44,11 +33,8 @@ from kvstore.core.transaction_messages import (
     check_operation,
     decode_any,
     decode_lock_request,
-    decode_logged,
 )
-from kvstore.core.watch_groups import quota_of
 from kvstore.node.config import LimitsConfig
-from kvstore.node.effects import PeerMessage
 from kvstore.node.requests import (
     Acks,
     Failure,
@@ -62,17 +48,12 @@ from kvstore.node.requests import (
     WriteRequest,
 )
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.placement.hashing import first_key_outside, partitions_of
 from kvstore.placement.keyspace_table import Place
-from kvstore.placement.keyspaces import Keyspace, Settings
-from kvstore.replication.leaderless.messages import Store
-from kvstore.replication.multileader.messages import Commits, StateFetched
-from kvstore.replication.raft.messages import AppendRequest
+from kvstore.placement.keyspaces import Settings
 
 OPERATIONS_PER_BATCH_MAX = 10_000
-UNLIMITED = 1 << 60
-WRITES_PER_BYTE = 2
-"""Each byte is written twice: in its log entry and as a row."""
 FEEDS_MAX = 100_000
 """Change feed requests that may wait at once. Each costs only some hundred bytes."""
 FEEDS_CHECK_INTERVAL_MS = 5_000
@@ -84,8 +65,8 @@ _EXPIRED = Failure.of(DeadlineExceeded("no answer within the deadline; a write m
 class OpenRequests:
     """The open requests of a node. It refuses requests that the node must not accept, and each is answered once."""
 
-    def __init__(self, limits: LimitsConfig) -> None:
-        self._limits = limits
+    def __init__(self, limits: LimitsConfig, space: DiskSpace) -> None:
+        self._limits, self._space = limits, space
         self._open: dict[int, tuple[Millis, int]] = {}
         self._feeds: dict[int, Millis] = {}
         """Deadlines of change feed requests that wait for changes. They do not count towards the limits of other
@@ -94,22 +75,7 @@ class OpenRequests:
         self._feeds_checked_at = Millis(0)
         self.bytes_open = 0
         self.stopping = False
-        self.is_disk_full = False
-        """Whether the disk's limit is reached: only requests that free space are accepted."""
-        self.free_bytes = self.unflushed_bytes_left = UNLIMITED
-        """Bytes that the disk can still take, and bytes that may wait for it in memory, measured at each heartbeat."""
-        self.measure_capacity: Callable[[int], None] = lambda more_bytes: None
-        """Measures both again and allocates disk space for this much more data. Set by the node."""
-        self.can_allocate = True
-        """Whether the disk had all the space that was last asked for."""
-        self.is_reserve_low = False
-        """Whether the reserve, from which deletes are stored on a full disk, is nearly used up."""
-        self.needs_space = False
-        """Whether a write was refused for lack of space since the last `reclaim`."""
         self.clock_ahead_ms = 0
-        self.exceeds_unflushed_limit = False
-        self.quota_used_bytes: dict[KeyspaceId, int] = {}
-        """The sizes of the keyspaces that have a quota (`storage/quota_meter.py`)."""
 
     @property
     def requests_open(self) -> int:
@@ -170,7 +136,7 @@ class OpenRequests:
             check_partition(batch.keys, place)
         if place.keyspace.settings.mode != "leader":
             _check_kinds(batch, place.keyspace.settings)
-        self._check_space(len(request.commands), batch.frees_space, place.keyspace)
+        self._space.check_write(len(request.commands), batch.frees_space, place.keyspace)
         return batch
 
     def check_transaction(self, batch: AnyBatch, place: Place, size_bytes: int) -> AnyBatch:
@@ -184,13 +150,13 @@ class OpenRequests:
         if isinstance(batch, CommitBatch):
             batch.check(keyspace.value_bytes_max)
             _check_shares(batch, place)
-            self._check_space(size_bytes, batch.frees_space, place.keyspace)
+            self._space.check_write(size_bytes, batch.frees_space, place.keyspace)
         elif not isinstance(batch, (*PLAIN_BATCHES, DecisionForgotten)):
             check_operation(batch.client, batch.sequence)
         if isinstance(batch, PrepareRequest):
             batch.check(keyspace.value_bytes_max)
             check_partition(batch.keys, place)
-            self._check_space(size_bytes, batch.frees_space, place.keyspace)
+            self._space.check_write(size_bytes, batch.frees_space, place.keyspace)
         return batch
 
     @property
@@ -201,40 +167,6 @@ class OpenRequests:
         """Check whether this node's clock may stamp a write. Raises ClockTooFarAhead."""
         if self.is_clock_ahead:
             raise ClockTooFarAhead(ahead_ms=self.clock_ahead_ms, ahead_ms_max=self._limits.clock_ahead_ms_max)
-
-    def allocate_for(self, size_bytes: int) -> None:
-        """Allocate disk space for a write, or for entries of other nodes, if more is needed and there may be some."""
-        if size_bytes > self.unflushed_bytes_left and self.can_allocate and not self.exceeds_unflushed_limit:
-            self.measure_capacity(size_bytes)
-
-    def check_space(self, size_bytes: int, keyspace: Keyspace) -> None:
-        """Check that the disk has space for restored rows. Raises StorageFull or Overloaded."""
-        self._check_space(size_bytes, frees_space=False, keyspace=keyspace)
-
-    def _check_space(self, size_bytes: int, frees_space: bool, keyspace: Keyspace) -> None:
-        """Check that the disk has space for a write, together with all accepted writes that still wait in memory."""
-        if frees_space:
-            if self.is_reserve_low:  # each delete needs a log entry: it waits until earlier ones were compacted
-                self.needs_space = True
-                raise Overloaded("the disk is full: deletes wait until space was reclaimed", retry_after_ms=100)
-            return
-        used = self.quota_used_bytes.get(keyspace.id)
-        if used and used >= (quota := quota_of(keyspace.name, keyspace.settings.quota_bytes)) > 0:
-            raise StorageFull(
-                f"nothing was written: keyspace {keyspace.name} has {used:,} bytes, and "
-                f"a quota of {quota:,}; delete keys, or raise it with `kvstore keyspace alter`",
-                limit=quota,
-            )
-        self.allocate_for(size_bytes)
-        if self.is_disk_full or WRITES_PER_BYTE * size_bytes > self.free_bytes:
-            self.needs_space = True
-            raise StorageFull(
-                "nothing was written: the node's disk is full or its storage limit (storage.map_bytes_max) is reached; "
-                "delete something or free disk space"
-            )
-        if self.exceeds_unflushed_limit or size_bytes > self.unflushed_bytes_left:
-            raise Overloaded("applied writes wait for the disk", retry_after_ms=50)
-        self.unflushed_bytes_left -= size_bytes
 
     def check_read(self, request: ReadRequest | PageRequest | HistoryRequest | OutcomeRequest, place: Place) -> None:
         """Check a read. Raises EmptyKey, KeyTooLarge, WrongPartition, WrongMode, MalformedFrame or InvalidRequest."""
@@ -400,20 +332,3 @@ def check_bound(bound: bytes) -> None:
 
 
 # ── messages of peers on a full disk ──────────────────────────────────────────────────────────────────────────────────
-
-
-def needs_disk_space(message: PeerMessage) -> bool:
-    """Return whether the disk has to store more data because of this message. Snapshots are checked by their size."""
-    if isinstance(message, AppendRequest):
-        return not all(map(_frees, message.entries))
-    return isinstance(message, Store | Commits | StateFetched)
-
-
-def _frees(entry: Entry) -> bool:
-    if not entry.payload:
-        return True
-    try:
-        batches = map(decode_logged, batches_of(entry.payload))
-        return all(getattr(batch, "frees_space", True) for batch in batches)
-    except KvError:
-        return True  # metadata of the cluster, which is small and necessary

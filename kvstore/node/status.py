@@ -297,7 +297,7 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
         redis=node.config.listen.redis if node.config.listen is not None else "",
         operations=dict(node.operations),
         call_durations=node.call_durations,
-        storage_free_bytes=max(0, node.open_requests.free_bytes),
+        storage_free_bytes=max(0, node.disk_space.free_bytes),
     )
 
 
@@ -487,8 +487,8 @@ def _multileader_status(node: "Node", host: MultileaderPartition) -> GroupStatus
 
 def disk_space_problem(node: "Node") -> str | None:
     """Describe the problem if the disk is full or nearly full."""
-    free_bytes = node.open_requests.free_bytes
-    if node.open_requests.is_disk_full:
+    free_bytes = node.disk_space.free_bytes
+    if node.disk_space.is_full:
         return "the disk is full or the storage limit is reached: only deletes are accepted"
     if free_bytes < max(NEARLY_FULL_BYTES, (node.engine.size_bytes() + free_bytes) // NEARLY_FULL_PART):
         return f"the disk is nearly full: {max(0, free_bytes) >> 20} MiB are left, then only deletes are accepted"

@@ -97,7 +97,7 @@ class ClusterEventLog:
     def log_disk(self, node: "Node") -> None:
         """Log whether the disk is full or nearly full, and that it had no room for a snapshot."""
         problem = disk_space_problem(node)
-        state = (problem is None, node.open_requests.is_disk_full)
+        state = (problem is None, node.disk_space.is_full)
         if state != self._disk_state:
             self._disk_state = state
             self._log(WARNING, "%s", problem or "the disk has free space again")

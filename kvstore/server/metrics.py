@@ -396,7 +396,7 @@ class NodeCollector(Collector):
         yield CounterMetricFamily("kvstore_events", "Changes sent to watch clients.", value=node.feeds.changes_sent)
         yield _gauge("kvstore_storage_bytes", "Disk used by the data.", node.engine.size_bytes())
         yield _gauge(
-            "kvstore_storage_free_bytes", "Free space; at 0 only deletes are accepted.", node.open_requests.free_bytes
+            "kvstore_storage_free_bytes", "Free space; at 0 only deletes are accepted.", node.disk_space.free_bytes
         )
         yield _gauge("kvstore_storage_bytes_max", "The configured limit.", node.config.storage.map_bytes_max)
         quotas = GaugeMetricFamily("kvstore_quota_used_ratio", "Size of a keyspace by its quota.", labels=["keyspace"])

@@ -35,6 +35,7 @@ from kvstore.node.requests import (
     WriteRequest,
 )
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.placement.hashing import partition_of
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
@@ -49,8 +50,15 @@ MIB = 1 << 20
 
 
 @pytest.fixture
-def open_requests() -> OpenRequests:
-    return OpenRequests(LimitsConfig(queue_requests_max=3, queue_bytes_max=MIB, request_bytes_max=MIB // 2))
+def space(monkeypatch) -> DiskSpace:
+    """A disk whose figures the test sets."""
+    monkeypatch.setattr(DiskSpace, "measure", lambda self, more_bytes: None)
+    return DiskSpace(None)
+
+
+@pytest.fixture
+def open_requests(space) -> OpenRequests:
+    return OpenRequests(LimitsConfig(queue_requests_max=3, queue_bytes_max=MIB, request_bytes_max=MIB // 2), space)
 
 
 def write(*commands: Command, client: int = 77, acks: int = 0) -> WriteRequest:
@@ -193,31 +201,31 @@ def test_a_bad_write_is_refused_before_it_reaches_the_log(
     assert caught.value.definite
 
 
-def test_a_full_disk_takes_what_frees_space_and_nothing_else(open_requests: OpenRequests) -> None:
-    open_requests.is_disk_full = True
+def test_a_full_disk_takes_what_frees_space_and_nothing_else(open_requests, space) -> None:
+    space.is_full = True
     delete = Command(2, Kind.DELETE.value, MINE)
     open_requests.check_write(write(delete), PLACE)
     with pytest.raises(StorageFull, match=r"storage\.map_bytes_max"):
         open_requests.check_write(write(put(1), delete), PLACE)
-    open_requests.is_disk_full = False
+    space.is_full = False
     open_requests.check_write(write(put(1), delete), PLACE)
 
 
-def test_admitted_writes_fit_on_the_disk_together_with_earlier_ones(open_requests: OpenRequests) -> None:
+def test_admitted_writes_fit_on_the_disk_together_with_earlier_ones(open_requests, space) -> None:
     request = puts((MINE, b"v" * 90))
-    open_requests.free_bytes, open_requests.unflushed_bytes_left = 10_000, 2 * len(request.commands)
+    space.free_bytes, space.unflushed_bytes_left = 10_000, 2 * len(request.commands)
     for _ in range(2):
         open_requests.check_write(request, PLACE)
     with pytest.raises(Overloaded, match="wait for the disk"):
         open_requests.check_write(request, PLACE)
-    open_requests.free_bytes = 2 * len(request.commands) - 1  # as log entry and as row
+    space.free_bytes = 2 * len(request.commands) - 1  # as log entry and as row
     with pytest.raises(StorageFull, match="nothing was written"):
         open_requests.check_write(request, PLACE)
-    assert open_requests.needs_space
+    assert space.was_short
 
 
-def test_a_disk_that_falls_behind_is_overload(open_requests: OpenRequests) -> None:
-    open_requests.exceeds_unflushed_limit = True
+def test_a_disk_that_falls_behind_is_overload(open_requests, space) -> None:
+    space.exceeds_unflushed_limit = True
     open_requests.check_write(write(Command(1, Kind.DELETE.value, MINE)), PLACE)
     for request in (write(put()), puts((MINE, b"v"))):
         with pytest.raises(Overloaded, match="wait for the disk"):
@@ -271,20 +279,20 @@ def test_a_bad_read_is_refused(open_requests: OpenRequests, request_: AnyRead, k
         open_requests.check_read(request_, PLACE)
 
 
-def test_every_refusal_survives_the_wire() -> None:
+def test_every_refusal_survives_the_wire(space) -> None:
     """A client behind a forwarding node gets the same error."""
     for request_, kind, _ in BAD_WRITES:
         with pytest.raises(kind) as caught:
-            OpenRequests(LimitsConfig()).check_write(request_, PLACE)
+            OpenRequests(LimitsConfig(), space).check_write(request_, PLACE)
         sent = msgspec.msgpack.decode(msgspec.msgpack.encode(Failure.of(caught.value)), type=Failure)
         assert type(sent.error()) is kind
 
 
-def test_deletes_wait_while_the_reserve_is_low(open_requests: OpenRequests) -> None:
+def test_deletes_wait_while_the_reserve_is_low(open_requests, space) -> None:
     delete = write(Command(1, Kind.DELETE.value, MINE))
-    open_requests.is_disk_full = open_requests.is_reserve_low = True
+    space.is_full = space.is_reserve_low = True
     with pytest.raises(Overloaded, match="until space was reclaimed"):
         open_requests.check_write(delete, PLACE)
-    assert open_requests.needs_space, "the log is compacted"
-    open_requests.is_reserve_low = False
+    assert space.was_short, "the log is compacted"
+    space.is_reserve_low = False
     open_requests.check_write(delete, PLACE)

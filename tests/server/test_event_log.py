@@ -20,9 +20,9 @@ def node(up: dict[str, bool], leads: list[bool]) -> Node:
 
 
 def node_with_disk(free_bytes: int, is_full: bool = False, discards: int = 0) -> Node:
-    requests = SimpleNamespace(free_bytes=free_bytes, is_disk_full=is_full)
+    space = SimpleNamespace(free_bytes=free_bytes, is_full=is_full)
     engine, groups = SimpleNamespace(size_bytes=lambda: 9 << 30), SimpleNamespace(discards=discards)
-    return cast(Node, SimpleNamespace(open_requests=requests, engine=engine, groups=groups))
+    return cast(Node, SimpleNamespace(disk_space=space, engine=engine, groups=groups))
 
 
 @pytest.fixture(autouse=True)

@@ -265,8 +265,8 @@ def facts(runtime: NodeRuntime) -> tuple[object, ...]:
     size = runtime.engine.size_bytes(), runtime.engine.is_full()
     return (
         size,
-        node.open_requests.is_disk_full,
-        node.open_requests.exceeds_unflushed_limit,
+        node.disk_space.is_full,
+        node.disk_space.exceeds_unflushed_limit,
         node.batches_open,
         behind,
         runtime.ended.done(),

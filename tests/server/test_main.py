@@ -136,7 +136,7 @@ async def test_a_full_store_accepts_only_deletes_reports_that_and_recovers(tmp_p
         assert 8 <= written < 200, "the limit was never felt"
         for number in range(written):
             await kv.Delete(pb.DeleteRequest(key=b"%03d" % number))
-        await until(lambda: runtime.node.open_requests.free_bytes > mib, "deleting made no room")
+        await until(lambda: runtime.node.disk_space.free_bytes > mib, "deleting made no room")
         assert not runtime.ended.done()
         reply = await kv.Put(pb.PutRequest(key=b"again", value=b"v" * (mib // 4)))
         assert reply.found

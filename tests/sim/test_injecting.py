@@ -144,7 +144,7 @@ def test_a_follower_with_a_full_disk_takes_no_majority_down_and_catches_up(lab: 
     lab.inject(FullDisk(follower.name))
     for _ in range(200):  # several times the reserve
         assert isinstance(lab.write(), Written)
-    assert follower.is_up and follower.node is not None and follower.node.open_requests.is_disk_full
+    assert follower.is_up and follower.node is not None and follower.node.disk_space.is_full
     engine = follower.disk.engine
     assert engine.free_bytes() > -engine.reserve_bytes * 3 // 4, "nothing is left for deletes and votes"
     lab.inject(RoomyDisk(follower.name))

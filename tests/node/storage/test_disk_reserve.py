@@ -6,7 +6,7 @@ from kvstore.core.commands import Command, EntryPayload, Kind, batch_of, encode
 from kvstore.core.ids import Index, Millis, Term
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.effects import PeerMessage
-from kvstore.node.open_requests import needs_disk_space
+from kvstore.node.storage.disk_space import needs_disk_space
 from kvstore.replication.leaderless.messages import Store, Stored
 from kvstore.replication.multileader.messages import Commits
 from kvstore.replication.raft.messages import AppendRequest, VoteRequest
