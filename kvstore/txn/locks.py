@@ -14,9 +14,11 @@ to restart; a younger transaction waits. A transaction that is being committed k
 time.
 """
 
+from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable
 from enum import Enum
+from itertools import chain
 from typing import NamedTuple
 
 import msgspec
@@ -24,7 +26,6 @@ import msgspec
 from kvstore.core.commands import Command
 from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.ids import Millis
-from kvstore.core.ranges import is_within
 from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest, PrepareRequest
 
 
@@ -57,6 +58,25 @@ class Prepared(msgspec.Struct, array_like=True, frozen=True, gc=False, tag="p"):
         return TransactionId(self.client, self.sequence)
 
 
+def _union(ranges: Iterable[tuple[bytes, bytes]]) -> list[bytes]:
+    """Return start and end, in turn, of the union of ranges. If it has no end, a start is last.
+
+    >>> _union([(b"a", b"c"), (b"b", b"d"), (b"x", b"")])
+    [b'a', b'd', b'x']
+    """
+    bounds: list[bytes] = []
+    for start, end in sorted(ranges):
+        if end and end <= start:
+            continue
+        reached = bounds.pop() if bounds and start <= bounds[-1] else None
+        if reached is None:
+            bounds.append(start)
+        if not end:
+            break
+        bounds.append(max(end, reached or b""))
+    return bounds
+
+
 class PreparedLocks:
     """Prepared transactions, indexed by key and by range."""
 
@@ -64,7 +84,10 @@ class PreparedLocks:
         self.prepared: dict[TransactionId, Prepared] = {}
         self._written: dict[bytes, Prepared] = {}
         self._read: Counter[bytes] = Counter()
-        self._ranges: list[tuple[bytes, bytes]] = []
+        self._ranges: dict[TransactionId, list[tuple[bytes, bytes]]] = {}
+        self._sorted_writes: list[bytes] | None = None
+        self._bounds: list[bytes] | None = None
+        """The `_union` of the ranges. Both lists are built at their first use after a change."""
 
     def __bool__(self) -> bool:
         return bool(self.prepared)
@@ -73,7 +96,9 @@ class PreparedLocks:
         self.prepared[prepared.id] = prepared
         self._written.update((command.key, prepared) for command in prepared.writes)
         self._read.update(prepared.reads)
-        self._ranges += prepared.ranges
+        self._sorted_writes = None
+        if prepared.ranges:
+            self._ranges[prepared.id], self._bounds = prepared.ranges, None
 
     def remove(self, transaction: TransactionId) -> Prepared | None:
         """Free the locks of a transaction and return its share; None if it held none here."""
@@ -82,9 +107,13 @@ class PreparedLocks:
             return None
         for command in prepared.writes:
             del self._written[command.key]
-        self._read -= Counter(prepared.reads)
-        for each in prepared.ranges:
-            self._ranges.remove(each)
+        for key in prepared.reads:  # `-=` would examine the keys of all other transactions
+            self._read[key] -= 1
+            if not self._read[key]:
+                del self._read[key]
+        self._sorted_writes = None
+        if self._ranges.pop(transaction, None):
+            self._bounds = None
         return prepared
 
     def writer_of(self, key: bytes) -> Prepared | None:
@@ -93,14 +122,19 @@ class PreparedLocks:
 
     def writes_in(self, start: bytes, end: bytes, until: int = STAMP_MAX) -> bool:
         """Return whether a transaction prepared at `until` or before writes a key from `start` to before `end`."""
-        written = self._written.items()
-        return any(is_within(key, start, end) and by.stamp <= until for key, by in written)
+        if self._sorted_writes is None:
+            self._sorted_writes = sorted(self._written)
+        keys = self._sorted_writes
+        places = range(bisect_left(keys, start), bisect_left(keys, end) if end else len(keys))
+        return any(self._written[keys[place]].stamp <= until for place in places)
 
     def blocks_write(self, key: bytes) -> bool:
         """Return whether the key is locked against writes."""
         if key in self._written or key in self._read:
             return True
-        return any(is_within(key, start, end) for start, end in self._ranges)
+        if self._bounds is None:
+            self._bounds = _union(chain.from_iterable(self._ranges.values()))
+        return bisect_right(self._bounds, key) % 2 == 1
 
     def blocks_any_write(self, keys: Iterable[bytes]) -> bool:
         """Return whether one of the keys is locked against writes."""
@@ -178,6 +212,8 @@ class LockTable:
     ) -> list[TransactionId]:
         """Return the other transactions whose locks on the key conflict with such a lock."""
         others = self._holders.get(key, ())
+        if not exclusive and len(others) > 1:
+            return []  # they share it
         return [other for other in others if other != requester and (exclusive or self.owners[other].keys[key])]
 
     def blocks_write(self, keys: Iterable[bytes], requester: TransactionId | None = None) -> bool:

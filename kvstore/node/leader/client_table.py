@@ -29,6 +29,7 @@ because a replica that replays the entries in between after a crash needs it (`r
 
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from heapq import merge
 from itertools import islice, repeat, starmap
 from operator import itemgetter
@@ -299,9 +300,9 @@ class ClientTable:
         """
         for table in self._tables:
             for key, record in self._engine.scan(*self._range_of(table, client)):
-                forgotten = [first + more for first, more, _, _, decided in _parts_in(key, record) if decided < horizon]
-                if not forgotten:
+                if _earliest_in(key, record) >= horizon:
                     break  # nor are those with larger numbers
+                forgotten = [first + more for first, more, _, _, decided in _parts_in(key, record) if decided < horizon]
                 if sequence <= max(forgotten):
                     raise expired(client, sequence)
 
@@ -517,6 +518,12 @@ def _is_undamaged(record: bytes) -> bool:
 
 def _sequence_of(key: bytes) -> int:
     return int.from_bytes(key[-8:], "big")
+
+
+@lru_cache(maxsize=256)
+def _earliest_in(key: bytes, record: bytes) -> int:
+    """Return when the first answer in a row was decided. Raises Corruption."""
+    return min((part[-1] for part in _parts_in(key, record)), default=STAMP_MAX)
 
 
 def _parts_in(key: bytes, record: bytes) -> list[Part]:
