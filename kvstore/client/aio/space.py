@@ -72,6 +72,7 @@ from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.scan import ScanCursor, read_history
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.siblings import is_present
+from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Precedence
 from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Kind, StoredValue
 from kvstore.core.errors import (
@@ -814,13 +815,17 @@ class AsyncSpace(AsyncEditableSpace[V]):
         transaction has at most 10,000 operations (keys read, ranges read, keys written) and 16 MiB; `tx.remaining()`
         returns what is left.
         """
-        return self.begin_transaction(strategy, level, timeout, 0)
+        return self.begin_transaction(strategy, level, timeout, FIRST_ATTEMPT)
 
     def begin_transaction(
-        self, strategy: TransactionStrategy | None, level: TransactionLevel, timeout: float | str | None, started: int
+        self,
+        strategy: TransactionStrategy | None,
+        level: TransactionLevel,
+        timeout: float | str | None,
+        earlier: Precedence,
     ) -> "AsyncTransaction[V]":
-        """Begin a transaction with the age of an earlier attempt, so that it has priority for locks."""
-        attempt = begin_attempt(self, strategy, level, timeout, started)
+        """Begin an attempt of a transaction. It keeps the age of earlier ones, so that it has priority for locks."""
+        attempt = begin_attempt(self, strategy, level, timeout, earlier)
         return AsyncTransaction(self, self._keyspace, self._prefix, self._codec, attempt)
 
     async def run_transaction(
@@ -841,16 +846,16 @@ class AsyncSpace(AsyncEditableSpace[V]):
         eventually. Any other exception rolls back and is raised. `strategy`, `level` and `timeout` apply to each
         attempt, see `transaction`.
         """
-        started = 0
+        earlier = FIRST_ATTEMPT
         for tries in count():
-            tx: AsyncTransaction[V] = self.begin_transaction(strategy, level, timeout, started)
+            tx: AsyncTransaction[V] = self.begin_transaction(strategy, level, timeout, earlier)
             try:
                 async with tx:
                     return await work(tx, *arguments)
             except TransactionConflict:
                 if tries >= retries:
                     raise
-            started, strategy = tx.started, strategy_after(tries + 1, strategy)
+            earlier, strategy = tx.precedence, strategy_after(tries + 1, strategy)
             await sleep(retry_delay_s(tries, self._runtime.rng))
         raise AssertionError("it returns or raises")
 

@@ -20,7 +20,7 @@ from kvstore.client.records import Record
 from kvstore.client.rpc.read_requests import PageRow
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range
-from kvstore.client.transactions.attempt import DURATION_S_MAX, LEVELS, STRATEGIES, Attempt
+from kvstore.client.transactions.attempt import DURATION_S_MAX, LEVELS, STRATEGIES, Attempt, Precedence
 from kvstore.client.transactions.read_write_set import Remaining, TransactionScan
 from kvstore.core.commands import Command, Kind, StoredValue, command_for
 from kvstore.core.crdt.maps import value_at
@@ -282,6 +282,11 @@ class AsyncTransaction(AsyncTransactionSpace[V]):
         return self._attempt.started
 
     @property
+    def precedence(self) -> Precedence:
+        """What `run_transaction` passes on to the next attempt. For internal use."""
+        return self._attempt.precedence
+
+    @property
     def is_open(self) -> bool:
         """Whether the transaction can continue: it has not ended, expired or failed."""
         return self._attempt.is_open
@@ -358,7 +363,7 @@ def begin_attempt(
     strategy: TransactionStrategy | None,
     level: TransactionLevel,
     timeout: float | str | None,
-    started: int,
+    earlier: Precedence,
     kind: type[Attempt] = Attempt,
 ) -> Attempt:
     """Check the arguments of `AsyncSpace.transaction` and begin an attempt. Raises InvalidRequest."""
@@ -372,4 +377,4 @@ def begin_attempt(
     if seconds > DURATION_S_MAX:
         raise InvalidRequest(f"a transaction lasts {DURATION_S_MAX:.0f} s at most, not {seconds:g}")
     chosen = None if strategy is None else STRATEGIES[strategy]
-    return kind(view._runtime, chosen, LEVELS[level], seconds, started)
+    return kind(view._runtime, chosen, LEVELS[level], seconds, earlier)

@@ -39,6 +39,7 @@ from kvstore.client.sync.loop_thread import LoopThread
 from kvstore.client.sync.space_handle import SpaceHandle
 from kvstore.client.sync.transaction import Transaction
 from kvstore.client.sync.watch import Watch
+from kvstore.client.transactions.attempt import FIRST_ATTEMPT
 from kvstore.core.errors import (
     KvError,
     PreconditionFailed,
@@ -715,10 +716,10 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         eventually. Any other exception rolls back and is raised. `strategy`, `level` and `timeout` apply to each
         attempt, see `transaction`.
         """
-        started = 0
+        earlier = FIRST_ATTEMPT
         for tries in count():
             tx: Transaction[V] = Transaction(
-                self._inner.begin_transaction(strategy, level, timeout, started), self._thread
+                self._inner.begin_transaction(strategy, level, timeout, earlier), self._thread
             )
             try:
                 with tx:
@@ -726,7 +727,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
             except TransactionConflict:
                 if tries >= retries:
                     raise
-            started, strategy = (tx.started, strategy_after(tries + 1, strategy))
+            earlier, strategy = (tx.precedence, strategy_after(tries + 1, strategy))
             self._thread.run(sleep(retry_delay_s(tries, self._inner._runtime.rng)))
         raise AssertionError("it returns or raises")
 

@@ -17,6 +17,7 @@ from kvstore.client.options import Ttl
 from kvstore.client.records import Record
 from kvstore.client.sync.edits import EditableSpace
 from kvstore.client.sync.loop_thread import Handle
+from kvstore.client.transactions.attempt import Precedence
 from kvstore.client.transactions.read_write_set import Remaining
 from kvstore.core.errors import ClientClosed
 from kvstore.core.ids import OperationId
@@ -188,6 +189,11 @@ class Transaction(TransactionSpace[V]):
     def started(self) -> int:
         """Age of the transaction, to be kept when it is run again: the stamp of its first response, 0 before that."""
         return self._inner.started
+
+    @property
+    def precedence(self) -> Precedence:
+        """What `run_transaction` passes on to the next attempt. For internal use."""
+        return self._inner.precedence
 
     @property
     def is_open(self) -> bool:

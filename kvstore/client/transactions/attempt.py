@@ -3,7 +3,7 @@
 from asyncio import Future, TimerHandle, shield
 from collections.abc import Callable, Sequence
 from enum import StrEnum
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from kvstore.client.options import Acks, WriteMode
 from kvstore.client.rpc.bulk import acquire_capacity
@@ -71,6 +71,20 @@ _UPDATE, _WRITTEN, _LEADER, _ALL = Kind.UPDATE, Status.WRITTEN, Acks.LEADER, Ack
 _MAJORITY_WRITE, _DEFAULT_WRITE = WriteMode(pb.ACKS_MAJORITY), WriteMode(pb.ACKS_UNSPECIFIED)
 
 
+class Precedence(NamedTuple):
+    """What the next attempt of a transaction gets from the earlier ones."""
+
+    started: int = 0
+    """See `Attempt.started`."""
+    written: frozenset[tuple[str, bytes]] = frozenset()
+    """Keyspaces and keys that they tried to write. A read locks these exclusively: of several transactions that share
+    the lock, only one could write.
+    """
+
+
+FIRST_ATTEMPT: Final = Precedence()
+
+
 class Attempt:
     """One attempt of a transaction. It begins with the first request and ends with `commit` or `roll_back`."""
 
@@ -78,13 +92,13 @@ class Attempt:
     """Seconds for which a partition keeps its locks after a request for one, at most."""
 
     def __init__(
-        self, runtime: ClientRuntime, strategy: Strategy | None, level: Isolation, seconds: float, started: int
+        self, runtime: ClientRuntime, strategy: Strategy | None, level: Isolation, seconds: float, earlier: Precedence
     ) -> None:
         self.runtime, self.strategy, self.level = runtime, strategy, level
         """If `strategy` is None, that of the first keyspace used applies."""
         self.is_serializable = level is _SERIALIZABLE
         self.expires_at = runtime.clock() + seconds
-        self.started = started
+        self.started, self._written = earlier
         """The stamp of the first response, kept when the transaction is run again: the older transaction wins a
         lock. 0: not known yet.
         """
@@ -116,6 +130,11 @@ class Attempt:
         return (
             None if self._operation is None else OperationId(self.runtime.operation_ids.client, self._operation.first)
         )
+
+    @property
+    def precedence(self) -> Precedence:
+        keys = self._written.union((route.info.name, key) for route, key in self.read_write_set.writes)
+        return Precedence(self.started, keys)
 
     @property
     def is_open(self) -> bool:
@@ -172,6 +191,8 @@ class Attempt:
             return apply_own_write(key, None, own)
         is_checked = exclusive or self.is_serializable
         locks = is_checked and self.strategy is _PESSIMISTIC
+        if locks and not exclusive:
+            exclusive = (route.info.name, key) in self._written
         try:
             row = await self._read(route, key, deadline, locks, exclusive)
             found = 0 if row is None else row.stamp
@@ -183,7 +204,7 @@ class Attempt:
                 if found > self.as_of:
                     raise conflict_error(key)
         except HistoryGone:
-            raise self._fail(conflict_error(key)) from None
+            raise self._fail(snapshot_gone(key)) from None
         except TransactionConflict as error:
             error.facts.setdefault("key", key)
             self._fail(error)
@@ -287,7 +308,11 @@ class Attempt:
 
     async def _lock_for_write(self, route: Route, key: bytes, deadline: float) -> None:
         if (route, key) not in self.read_write_set.writes:
-            await self.get(route, key, deadline, exclusive=True)
+            try:
+                await self.get(route, key, deadline, exclusive=True)
+            except TransactionConflict:
+                self._written |= {(route.info.name, key)}
+                raise
 
     # --- commit and rollback ------------------------------------------------------------------------------------------
 
@@ -439,6 +464,14 @@ class Attempt:
             self._timer.cancel()
 
 
+def snapshot_gone(key: bytes) -> TransactionConflict:
+    return TransactionConflict(
+        f"{key!r} has changed, and its version in the transaction's snapshot is not kept any more; nothing was "
+        "written: run it again, or raise history_versions or history_seconds of the keyspace",
+        key=key,
+    )
+
+
 def _mode_of(route: Route) -> WriteMode:
     """Return the mode of a commit: a majority at least acknowledges it."""
     return _MAJORITY_WRITE if route.info.acks == _LEADER else _DEFAULT_WRITE
@@ -456,6 +489,8 @@ def error_of_result(result: Result, shares: list[PrepareRequest]) -> KvError:
             return InvalidRequest(f"the counter {key!r} would leave 64 bits; nothing was written", key=key)
         case Status.TOO_LARGE:
             return ValueTooLarge(f"{key!r} would exceed the size limit of its keyspace; nothing was written", key=key)
+        case Status.ABORTED if not key:
+            return TransactionConflict("the commit was aborted, by a conflict or a fault; nothing was written")
     if not key:
         return TransactionConflict(
             "another client changed keys that the transaction reads or writes; nothing was written"

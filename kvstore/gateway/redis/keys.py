@@ -22,7 +22,7 @@ from kvstore.client.rpc.read_requests import MultiGetCall, reads_may_span
 from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX, OPERATION_BYTES, RequestBatch
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, ScanCursor
-from kvstore.client.transactions.attempt import Attempt, Strategy
+from kvstore.client.transactions.attempt import Attempt, Precedence, Strategy
 from kvstore.core.commands import Kind, StoredValue
 from kvstore.core.edits import Edit, EditResult
 from kvstore.core.errors import (
@@ -184,9 +184,13 @@ class Database(AsyncSpace[bytes]):
         return await super()._route(deadline)
 
     def begin_transaction(
-        self, strategy: TransactionStrategy | None, level: TransactionLevel, timeout: float | str | None, started: int
+        self,
+        strategy: TransactionStrategy | None,
+        level: TransactionLevel,
+        timeout: float | str | None,
+        earlier: Precedence,
     ) -> AsyncTransaction[bytes]:
-        return _CachingTransaction(self, begin_attempt(self, strategy, level, timeout, started, LeasedAttempt))
+        return _CachingTransaction(self, begin_attempt(self, strategy, level, timeout, earlier, LeasedAttempt))
 
     def _open_scan(self, what: Range, options: Options) -> ScanCursor:
         return _ShortPages(self._runtime, self._route, what, options, lambda: self._deadline(None))

@@ -81,7 +81,7 @@ async def _run_together(session: Session, commands: Sequence[Pending], finish: F
         if not writes and (rows := await database.read_at_once(keys)) is not None:
             replies = await _replies(Call(session, FetchedKeys(database, rows)), commands)
         elif len(keys) > 1 and _hides_no_denial(session.caller, database.name, commands):  # one key is often contended
-            async with database.begin_transaction("optimistic", "serializable", None, 0) as transaction:
+            async with database.transaction(strategy="optimistic") as transaction:
                 access = TransactionKeys(database, transaction, writes)
                 await count_existing(access, keys_to_read([(each.command, each.words) for each in commands]))
                 replies, is_committing = await _replies(Call(session, access), commands), True

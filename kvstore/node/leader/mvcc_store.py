@@ -44,6 +44,8 @@ keys that are deleted or expired, and versions that are newer than its snapshot.
 """
 ROW_EFFORT = 2_048
 """Effort is counted in bytes. Examining a row takes about as long as reading this many."""
+NEWER_VERSIONS_MAX = 1_000
+"""The memory tables have more versions of a key than the history keeps. A read of the past passes at most this many."""
 COLLECTED_ROWS_MIN = 256
 DAMAGED_ROW_STAMP = 1
 """Stands for the stamp of a damaged row. No write has so small a stamp."""
@@ -301,6 +303,8 @@ class PartitionRows:
                     return None
                 return (stamp, value, expires) if expires else (stamp, value)
             newer += 1
+            if newer >= max(self._history.versions, NEWER_VERSIONS_MAX):
+                break
             self.unused_bytes += 2 * ROW_EFFORT + len(value or b"")  # and the row that leads to the next version
         self._check_kept(as_of, newer)
         return None

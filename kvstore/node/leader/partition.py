@@ -12,11 +12,12 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import Corruption, KvError, OperationExpired, WrongPartition
 from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at
-from kvstore.core.ids import GroupId, Index, NodeId
+from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import Run
 from kvstore.core.transaction_messages import (
     PLAIN_BATCHES,
     Decision,
+    LockRequest,
     LogBatch,
     PrepareRequest,
     TransactionBatch,
@@ -30,10 +31,11 @@ from kvstore.node.leader.spanning import check_spanning_write, runs_of
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import NO_PREPARED_LOCKS
 from kvstore.node.leader.write_batches import check_rows
-from kvstore.node.requests import Acks, Receipt, WriteRequest
+from kvstore.node.requests import Acks, ReadRequest, Receipt, WriteRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import partition_settings
 from kvstore.placement.keyspace_table import Place
+from kvstore.txn.lock_queue import LockQueue
 from kvstore.txn.locks import TransactionId
 
 if TYPE_CHECKING:
@@ -108,6 +110,7 @@ class LeaderPartition(LeaderPartitionReads):
         self._is_dropped = False
         self._reads: list[tuple[int, AnyRead]] = []
         self._blocked_reads: list[tuple[int, AnyRead]] = []
+        self._lock_queue: LockQueue[ReadRequest] = LockQueue()
 
     def follow_settings(self, where: Place) -> None:
         """Use the keyspace's defaults for requests. The settings of the state machine change only by the log."""
@@ -251,13 +254,17 @@ class LeaderPartition(LeaderPartitionReads):
         self._blocked_reads.append((handle, request))
         self.carrier.blocked[self.group] = self.carrier.active[self.group] = self
 
+    def _wait_for_lock(self, handle: int, lock: LockRequest, request: ReadRequest) -> None:
+        self._lock_queue.add(handle, lock, request.keys, request)
+        self.carrier.blocked[self.group] = self.carrier.active[self.group] = self
+
     @property
     def has_blocked_reads(self) -> bool:
         return bool(self._blocked_reads)
 
     # ── requests that wait ───────────────────────────────────────────────────────────────────────────────────────
 
-    def resume_blocked(self) -> None:
+    def resume_blocked(self, now: Millis) -> None:
         """Resume writes and reads whose keys may have been released."""
         held, self._blocked_writes = self._blocked_writes, []
         free: list[QueuedWrite] = []
@@ -266,17 +273,18 @@ class LeaderPartition(LeaderPartitionReads):
         if free:
             self._collected_writes = free + self._collected_writes
             self.carrier.writing[self.group] = self
+        self._blocked_reads += self._lock_queue.grant(self.admission.locks, now)
         if self._blocked_reads:
             self._reads += self._blocked_reads
             self._blocked_reads = []
             self.carrier.reading[self.group] = self
-        if not self._blocked_writes:
+        if not (self._blocked_writes or self._lock_queue):
             self.carrier.blocked.pop(self.group, None)
 
     def release(self, out: StepOutput, transaction: TransactionId) -> None:
         """Release the locks of a transaction that was given up."""
         if self.admission.locks.end(transaction, out.now.monotonic):
-            self.carrier.resume_blocked()
+            self.carrier.resume_blocked(out.now.monotonic)
 
     def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> bool:
         """At every heartbeat: drop locks and waiting requests whose clients have given up.
@@ -286,17 +294,18 @@ class LeaderPartition(LeaderPartitionReads):
         self._blocked_writes = [write for write in self._blocked_writes if is_open(write.handle)]
         self._reads = [(handle, request) for handle, request in self._reads if is_open(handle)]
         self._blocked_reads = [(handle, request) for handle, request in self._blocked_reads if is_open(handle)]
+        self._lock_queue.drop_closed(is_open)
         self._arrival_stamps = {handle: stamp for handle, stamp in self._arrival_stamps.items() if is_open(handle)}
         if not self.admission.locks.expire(out.now.monotonic):
             return False
-        self.resume_blocked()
+        self.resume_blocked(out.now.monotonic)
         return True
 
     @property
     def is_idle(self) -> bool:
         """Whether no request waits here, and nothing has to be remembered of transactions that run."""
         waiting = self._collected_writes or self._blocked_writes or self._reads or self._blocked_reads
-        return not (waiting or self._arrival_stamps or self.admission.locks.may_expire)
+        return not (waiting or self._lock_queue or self._arrival_stamps or self.admission.locks.may_expire)
 
     def is_writing(self, keys: list[bytes] | None, until: int) -> bool:
         return self.carrier.proposals.is_writing(self, keys, until)
@@ -326,6 +335,7 @@ class LeaderPartition(LeaderPartitionReads):
         """Answer the requests that wait here and are in no log entry."""
         self.fail(out, [write.handle for write in self._collected_writes + self._blocked_writes], error)
         self.fail(out, [handle for handle, _ in self._reads + self._blocked_reads], error)
+        self.fail(out, self._lock_queue.take_handles(), error)
         self._collected_writes, self._blocked_writes = [], []
         self._reads, self._blocked_reads = [], []
 

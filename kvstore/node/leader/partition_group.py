@@ -244,12 +244,12 @@ class PartitionGroup(RaftGroup):
         if self.changes.end:
             self.changes.on_applied(out)
         if self.blocked or self.joints.blocked:
-            self.resume_blocked()
+            self.resume_blocked(out.now.monotonic)
 
-    def resume_blocked(self) -> None:
+    def resume_blocked(self, now: Millis) -> None:
         """Resume requests whose keys may have been released."""
         for partition in list(self.blocked.values()):
-            partition.resume_blocked()
+            partition.resume_blocked(now)
         self.joints.resume_blocked()
 
     def _on_reads(self, out: StepOutput, effects: Effects) -> None:
@@ -279,7 +279,7 @@ class PartitionGroup(RaftGroup):
             if partition.is_idle:
                 del self.active[group]
         if can_continue and self.joints.blocked:
-            self.resume_blocked()
+            self.resume_blocked(out.now.monotonic)
         return can_continue
 
     waits_for_time = False

@@ -24,7 +24,7 @@ from kvstore.core.errors import Corruption, InvalidRequest, KvError, NoLeader, N
 from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
-from kvstore.core.transaction_messages import decode_lock_request
+from kvstore.core.transaction_messages import LockRequest, decode_lock_request
 from kvstore.node.leader.read_results import NO_CLOCK, AnyRead, build_answer, finds_undecided
 from kvstore.node.leader.spanning import SpanningRead
 from kvstore.node.leader.state_machine import PartitionState
@@ -108,6 +108,10 @@ class LeaderPartitionReads:
 
     def _block_read(self, handle: int, request: AnyRead) -> None:
         """Let a read wait, as described in the module docstring."""
+        raise NotImplementedError
+
+    def _wait_for_lock(self, handle: int, lock: LockRequest, request: ReadRequest) -> None:
+        """Let a read wait until an older transaction releases its keys."""
         raise NotImplementedError
 
     def not_leader(self) -> KvError:
@@ -216,7 +220,9 @@ class LeaderPartitionReads:
                 is_late = not request.as_of or self._is_snapshot_open(out, state, request)
             elif isinstance(request, ReadRequest) and request.lock:
                 request = self._with_start(out, state, request)
-                is_late = self._must_wait_for_lock(out, state, request)
+                if not self._take_lock(out, handle, request):
+                    return
+                is_late = self.is_writing(request.keys, STAMP_MAX) or finds_undecided(state, request)
             else:
                 is_late, wall = finds_undecided(state, request), NO_CLOCK if request.as_of else out.now.wall
         except KvError as error:
@@ -278,14 +284,15 @@ class LeaderPartitionReads:
             lock=encode(replace(lock_request, started=self.carrier.closed_timestamps.now(out.now.wall, state.stamp))),
         )
 
-    def _must_wait_for_lock(self, out: StepOutput, state: PartitionState, request: ReadRequest) -> bool:
-        """Return whether the lock has to wait for others. Raises TransactionConflict if its owner must restart."""
-        answer = self.admission.locks.acquire(decode_lock_request(request.lock), request.keys, out.now.monotonic)
+    def _take_lock(self, out: StepOutput, handle: int, request: ReadRequest) -> bool:
+        """Return whether the read has its lock; if not, it waits. Raises TransactionConflict if it must restart."""
+        lock = decode_lock_request(request.lock)
+        answer = self.admission.locks.acquire(lock, request.keys, out.now.monotonic)
         if answer is LockAnswer.WOUNDED:
             raise TransactionConflict("an older transaction took a lock of this one: run it again")
         if answer is LockAnswer.WAIT:
-            return True
-        return self.is_writing(request.keys, STAMP_MAX) or finds_undecided(state, request)
+            self._wait_for_lock(handle, lock, request)
+        return answer is LockAnswer.GRANTED
 
     def _serve(
         self,

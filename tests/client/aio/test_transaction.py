@@ -250,7 +250,7 @@ def test_an_expired_snapshot_is_a_conflict() -> None:
         async with db.transaction() as tx:
             await tx.get("a")
             cluster.leader_of(b"b").before.append(lambda call: HistoryGone())
-            with pytest.raises(TransactionConflict, match="b'b' changed"):
+            with pytest.raises(TransactionConflict, match=r"b'b' has changed.*history_versions"):
                 await tx.get("b")
             with pytest.raises(TransactionConflict):
                 await tx.get("a")

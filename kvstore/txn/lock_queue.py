@@ -1,0 +1,52 @@
+"""The requests that wait for a lock of a running transaction (`locks.py`).
+
+The oldest transaction gets a lock first. In any other order, each older one would take it away from the one before.
+Only that request is tried again, so a release costs the same with few waiting requests and with thousands.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from heapq import heapify, heappop, heappush
+from typing import Generic, TypeVar
+
+from kvstore.core.ids import Millis
+from kvstore.core.transaction_messages import LockRequest
+from kvstore.txn.locks import LockResult, LockTable
+
+T = TypeVar("T")
+
+
+class LockQueue(Generic[T]):
+    """The waiting requests of one partition. Each has a handle of its own."""
+
+    def __init__(self) -> None:
+        self._heaps: dict[tuple[bytes, ...], list[tuple[int, int, int, int, LockRequest, T]]] = {}
+        """By the keys that they need. Age and id of the transaction come first, and then the handle."""
+
+    def __bool__(self) -> bool:
+        return bool(self._heaps)
+
+    def add(self, handle: int, lock: LockRequest, keys: Sequence[bytes], request: T) -> None:
+        waiting = (lock.started, lock.client, lock.sequence, handle, lock, request)
+        heappush(self._heaps.setdefault(tuple(keys), []), waiting)
+
+    def grant(self, locks: LockTable, now: Millis) -> Iterator[tuple[int, T]]:
+        """Give free locks to the next requests. Yield these, and those that will never get theirs."""
+        for keys, heap in list(self._heaps.items()):
+            while heap and locks.acquire(heap[0][-2], keys, now) is not LockResult.WAIT:
+                *_, handle, _, request = heappop(heap)
+                yield handle, request
+            if not heap:
+                del self._heaps[keys]
+
+    def drop_closed(self, is_open: Callable[[int], bool]) -> None:
+        """Drop the requests whose clients have given up."""
+        for keys, heap in list(self._heaps.items()):
+            heap[:] = [waiting for waiting in heap if is_open(waiting[3])]
+            heapify(heap)
+            if not heap:
+                del self._heaps[keys]
+
+    def take_handles(self) -> list[int]:
+        """Remove all requests, which the caller answers."""
+        heaps, self._heaps = self._heaps, {}
+        return [waiting[3] for heap in heaps.values() for waiting in heap]
