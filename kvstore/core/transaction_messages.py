@@ -66,6 +66,8 @@ class RangeCheck(msgspec.Struct, array_like=True, frozen=True, gc=False):
     end: bytes
     digest: bytes
     """`digest_of` the rows that were read."""
+    rows: int = 0
+    """Their number, by which the leader estimates its work; 0 from older clients."""
 
 
 class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
@@ -124,6 +126,11 @@ class PrepareRequest(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     def operations(self) -> int:
         """The number of keys and ranges read, and of writes."""
         return len(self.checks) + len(self.ranges) + len(self.commands)
+
+    @property
+    def range_rows(self) -> int:
+        """The work of validating its ranges, in rows. Finding the start of one counts as four."""
+        return sum([4 + max(0, each.rows) for each in self.ranges])
 
     @property
     def frees_space(self) -> bool:

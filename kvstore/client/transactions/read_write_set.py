@@ -187,7 +187,7 @@ class TrackedPages(PartitionPages):
 
     def on_page(self, rows: list[PageRow], start: bytes, end: bytes) -> None:
         stamps = [(key, row.stamp) for key, row in rows if isinstance(row, StoredValue)]
-        what = RangeCheck(start, end or self._scan._range.end, digest_of(stamps))
+        what = RangeCheck(start, end or self._scan._range.end, digest_of(stamps), len(stamps))
         self._scan.attempt.read_write_set.read_range(self._scan.route, self.group, what)
 
 

@@ -16,7 +16,7 @@ from kvstore.core.transaction_messages import Shares
 from kvstore.node.leader.client_table import Answer, Answers
 from kvstore.node.leader.partition import LeaderPartition, QueuedWrite, refuse
 from kvstore.node.leader.state_machine import PartitionState
-from kvstore.node.leader.transactions import KEY_IS_LOCKED
+from kvstore.node.leader.transactions import KEY_IS_LOCKED, RangeBudget, range_rows
 from kvstore.node.leader.write_batches import check_rows
 from kvstore.node.requests import Acks, Written
 from kvstore.node.step_output import StepOutput
@@ -43,6 +43,7 @@ class JointCommit:
         ]
         """One for each share. The first of each transaction has the handle."""
         self.size_bytes = sum([len(write.data) for write in self.writes])
+        self.range_rows = range_rows([write.batch for write in self.writes])
         self._answers: list[Answer | None] = []
 
     @classmethod
@@ -67,6 +68,9 @@ class JointCommit:
             state, may_have_locks = each.state, each.admission.locks.may_expire
             if state is not None and not (may_have_locks or state.open.locks or each.carrier.is_single_replica):
                 unlocked[number] = state
+        if range_rows(chain.from_iterable(map(dict.values, transactions))):
+            budget = RangeBudget()
+            transactions = [shares if budget.admits(range_rows(shares.values())) else {} for shares in transactions]
         admitted = [
             shares if _is_usual(shares, unlocked) or _try_to_admit(out, shares, partitions) else {}
             for shares in transactions
@@ -168,13 +172,13 @@ class JointCommitQueue:
         self.ready: list[JointCommit] = []
         """Those for the next log entry."""
         self.blocked: list[JointCommit] = []
-        """Those that wait until other transactions release their keys."""
+        """Those that wait until other transactions release their keys, or for the `RangeBudget`."""
 
     def add(self, joint: JointCommit) -> None:
         """Queue a commit for the next log entry, or until others release its keys."""
         (self.blocked if joint.must_wait() else self.ready).append(joint)
 
-    def take_entries(self, out: StepOutput, bytes_max: int) -> Iterator[list[QueuedWrite]]:
+    def take_entries(self, out: StepOutput, bytes_max: int, budget: RangeBudget) -> Iterator[list[QueuedWrite]]:
         """Yield the writes of each log entry. Refuse commits with a partition that accepts no writes."""
         collected, self.ready = self.ready, []
         writes: list[QueuedWrite] = []
@@ -182,6 +186,9 @@ class JointCommitQueue:
         for joint in collected:
             if not all(each.carrier.changes.accepts_writes(each.group, each.state) for each in joint.partitions):
                 refuse(out, joint.writes[:1])
+                continue
+            if not budget.admits(joint.range_rows):
+                self.blocked.append(joint)
                 continue
             if writes and size + joint.size_bytes > bytes_max:
                 yield writes
@@ -193,9 +200,10 @@ class JointCommitQueue:
 
     def resume_blocked(self) -> None:
         """Resume commits whose keys may have been released."""
-        held, self.blocked = self.blocked, []
+        held, later, self.blocked, self.ready = self.blocked, self.ready, [], []
         for joint in held:
             self.add(joint)
+        self.ready += later
 
     def drop_closed(self, is_open: Callable[[int], bool]) -> None:
         """Drop blocked commits whose clients have given up."""

@@ -20,7 +20,7 @@ snapshot reads there is no cost. (The term is CockroachDB's.)
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from msgspec.msgpack import encode
@@ -47,6 +47,7 @@ from kvstore.core.transaction_messages import (
 from kvstore.node.leader.client_table import Answers
 from kvstore.node.leader.memtable import NEVER
 from kvstore.node.leader.partition import LeaderPartition, QueuedWrite, refuse
+from kvstore.node.leader.transactions import RangeBudget, range_rows
 from kvstore.node.requests import Acks, Failure, Receipt, Written
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft.effects import ProposalRequested
@@ -69,12 +70,13 @@ def _arrival(write: QueuedWrite) -> int:
 class ProposedEntry:
     """The writes of one log entry that is not applied yet."""
 
-    __slots__ = ("_keys", "answers_early", "first_stamp", "term", "writes")
+    __slots__ = ("_keys", "answers_early", "first_stamp", "range_rows", "term", "writes")
 
     def __init__(self, term: Term, writes: list[QueuedWrite], first_stamp: int) -> None:
         self.term, self.writes, self.first_stamp = term, writes, first_stamp
         self.answers_early = _LEADER in [write.acks for write in writes]
         """Whether a write is answered as soon as this disk has it."""
+        self.range_rows = range_rows([write.batch for write in writes])
         self._keys: dict[int, frozenset[bytes]] = {}
 
     def fail(self, out: StepOutput, error: KvError) -> None:
@@ -124,6 +126,9 @@ class Proposals:
         writes = [write for partition in partitions.values() for write in partition.take_writes(out)]
         if len(partitions) > 1 and any(write.runs for write in writes):
             writes.sort(key=_arrival)  # writes of one key may have waited in the queues of different partitions
+        budget = RangeBudget(sum([entry.range_rows for entry in self.entries.values()]))
+        if range_rows([write.batch for write in writes]):
+            writes = list(_within(budget, writes))
         while writes:
             size = taken = 0
             while taken < len(writes) and (not taken or size + len(writes[taken].data) <= PAYLOAD_BYTES_MAX):
@@ -132,7 +137,7 @@ class Proposals:
             self.propose_entry(out, writes[:taken])
             writes = writes[taken:]
         if group.joints.ready:
-            for joints in group.joints.take_entries(out, PAYLOAD_BYTES_MAX):
+            for joints in group.joints.take_entries(out, PAYLOAD_BYTES_MAX, budget):
                 self.propose_entry(out, joints)
 
     def propose_entry(
@@ -271,6 +276,15 @@ class Proposals:
     def _unanswered(self) -> list[QueuedWrite]:
         proposed = [write for entry in self.entries.values() for write in entry.writes]
         return proposed + [write for _, write, _ in self.awaiting_all_replicas]
+
+
+def _within(budget: RangeBudget, writes: list[QueuedWrite]) -> Iterator[QueuedWrite]:
+    """Yield the writes that the budget admits, and let the others wait."""
+    for write in writes:
+        if budget.admits(range_rows([write.batch])):
+            yield write
+        else:
+            write.partition.block(write)
 
 
 def _fail(out: StepOutput, writes: list[QueuedWrite], error: KvError) -> None:

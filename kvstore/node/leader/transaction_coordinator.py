@@ -9,10 +9,14 @@ transactions that should be finished by now: a participant queries the anchor an
 the anchor sends the decision to the participants again. So a transaction locks its keys for a second and an election,
 at most, as long as a majority of the anchor's replicas is up.
 
+A burst of commits waits before its first phase (`SHARES_AT_ONCE`). Otherwise all would be prepared first, none would be
+decided within that second, and the participants would abort them.
+
 If a keyspace is dropped, its partitions need no decisions any more, and transactions that they had to decide are
 aborted.
 """
 
+from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
@@ -43,6 +47,10 @@ REQUEST_TIMEOUT_MS: Final = 5_000
 RETRY_DELAY_MS: Final = 20
 FORGOTTEN_PER_ENTRY: Final = 64
 """Number of finished transactions that one entry lets the anchor delete. At a heartbeat there may be fewer."""
+SHARES_AT_ONCE = 256
+"""Another transaction begins while the running ones have fewer shares. They count for `DECISION_TIMEOUT_MS` at most, so
+that those of a group without a leader do not keep the others waiting.
+"""
 
 
 class RunningTransaction(NamedTuple):
@@ -71,6 +79,10 @@ class TransactionCoordinators:
         """`run` starts an internal request, and returns the handle under which its answer will come."""
         self._run = run
         self._running: dict[TransactionId, RunningTransaction] = {}
+        self._queued: OrderedDict[TransactionId, RunningTransaction] = OrderedDict()
+        self._counted: OrderedDict[TransactionId, tuple[Millis, int]] = OrderedDict()
+        """Until when each transaction counts for `SHARES_AT_ONCE`, and its shares."""
+        self._counted_shares = 0
         self._requests: dict[int, InternalRequest] = {}
         self._retries: list[tuple[Millis, InternalRequest]] = []
         self._answers: list[tuple[InternalRequest, Answer]] = []
@@ -87,13 +99,34 @@ class TransactionCoordinators:
     def begin(self, out: StepOutput, handle: int, group: GroupId, commit: CommitRequest, deadline: Millis) -> None:
         """Run a transaction, and answer when it is decided. Raises MalformedFrame or InvalidRequest."""
         coordinator = Coordinator.of(group, commit)
-        known = self._running.get(coordinator.id)
-        if known is None:
-            self._running[coordinator.id] = RunningTransaction(coordinator, handle, deadline)
-            self._send_requests(out, coordinator, coordinator.begin())
-        else:  # the client has repeated its request: the later one gets the answer
-            self._running[coordinator.id] = known._replace(handle=handle, deadline=deadline)
+        self._queued[coordinator.id] = RunningTransaction(coordinator, handle, deadline)
+        if coordinator.id in self._running:
+            self._start(out, self._queued.pop(coordinator.id))
+        self._start_queued(out)
+
+    def _start_queued(self, out: StepOutput) -> None:
+        """Start transactions while there is room. Drop those whose requests have expired."""
+        now = out.now.monotonic
+        while self._counted and next(iter(self._counted.values()))[0] <= now:
+            self._stop_counting(next(iter(self._counted)))
+        while self._queued and self._counted_shares < SHARES_AT_ONCE:
+            _, queued = self._queued.popitem(last=False)
+            if queued.deadline > now:
+                self._start(out, queued)
+
+    def _start(self, out: StepOutput, new: RunningTransaction) -> None:
+        coordinator = new.coordinator
+        if (known := self._running.get(coordinator.id)) is not None:  # of repeated requests, the last gets the answer
+            self._running[coordinator.id] = known._replace(handle=new.handle, deadline=new.deadline)
             self._check_progress(out, coordinator.id)
+            return
+        self._running[coordinator.id], shares = new, len(coordinator.shares)
+        self._counted[coordinator.id] = Millis(out.now.monotonic + DECISION_TIMEOUT_MS), shares
+        self._counted_shares += shares
+        self._send_requests(out, coordinator, coordinator.begin())
+
+    def _stop_counting(self, transaction: TransactionId) -> None:
+        self._counted_shares -= self._counted.pop(transaction, (0, 0))[1]
 
     def _send_requests(self, out: StepOutput, coordinator: Coordinator, requests: list[LogRequest]) -> None:
         phase = coordinator.phase
@@ -125,6 +158,7 @@ class TransactionCoordinators:
             self._send_requests(out, coordinator, requests)
             return
         running = self._running.pop(coordinator.id, None)  # participants without the decision will query the anchor
+        self._stop_counting(coordinator.id)
         if running is not None and running.handle:
             unknown = OutcomeUnknown(f"the transaction may have happened: {reason_of(error)}")
             out.reply(running.handle, Failure.of(unknown))
@@ -141,6 +175,7 @@ class TransactionCoordinators:
             self._running[transaction] = running._replace(handle=0)
         if coordinator.phase is Phase.DONE:
             del self._running[transaction]
+            self._stop_counting(transaction)
             if coordinator.committed:
                 self._forget_later(out, GroupId(coordinator.anchor), transaction)
 
@@ -172,8 +207,8 @@ class TransactionCoordinators:
 
     @property
     def is_idle(self) -> bool:
-        """Whether there are no internal requests, no answers, and nothing to repeat."""
-        return not (self._requests or self._retries or self._answers)
+        """Whether there are no internal requests, no answers, and nothing to repeat or to start."""
+        return not (self._requests or self._retries or self._answers or self._queued)
 
     def step(self, out: StepOutput) -> None:
         """Handle all answers, also those that arrive during this call, and repeat requests that are due."""
@@ -187,6 +222,8 @@ class TransactionCoordinators:
             answers, self._answers = self._answers, []
             for request, answer in answers:
                 self._on_answer(out, request, answer)
+        if self._queued:
+            self._start_queued(out)
 
     def _on_answer(self, out: StepOutput, request: InternalRequest, answer: Answer) -> None:
         if isinstance(answer, Written):

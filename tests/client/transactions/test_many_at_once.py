@@ -5,8 +5,11 @@ import asyncio
 import pytest
 from kvstore.errors import TransactionConflict
 
+from kvstore.node.leader.partition import LeaderPartition
+from kvstore.node.leader.proposals import Proposals
+from kvstore.node.leader.transactions import range_rows
 from kvstore.testing import SimCluster
-from kvstore.txn.locks import LockTable
+from kvstore.txn.locks import LockTable, PreparedLocks
 
 
 @pytest.fixture
@@ -68,5 +71,74 @@ def test_a_read_of_the_past_passes_a_limited_number_of_versions(cluster, monkeyp
         assert await tx.get("warm") == b"old"
         with pytest.raises(TransactionConflict, match="history_versions"):
             await tx.get("hot")
+
+    cluster.run(main())
+
+
+@pytest.mark.parametrize("partitions", [1, 8])
+def test_large_ranges_are_validated_in_several_entries(cluster, monkeypatch, partitions):
+    monkeypatch.setattr("kvstore.node.leader.transactions.RANGE_ROWS_MAX", 150)
+    entries = count_calls(monkeypatch, Proposals, "propose_entry")
+
+    async def main():
+        await cluster.db.create_keyspace("ranges", partitions=partitions)
+        space = cluster.db.keyspace("ranges")
+        await space.put_many({f"row:{number}": b"" for number in range(100)})
+        transactions = [space.transaction() for _ in range(20)]
+        for number, tx in enumerate(transactions):
+            await tx.put(f"sum:{number}", b"%d" % len([row async for row in tx.scan("row:")]))
+        await asyncio.gather(*[tx.commit() for tx in transactions])
+        return [value async for _, value in space.scan("sum:")]
+
+    assert cluster.run(main()) == [b"100"] * 20
+    rows = [range_rows([write.batch for write in writes]) for _, _, writes, *_ in entries]
+    assert sum(rows) >= 20 * 100 and max(rows) < 3 * 150
+
+
+async def in_other_groups(cluster, count):
+    """Return the names of new keyspaces with one partition each. They are in different groups."""
+    names = [f"space{number}" for number in range(count)]
+    for name in names:
+        await cluster.db.create_keyspace(name, partitions=1)
+    return names
+
+
+async def write_both(db, one, other, key):
+    async with db.transaction() as tx:
+        await tx.keyspace(one).put(key, b"")
+        await tx.keyspace(other).put(key, b"")
+
+
+def test_a_burst_of_two_phase_commits_runs_a_few_at_a_time(cluster, monkeypatch):
+    monkeypatch.setattr("kvstore.node.leader.transaction_coordinator.SHARES_AT_ONCE", 10)
+    prepared, add = [], PreparedLocks.add
+    monkeypatch.setattr(PreparedLocks, "add", lambda self, new: add(self, new) or prepared.append(len(self.prepared)))
+
+    async def main():
+        names, began = await in_other_groups(cluster, 2), asyncio.get_running_loop().time()
+        await asyncio.gather(*[write_both(cluster.db, *names, f"{number}") for number in range(50)])
+        assert asyncio.get_running_loop().time() - began < 1, "each begins as soon as another one ends"
+        return [len([row async for row in cluster.db.keyspace(name).scan()]) for name in names]
+
+    assert cluster.run(main()) == [50, 50]
+    assert max(prepared) == 5
+
+
+def test_commits_that_get_no_answer_do_not_keep_the_others_waiting(cluster, monkeypatch):
+    monkeypatch.setattr("kvstore.node.leader.transaction_coordinator.SHARES_AT_ONCE", 10)
+    write = LeaderPartition.write
+
+    def write_unless_stuck(self, out, handle, request, batch):
+        if not any(key.startswith(b"stuck") for key in getattr(batch, "keys", ())):
+            write(self, out, handle, request, batch)
+
+    async def main():
+        names = await in_other_groups(cluster, 2)
+        monkeypatch.setattr(LeaderPartition, "write", write_unless_stuck)
+        stuck = [write_both(cluster.db, *names, f"stuck:{number}") for number in range(5)]
+        waiting = asyncio.gather(*stuck, return_exceptions=True)
+        await asyncio.sleep(0.1)
+        await asyncio.wait_for(write_both(cluster.db, *names, "other"), 1.5)
+        assert all(await waiting)
 
     cluster.run(main())
