@@ -18,7 +18,16 @@ from kvstore.client.rpc.request_batch import RequestBatch
 from kvstore.client.rpc.retry_policy import DELAY_S_FIRST, DELAY_S_MAX, Fail, retry_decision
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.transport import Transport, with_address
-from kvstore.core.errors import KvError, NotConnected, NotLeader, NotReady, UnknownKeyspace, WrongCluster, WrongTimeline
+from kvstore.core.errors import (
+    KvError,
+    NotConnected,
+    NotLeader,
+    NotReady,
+    Overloaded,
+    UnknownKeyspace,
+    WrongCluster,
+    WrongTimeline,
+)
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
 
@@ -35,6 +44,8 @@ _CONNECTING_MAX: Final = 3
 """Number of endpoints that are tried at the same time until the ring is known."""
 _REFUSED_WAIT_S: Final = 5.0
 """Seconds before an endpoint is tried again that refused the client permanently, for example one of another cluster."""
+_BUSY_WAIT_S: Final = (1.0, 16.0)
+"""First and last bound of the random wait for a node that is too busy to admit clients: each attempt costs it work."""
 _IDLE_RECONNECT_S: Final = (1.0, 30.0)
 """Least and most seconds after which a client without any connection dials a node, although it has no request."""
 
@@ -168,6 +179,10 @@ class ConnectionPool:
         """Set the time of the next attempt to connect; the delay grows with every failure."""
         bound_s = min(DELAY_S_MAX, DELAY_S_FIRST * 2.0 ** min(connection.failures, 30))
         wait_s = _REFUSED_WAIT_S if connection.is_refused else self._rng.random() * bound_s
+        if isinstance(connection.error, Overloaded):
+            first_s, last_s = _BUSY_WAIT_S
+            bound_s = min(last_s, first_s * 2.0 ** min(connection.failures - 1, 30))
+            wait_s = connection.error.retry_after_ms / 1000 + self._rng.random() * bound_s
         connection.retry_at = self._clock() + wait_s
         if self._reconnect_timer is None and len(self._cluster_map.nodes) > 1 and not connection.is_refused:
             least_s, most_s = _IDLE_RECONNECT_S

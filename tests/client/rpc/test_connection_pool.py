@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.errors import NotReady, NotYetAvailable
+from kvstore.core.errors import KvError, NotReady, NotYetAvailable, Overloaded
 from tests.client.fake_cluster import FakeTransport
 from tests.client.virtual_client import play
 
@@ -40,5 +40,19 @@ def test_a_call_that_all_nodes_lack_fails_after_each_was_asked(monkeypatch):
         with pytest.raises(NotYetAvailable):
             await db.create_keyspace("orders")
         assert set(called) == set(cluster.nodes)
+
+    play(scenario)
+
+
+def test_a_node_that_is_too_busy_for_logins_is_dialled_less_and_less_often():
+    async def scenario(cluster, db):
+        for node in cluster.nodes.values():
+            node.refusal = Overloaded("the node checks too many passwords", retry_after_ms=500)
+        with pytest.raises(KvError):
+            await db.put("key", b"value", timeout=60)
+        assert all(3 <= len(node.hellos) <= 15 for node in cluster.nodes.values())
+        for node in cluster.nodes.values():
+            node.refusal = None
+        await db.put("key", b"value", timeout=17)
 
     play(scenario)
