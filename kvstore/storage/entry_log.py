@@ -10,6 +10,7 @@ The hard state of a group, its term and vote, is one row:
 """
 
 from collections.abc import Iterable
+from math import inf
 from struct import Struct
 from struct import error as StructError
 
@@ -42,11 +43,11 @@ def reset(batch: DiskBatch, group: GroupId) -> None:
     batch.delete_range(*log_range(group))
 
 
-def load(reader: Reader, group: GroupId, after: Index, count: int | None = None) -> list[Entry]:
+def load(reader: Reader, group: GroupId, after: Index, count: int | None = None, bytes_max: float = inf) -> list[Entry]:
     """Return the entries after `after`, verified: every checksum holds, no index is missing, terms never decrease.
 
-    At most `count` are returned. Raises Corruption naming group and index. Missing entries at the end cannot be
-    detected here; the engine guarantees that acknowledged writes are kept.
+    At most `count` are returned, and no further one after `bytes_max`. Raises Corruption naming group and index.
+    Missing entries at the end cannot be detected here; the engine guarantees that acknowledged writes are kept.
     """
     entries: list[Entry] = []
     last_term = Term(0)
@@ -68,6 +69,8 @@ def load(reader: Reader, group: GroupId, after: Index, count: int | None = None)
             )
         last_term = entry.term
         entries.append(entry)
+        if (bytes_max := bytes_max - len(row)) <= 0:
+            break
     return entries
 
 

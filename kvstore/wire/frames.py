@@ -31,27 +31,38 @@ TICK_BYTES_MAX = FRAME_BYTES_MAX // 2
 
 def encode_frame(messages: list[Addressed]) -> bytes:
     """Encode the messages of one step for one peer."""
+    return _encode(_frame_of(messages))
+
+
+def _frame_of(messages: list[Addressed]) -> pb.Frame:
     frame = pb.Frame()
     for group, message in messages:
         addressed = frame.messages.add()
         addressed.group = group
         put_message(addressed, message)
-    return _encode(frame)
+    return frame
 
 
 def encode_frames(messages: list[Addressed], bytes_max: int = TICK_BYTES_MAX) -> list[bytes]:
-    """Encode the messages as one frame, or in halves if that is longer than `bytes_max`, which the receiver would
-    refuse.
+    """Encode the messages as frames of at most `bytes_max`; a longer message gets a frame of its own.
 
     A message that exceeds the largest frame, as many large siblings can, is dropped: it would end the connection.
     """
-    frame = encode_frame(messages)
-    if len(messages) == 1 and len(frame) > HEAD.size + FRAME_BYTES_MAX:
-        return []
-    if len(frame) <= HEAD.size + bytes_max or len(messages) == 1:
-        return [frame]
-    middle = len(messages) // 2
-    return encode_frames(messages[:middle], bytes_max) + encode_frames(messages[middle:], bytes_max)
+    frames: list[bytes] = []
+    parts: list[bytes] = []
+    size = 0
+    for addressed in messages:
+        part = _frame_of([addressed]).SerializeToString()  # protobuf merges messages that are concatenated
+        if len(part) > FRAME_BYTES_MAX:
+            continue
+        if parts and size + len(part) > bytes_max:
+            frames.append(_with_head(b"".join(parts)))
+            parts, size = [], 0
+        parts.append(part)
+        size += len(part)
+    if parts:
+        frames.append(_with_head(b"".join(parts)))
+    return frames
 
 
 def encode_greeting(
@@ -82,7 +93,10 @@ def encode_greeting(
 
 
 def _encode(frame: pb.Frame) -> bytes:
-    body = frame.SerializeToString()
+    return _with_head(frame.SerializeToString())
+
+
+def _with_head(body: bytes) -> bytes:
     return HEAD.pack(len(body), crc32(body)) + body
 
 

@@ -138,3 +138,10 @@ def test_the_last_entry_is_found_without_the_others(engine: MemoryEngine) -> Non
     entry_log.reset(batch, GROUP)
     engine.commit(batch)
     assert entry_log.last(engine, GROUP) == 0, "there are others around it"
+
+
+def test_loading_ends_after_the_bytes_that_were_asked_for():
+    engine, batch = MemoryEngine(), DiskBatch()
+    entry_log.append(batch, GROUP, [entry(index, payload=bytes(1_000)) for index in range(1, 10)], None)
+    engine.commit(batch)
+    assert [len(entry_log.load(engine, GROUP, Index(0), 5, size)) for size in (1, 2_500, 1 << 20)] == [1, 3, 5]

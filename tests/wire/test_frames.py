@@ -140,4 +140,4 @@ def test_a_message_of_a_newer_version_is_skipped_and_the_others_are_read() -> No
 def test_a_message_that_fits_into_no_frame_is_dropped_alone(monkeypatch):
     monkeypatch.setattr("kvstore.wire.frames.FRAME_BYTES_MAX", 100)
     small, large = (GroupId(1), Store(1, [(b"k", b"v")])), (GroupId(1), Store(2, [(b"k", bytes(100))]))
-    assert encode_frames([small, large, small], 50) == [encode_frame([small])] * 2
+    assert encode_frames([small, large, small], 50) == [encode_frame([small, small])]

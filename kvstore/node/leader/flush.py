@@ -80,6 +80,9 @@ COUNTED_VERSIONS_MAX = BEHIND_MAX // SLACK
 NARROW_BYTES = 64 << 20
 NARROW_ROWS_MAX = 8
 """While the disk has less than NARROW_BYTES left, this many rows are built at once: their values may be large."""
+SUPERSEDED_BYTES_MAX = 8 << 20
+"""A slice ends when it has copied this much to the history: small writes, such as deletes, may replace large values."""
+SUPERSEDED_ROWS_AT_ONCE = 32
 LOW_SPACE_BYTES = 8 << 20
 """While the disk has less than this left, older versions are not written."""
 
@@ -199,6 +202,8 @@ class Flush:
         rows = self._put_new_values(batch, rows_max) if self._may_be_new else 0
         if not rows:
             rows = self._put_history(batch, rows_max)
+            if self._writes_done < self._superseding:
+                rows = rows_max  # also if large rows have ended the slice
             rows += self._put_values(batch, rows_max - rows)
         if self._writes_done == self._superseding and self._keys_done == len(self.keys):
             self.is_done = True
@@ -223,14 +228,20 @@ class Flush:
 
     def _put_history(self, batch: DiskBatch, rows_max: int) -> int:
         table, begin = self.table, self._writes_done
-        self._writes_done = end = min(self._superseding, begin + rows_max)
+        end, size, last = begin, 0, min(self._superseding, begin + rows_max)
+        records: list[bytes | None] = []
+        while end < last and size < SUPERSEDED_BYTES_MAX:
+            start, end = end, min(last, end + SUPERSEDED_ROWS_AT_ONCE)
+            found = self._superseded(table.keys[start:end], table.older[start:end])
+            records += found
+            size += sum(map(len, filter(None, found)))
+        self._writes_done = end
         if begin == end:
             return 0
         keys, stamps = table.keys[begin:end], table.stamps[begin:end]
-        records = self._superseded(keys, table.older[begin:end])
         if self._keys_done:  # these keys were new, and their rows may be on disk by now
-            last = self.keys[self._keys_done - 1]
-            records = [record if key > last else None for key, record in zip(keys, records, strict=True)]
+            last_key = self.keys[self._keys_done - 1]
+            records = [record if key > last_key else None for key, record in zip(keys, records, strict=True)]
         if self._may_exceed_count:
             for place, (key, number) in enumerate(zip(keys, table.numbers[begin:end], strict=True)):
                 if self._exceeds_count(key, number):

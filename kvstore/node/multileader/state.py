@@ -14,6 +14,8 @@ from kvstore.replication.multileader.state_transfer import TREE_BITS
 from kvstore.storage import entry_log
 from kvstore.storage.engine import Engine
 
+READ_BYTES_MAX = 1 << 20
+"""Readers of the log ask for many entries, and use only those that fit into a message."""
 RECORDS_PER_COUNT = 1_000
 """Records that are counted at once, which takes some two milliseconds."""
 
@@ -67,7 +69,7 @@ def open_log(engine: Engine, group: GroupId, starts_after: Index, state: Multile
             state.replay(entry)
 
     def read(after: Index, count: int) -> list[Numbered]:
-        found = entry_log.load(engine, group, after, count)
+        found = entry_log.load(engine, group, after, count, READ_BYTES_MAX)
         return [(entry.index, decode_step(entry.payload)) for entry in found]
 
     def last_stored() -> Index:

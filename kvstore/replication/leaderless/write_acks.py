@@ -17,6 +17,10 @@ from kvstore.replication.leaderless.messages import NotStored, Record, Store, St
 if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
 
+SLOW_BYTES_PER_MS = 5_000
+"""Large records take time to arrive, and repetitions would only delay them. So they are repeated at this rate."""
+REPEAT_DELAY_MS_MAX = 3_000
+
 
 class Waiter(Protocol):
     """A request that waits until records are on enough disks."""
@@ -39,6 +43,7 @@ class ReplicatedRecords:
 
     __slots__ = (
         "begun_at",
+        "checked_at",
         "fallback_nodes",
         "index",
         "number",
@@ -58,7 +63,7 @@ class ReplicatedRecords:
         """Replicas that have them on disk."""
         self.unacknowledged: set[NodeId] = set()
         """Replicas whose acknowledgement is missing."""
-        self.begun_at = self.sent_at = now
+        self.begun_at = self.checked_at = self.sent_at = now
         self.waiter: Waiter | None = waiter
         self.fallback_nodes: FallbackNodes | None = FallbackNodes() if sloppy else None
         """The fallback nodes; None if only replicas count."""
@@ -267,21 +272,25 @@ class WriteReplicator:
     def tick(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Repeat unanswered requests. After `store_timeout_ms`, keep a hint instead unless a request still waits."""
         settings = replica.settings
-        for replicated in list(self._open.values()):
-            if now.monotonic - replicated.sent_at < settings.retry_ms:
-                continue
-            replicated.sent_at = now.monotonic
+        due = [each for each in self._open.values() if now.monotonic - each.checked_at >= settings.retry_ms]
+        due_bytes = sum([len(record) for each in due for _, record in each.records])
+        repeat_ms = settings.retry_ms + min(due_bytes // SLOW_BYTES_PER_MS, REPEAT_DELAY_MS_MAX)
+        for replicated in due:
+            replicated.checked_at = now.monotonic
             replicated.renew(replica)
             self._notify_waiter(replica, now, replicated, out)
             late = now.monotonic - replicated.begun_at >= settings.store_timeout_ms
+            repeats = replicated.waiter is not None and now.monotonic - replicated.sent_at >= repeat_ms
+            if repeats:
+                replicated.sent_at = now.monotonic
             for peer in sorted(replicated.unacknowledged - {replica.me}):
                 if late and replicated.waiter is None:
                     replicated.unacknowledged.discard(peer)
                     replica.hints.add(peer, replicated.records)
-                elif replicated.waiter is not None:
+                elif repeats:
                     out.send.append((peer, Store(replicated.number, replicated.records, tag=replicated.tag)))
-            if replicated.fallback_nodes is not None and replicated.waiter is not None:
+            if replicated.fallback_nodes is not None and repeats:
                 replicated.fallback_nodes.repeat_requests(replica, replicated, out)
-            elif replicated.fallback_nodes is not None and late:
+            elif replicated.fallback_nodes is not None and replicated.waiter is None and late:
                 replicated.fallback_nodes.requested.clear()
             self._close(replicated)

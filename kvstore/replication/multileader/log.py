@@ -152,7 +152,7 @@ class Log:
         return self.step.position - self._start_position
 
     def after(self, index: Index, count: int) -> list[Numbered]:
-        """Return up to `count` entries after this one. Raise Corruption."""
+        """Return up to `count` entries after this one; fewer if they are large and on disk. Raise Corruption."""
         if index >= self.last:
             return []
         if self._tail and self._tail[0][0] <= index + 1:

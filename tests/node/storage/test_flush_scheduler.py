@@ -8,12 +8,14 @@ from kvstore.core.commands import Command, Kind, Status, decode_results
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import ClientRequest, Effects, Event, Persisted, RowsWritten
+from kvstore.node.leader.flush import Flush
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Failure, Written
 from kvstore.node.storage.pacer import PAUSE_FACTOR, SlicePacer
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import STATE_TABLES, VALUE, table_range
+from kvstore.testing import SimCluster
 from tests.node.three_nodes import SteppedCluster
 
 FOUNDED_MS = 3_000
@@ -338,3 +340,24 @@ def test_a_paused_flush_resumes_by_itself() -> None:
     assert unflushed(host), "it rests"
     alone.run(3_000)
     assert not unflushed(host)
+
+
+def test_a_slice_copies_a_limited_size_of_replaced_values(monkeypatch):
+    monkeypatch.setattr("kvstore.node.leader.flush.SUPERSEDED_BYTES_MAX", 20_000)
+    monkeypatch.setattr("kvstore.node.leader.flush.SUPERSEDED_ROWS_AT_ONCE", 2)
+    sizes, next_slice = [], Flush.next_slice
+
+    def measured(self, batch, *limits):
+        before, rows = batch.size_bytes, next_slice(self, batch, *limits)
+        sizes.append(batch.size_bytes - before)
+        return rows
+
+    with SimCluster(1, partitions=1) as cluster:
+        db, keys = cluster.client(), [f"key:{number}" for number in range(50)]
+        db.put_many(dict.fromkeys(keys, bytes(10_000)))
+        cluster.sleep(20)
+        monkeypatch.setattr(Flush, "next_slice", measured)
+        assert db.delete_range("key:") == 50
+        cluster.sleep(20)
+        assert sum(sizes) > 500_000 and max(sizes) < 30_000
+        assert not list(db.scan("key:"))
