@@ -234,7 +234,7 @@ def _on_transaction(
     if isinstance(batch, CommitRequest):
         if _commit_together(node, out, handle, host, batch):
             return
-        node.transaction_coordinators.begin(out, handle, host.group, batch, node.open_requests.deadline_of(handle))
+        node.transaction_coordinators.begin(out, handle, host, batch, node.open_requests.deadline_of(handle))
         return
     host.release(out, TransactionId(batch.client, batch.sequence))
     node.groups.touch_partition(host.group)

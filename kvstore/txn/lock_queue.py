@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 
 from kvstore.core.ids import Millis
 from kvstore.core.transaction_messages import LockRequest
-from kvstore.txn.locks import LockResult, LockTable
+from kvstore.txn.locks import LockResult, LockTable, TransactionId
 
 T = TypeVar("T")
 
@@ -37,6 +37,18 @@ class LockQueue(Generic[T]):
                 yield handle, request
             if not heap:
                 del self._heaps[keys]
+
+    def take_refused(self, locks: LockTable) -> list[tuple[int, T]]:
+        """Remove the requests of wounded transactions, which may hold locks in other partitions."""
+        refused = {
+            handle: request
+            for heap in self._heaps.values()
+            for _, client, sequence, handle, _, request in heap
+            if locks.is_wounded(TransactionId(client, sequence))
+        }
+        if refused:
+            self.drop_closed(lambda handle: handle not in refused)
+        return list(refused.items())
 
     def drop_closed(self, is_open: Callable[[int], bool]) -> None:
         """Drop the requests whose clients have given up."""

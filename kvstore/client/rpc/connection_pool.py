@@ -45,7 +45,7 @@ _CONNECTING_MAX: Final = 3
 _REFUSED_WAIT_S: Final = 5.0
 """Seconds before an endpoint is tried again that refused the client permanently, for example one of another cluster."""
 _BUSY_WAIT_S: Final = (1.0, 16.0)
-"""First and last bound of the random wait for a node that is too busy to admit clients: each attempt costs it work."""
+"""First and last bound of the random wait for a node that is too busy to check a login: each attempt costs it work."""
 _IDLE_RECONNECT_S: Final = (1.0, 30.0)
 """Least and most seconds after which a client without any connection dials a node, although it has no request."""
 
@@ -179,7 +179,7 @@ class ConnectionPool:
         """Set the time of the next attempt to connect; the delay grows with every failure."""
         bound_s = min(DELAY_S_MAX, DELAY_S_FIRST * 2.0 ** min(connection.failures, 30))
         wait_s = _REFUSED_WAIT_S if connection.is_refused else self._rng.random() * bound_s
-        if isinstance(connection.error, Overloaded):
+        if isinstance(connection.error, Overloaded) and "limit" not in connection.error.facts:
             first_s, last_s = _BUSY_WAIT_S
             bound_s = min(last_s, first_s * 2.0 ** min(connection.failures - 1, 30))
             wait_s = connection.error.retry_after_ms / 1000 + self._rng.random() * bound_s

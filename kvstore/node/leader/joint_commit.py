@@ -15,8 +15,9 @@ from kvstore.core.ids import GroupId, Index
 from kvstore.core.transaction_messages import Shares
 from kvstore.node.leader.client_table import Answer, Answers
 from kvstore.node.leader.partition import LeaderPartition, QueuedWrite, refuse
+from kvstore.node.leader.range_budget import beyond_budget, range_rows
 from kvstore.node.leader.state_machine import PartitionState
-from kvstore.node.leader.transactions import KEY_IS_LOCKED, RangeBudget, range_rows
+from kvstore.node.leader.transactions import KEY_IS_LOCKED
 from kvstore.node.leader.write_batches import check_rows
 from kvstore.node.requests import Acks, Written
 from kvstore.node.step_output import StepOutput
@@ -69,8 +70,8 @@ class JointCommit:
             if state is not None and not (may_have_locks or state.open.locks or each.carrier.is_single_replica):
                 unlocked[number] = state
         if range_rows(chain.from_iterable(map(dict.values, transactions))):
-            budget = RangeBudget()
-            transactions = [shares if budget.admits(range_rows(shares.values())) else {} for shares in transactions]
+            late = set(beyond_budget({at: range_rows(shares.values()) for at, shares in enumerate(transactions)}))
+            transactions = [{} if at in late else shares for at, shares in enumerate(transactions)]
         admitted = [
             shares if _is_usual(shares, unlocked) or _try_to_admit(out, shares, partitions) else {}
             for shares in transactions
@@ -178,8 +179,11 @@ class JointCommitQueue:
         """Queue a commit for the next log entry, or until others release its keys."""
         (self.blocked if joint.must_wait() else self.ready).append(joint)
 
-    def take_entries(self, out: StepOutput, bytes_max: int, budget: RangeBudget) -> Iterator[list[QueuedWrite]]:
-        """Yield the writes of each log entry. Refuse commits with a partition that accepts no writes."""
+    def take_entries(self, out: StepOutput, bytes_max: int, late: set[int]) -> Iterator[list[QueuedWrite]]:
+        """Yield the writes of each log entry. Refuse commits with a partition that accepts no writes.
+
+        Those with a handle in `late` wait.
+        """
         collected, self.ready = self.ready, []
         writes: list[QueuedWrite] = []
         size = 0
@@ -187,7 +191,7 @@ class JointCommitQueue:
             if not all(each.carrier.changes.accepts_writes(each.group, each.state) for each in joint.partitions):
                 refuse(out, joint.writes[:1])
                 continue
-            if not budget.admits(joint.range_rows):
+            if joint.handle in late:
                 self.blocked.append(joint)
                 continue
             if writes and size + joint.size_bytes > bytes_max:
@@ -200,10 +204,9 @@ class JointCommitQueue:
 
     def resume_blocked(self) -> None:
         """Resume commits whose keys may have been released."""
-        held, later, self.blocked, self.ready = self.blocked, self.ready, [], []
+        held, self.blocked = self.blocked, []
         for joint in held:
             self.add(joint)
-        self.ready += later
 
     def drop_closed(self, is_open: Callable[[int], bool]) -> None:
         """Drop blocked commits whose clients have given up."""

@@ -298,6 +298,7 @@ class LeaderPartition(LeaderPartitionReads):
         self._arrival_stamps = {handle: stamp for handle, stamp in self._arrival_stamps.items() if is_open(handle)}
         if not self.admission.locks.expire(out.now.monotonic):
             return False
+        self._blocked_reads += self._lock_queue.take_refused(self.admission.locks)
         self.resume_blocked(out.now.monotonic)
         return True
 

@@ -20,7 +20,7 @@ snapshot reads there is no cost. (The term is CockroachDB's.)
 """
 
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from msgspec.msgpack import encode
@@ -47,7 +47,7 @@ from kvstore.core.transaction_messages import (
 from kvstore.node.leader.client_table import Answers
 from kvstore.node.leader.memtable import NEVER
 from kvstore.node.leader.partition import LeaderPartition, QueuedWrite, refuse
-from kvstore.node.leader.transactions import RangeBudget, range_rows
+from kvstore.node.leader.range_budget import RangeBudget, range_rows
 from kvstore.node.requests import Acks, Failure, Receipt, Written
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft.effects import ProposalRequested
@@ -109,6 +109,7 @@ class Proposals:
         self.time = Millis(0)
         """The log's time after this leader's latest entry."""
         self._clock_offset: int | None = None
+        self._range_budget = RangeBudget()
 
     def is_writing(self, partition: LeaderPartition, keys: list[bytes] | None, until: int) -> bool:
         """Return whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
@@ -126,9 +127,11 @@ class Proposals:
         writes = [write for partition in partitions.values() for write in partition.take_writes(out)]
         if len(partitions) > 1 and any(write.runs for write in writes):
             writes.sort(key=_arrival)  # writes of one key may have waited in the queues of different partitions
-        budget = RangeBudget(sum([entry.range_rows for entry in self.entries.values()]))
-        if range_rows([write.batch for write in writes]):
-            writes = list(_within(budget, writes))
+        if late := self._beyond_budget(writes):
+            for write in writes:
+                if write.handle in late:
+                    write.partition.block(write)
+            writes = [write for write in writes if write.handle not in late]
         while writes:
             size = taken = 0
             while taken < len(writes) and (not taken or size + len(writes[taken].data) <= PAYLOAD_BYTES_MAX):
@@ -137,8 +140,17 @@ class Proposals:
             self.propose_entry(out, writes[:taken])
             writes = writes[taken:]
         if group.joints.ready:
-            for joints in group.joints.take_entries(out, PAYLOAD_BYTES_MAX, budget):
+            for joints in group.joints.take_entries(out, PAYLOAD_BYTES_MAX, late):
                 self.propose_entry(out, joints)
+
+    def _beyond_budget(self, writes: list[QueuedWrite]) -> set[int]:
+        """Return the handles of the commits that wait for the `RangeBudget`."""
+        rows = {joint.handle: joint.range_rows for joint in self._group.joints.ready if joint.range_rows}
+        if range_rows([write.batch for write in writes]):
+            rows |= {write.handle: count for write in writes if (count := range_rows([write.batch]))}
+        if not rows:
+            return set()
+        return self._range_budget.defer(rows, sum([entry.range_rows for entry in self.entries.values()]))
 
     def propose_entry(
         self, out: StepOutput, writes: list[QueuedWrite], changes: Sequence[PartitionChange] = ()
@@ -276,15 +288,6 @@ class Proposals:
     def _unanswered(self) -> list[QueuedWrite]:
         proposed = [write for entry in self.entries.values() for write in entry.writes]
         return proposed + [write for _, write, _ in self.awaiting_all_replicas]
-
-
-def _within(budget: RangeBudget, writes: list[QueuedWrite]) -> Iterator[QueuedWrite]:
-    """Yield the writes that the budget admits, and let the others wait."""
-    for write in writes:
-        if budget.admits(range_rows([write.batch])):
-            yield write
-        else:
-            write.partition.block(write)
 
 
 def _fail(out: StepOutput, writes: list[QueuedWrite], error: KvError) -> None:

@@ -48,9 +48,9 @@ RETRY_DELAY_MS: Final = 20
 FORGOTTEN_PER_ENTRY: Final = 64
 """Number of finished transactions that one entry lets the anchor delete. At a heartbeat there may be fewer."""
 SHARES_AT_ONCE = 256
-"""Another transaction begins while the running ones have fewer shares. They count for `DECISION_TIMEOUT_MS` at most, so
-that those of a group without a leader do not keep the others waiting.
-"""
+"""Another transaction begins while the running ones have fewer shares."""
+COUNTED_MS: Final = 100
+"""How long they count at most: one that waits for a distant group, or for one without a leader, causes no work."""
 
 
 class RunningTransaction(NamedTuple):
@@ -61,6 +61,7 @@ class RunningTransaction(NamedTuple):
     deadline: Millis
     receipt: Receipt | None = None
     """The receipt of the log that decided, as soon as it has."""
+    has_locks: bool = False
 
 
 class InternalRequest(NamedTuple):
@@ -96,22 +97,25 @@ class TransactionCoordinators:
 
     # ── requests of clients ───────────────────────────────────────────────────────────────────────────────────────────
 
-    def begin(self, out: StepOutput, handle: int, group: GroupId, commit: CommitRequest, deadline: Millis) -> None:
+    def begin(
+        self, out: StepOutput, handle: int, anchor: LeaderPartition, commit: CommitRequest, deadline: Millis
+    ) -> None:
         """Run a transaction, and answer when it is decided. Raises MalformedFrame or InvalidRequest."""
-        coordinator = Coordinator.of(group, commit)
-        self._queued[coordinator.id] = RunningTransaction(coordinator, handle, deadline)
+        coordinator = Coordinator.of(anchor.group, commit)
+        has_locks = anchor.admission.locks.has(coordinator.id)
+        self._queued[coordinator.id] = RunningTransaction(coordinator, handle, deadline, has_locks=has_locks)
         if coordinator.id in self._running:
             self._start(out, self._queued.pop(coordinator.id))
         self._start_queued(out)
 
     def _start_queued(self, out: StepOutput) -> None:
-        """Start transactions while there is room. Drop those whose requests have expired."""
+        """Start transactions while there is room. Drop those that have expired, unless locks end with them."""
         now = out.now.monotonic
         while self._counted and next(iter(self._counted.values()))[0] <= now:
             self._stop_counting(next(iter(self._counted)))
         while self._queued and self._counted_shares < SHARES_AT_ONCE:
             _, queued = self._queued.popitem(last=False)
-            if queued.deadline > now:
+            if queued.deadline > now or queued.has_locks:
                 self._start(out, queued)
 
     def _start(self, out: StepOutput, new: RunningTransaction) -> None:
@@ -121,7 +125,7 @@ class TransactionCoordinators:
             self._check_progress(out, coordinator.id)
             return
         self._running[coordinator.id], shares = new, len(coordinator.shares)
-        self._counted[coordinator.id] = Millis(out.now.monotonic + DECISION_TIMEOUT_MS), shares
+        self._counted[coordinator.id] = Millis(out.now.monotonic + COUNTED_MS), shares
         self._counted_shares += shares
         self._send_requests(out, coordinator, coordinator.begin())
 
@@ -241,7 +245,10 @@ class TransactionCoordinators:
         """Return when there is something to do; None: nothing until an answer comes."""
         if self._answers:
             return now
-        return self._retries[0][0] if self._retries else None
+        times = [when for when, _ in self._retries[:1]]
+        if self._queued:
+            times.append(next(iter(self._counted.values()))[0])
+        return min(times, default=None)
 
     # ── transactions left open by others ──────────────────────────────────────────────────────────────────────────────
 

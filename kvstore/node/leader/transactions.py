@@ -28,7 +28,6 @@ meantime. A share of a larger transaction must not wait, for then two could wait
 another transaction has locked what it writes. (What is prepared refuses it, too, when the log validates it.)
 """
 
-from collections.abc import Iterable
 from itertools import repeat
 from typing import TYPE_CHECKING, Final
 
@@ -58,8 +57,6 @@ if TYPE_CHECKING:
     from kvstore.node.leader.state_machine import PartitionState
 
 NO_PREPARED_LOCKS: Final = PreparedLocks()
-RANGE_ROWS_MAX = 20_000
-"""They take some 40 ms."""
 KEY_IS_LOCKED: Final = "another transaction has locked a key that this one writes; nothing was written: run it again"
 
 _WRITTEN, _ABORTED, _PUT = Status.WRITTEN.value, Status.ABORTED.value, Kind.PUT.value
@@ -351,28 +348,6 @@ class OpenTransactions:
 
 
 # ── admission ─────────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-class RangeBudget:
-    """Limits the rows that the unapplied entries of a group read to validate ranges.
-
-    Replicas apply an entry in one step, and a short commit may name a large range. A commit that does not fit waits
-    until an entry is applied.
-    """
-
-    def __init__(self, used_rows: int = 0) -> None:
-        self._used_rows = used_rows
-
-    def admits(self, rows: int) -> bool:
-        """Return whether there is room for a commit, and count its rows if so. It may exceed what is left."""
-        if rows and self._used_rows >= RANGE_ROWS_MAX:
-            return False
-        self._used_rows += rows
-        return True
-
-
-def range_rows(batches: Iterable[LogBatch]) -> int:
-    return sum([each.range_rows for each in batches if type(each) is PrepareRequest and each.ranges])
 
 
 class Admission:

@@ -3,11 +3,11 @@
 import asyncio
 
 import pytest
-from kvstore.errors import TransactionConflict
+from kvstore.errors import DeadlineExceeded, TransactionConflict
 
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.proposals import Proposals
-from kvstore.node.leader.transactions import range_rows
+from kvstore.node.leader.range_budget import RANGE_ROWS_MAX, RangeBudget, range_rows
 from kvstore.testing import SimCluster
 from kvstore.txn.locks import LockTable, PreparedLocks
 
@@ -77,7 +77,7 @@ def test_a_read_of_the_past_passes_a_limited_number_of_versions(cluster, monkeyp
 
 @pytest.mark.parametrize("partitions", [1, 8])
 def test_large_ranges_are_validated_in_several_entries(cluster, monkeypatch, partitions):
-    monkeypatch.setattr("kvstore.node.leader.transactions.RANGE_ROWS_MAX", 150)
+    monkeypatch.setattr("kvstore.node.leader.range_budget.RANGE_ROWS_MAX", 150)
     entries = count_calls(monkeypatch, Proposals, "propose_entry")
 
     async def main():
@@ -124,21 +124,74 @@ def test_a_burst_of_two_phase_commits_runs_a_few_at_a_time(cluster, monkeypatch)
     assert max(prepared) == 5
 
 
-def test_commits_that_get_no_answer_do_not_keep_the_others_waiting(cluster, monkeypatch):
-    monkeypatch.setattr("kvstore.node.leader.transaction_coordinator.SHARES_AT_ONCE", 10)
+@pytest.fixture
+def stuck_keys(monkeypatch):
+    """Shares with a key that begins with "stuck" get no answer."""
     write = LeaderPartition.write
 
     def write_unless_stuck(self, out, handle, request, batch):
         if not any(key.startswith(b"stuck") for key in getattr(batch, "keys", ())):
             write(self, out, handle, request, batch)
 
+    monkeypatch.setattr(LeaderPartition, "write", write_unless_stuck)
+    monkeypatch.setattr("kvstore.node.leader.transaction_coordinator.SHARES_AT_ONCE", 2)
+
+
+def begin_stuck(db, names, count):
+    return asyncio.gather(*[write_both(db, *names, f"stuck:{at}") for at in range(count)], return_exceptions=True)
+
+
+def test_commits_that_get_no_answer_keep_the_others_waiting_only_briefly(cluster, stuck_keys):
     async def main():
         names = await in_other_groups(cluster, 2)
-        monkeypatch.setattr(LeaderPartition, "write", write_unless_stuck)
-        stuck = [write_both(cluster.db, *names, f"stuck:{number}") for number in range(5)]
-        waiting = asyncio.gather(*stuck, return_exceptions=True)
-        await asyncio.sleep(0.1)
-        await asyncio.wait_for(write_both(cluster.db, *names, "other"), 1.5)
-        assert all(await waiting)
+        stuck = begin_stuck(cluster.db, names, 2)
+        await asyncio.sleep(0.05)
+        await asyncio.wait_for(write_both(cluster.db, *names, "other"), 0.3)
+        assert all(await stuck)
 
     cluster.run(main())
+
+
+def test_a_commit_that_expires_in_the_queue_releases_its_locks(cluster, stuck_keys):
+    async def main():
+        names = await in_other_groups(cluster, 2)
+        tx = cluster.db.transaction(strategy="pessimistic")
+        for name in names:
+            await tx.keyspace(name).put("locked", b"")
+        stuck = begin_stuck(cluster.db, names, 10)
+        await asyncio.sleep(0.05)
+        with pytest.raises(DeadlineExceeded):
+            await tx.commit(timeout=0.2)
+        await cluster.db.keyspace(names[1]).put("locked", b"later", timeout=2)
+        await stuck
+
+    cluster.run(main())
+
+
+def test_a_waiting_transaction_that_has_lost_a_lock_fails_without_waiting_for_its_turn(cluster):
+    async def main():
+        await cluster.db.create_keyspace("one", partitions=1)
+        holder, thief, first, victim = all_four = [
+            cluster.db.keyspace("one").transaction(strategy="pessimistic") for _ in range(4)
+        ]
+        for tx in all_four:
+            await tx.get("age")
+        await holder.put("hot", b"")
+        await victim.put("stolen", b"")
+        waiting = [asyncio.ensure_future(tx.put("hot", b"")) for tx in (first, victim)]
+        await asyncio.sleep(0.1)
+        await thief.put("stolen", b"")
+        with pytest.raises(TransactionConflict):
+            await asyncio.wait_for(waiting[1], 0.5)
+        await holder.commit()
+        await waiting[0]
+
+    cluster.run(main())
+
+
+def test_commits_with_ranges_take_turns():
+    budget = RangeBudget()
+    assert budget.defer({1: RANGE_ROWS_MAX, 2: RANGE_ROWS_MAX, 3: 5}, 0) == {2, 3}
+    assert budget.defer({4: RANGE_ROWS_MAX}, RANGE_ROWS_MAX) == {4}
+    assert budget.defer({5: 5, 4: RANGE_ROWS_MAX, 3: 5, 2: RANGE_ROWS_MAX}, 0) == {3, 4, 5}
+    assert budget.defer({5: 5, 4: RANGE_ROWS_MAX, 3: 5}, 0) == {5}
