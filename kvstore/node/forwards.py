@@ -68,6 +68,10 @@ class Forwards:
     def __init__(self, liveness: Liveness, open_requests: OpenRequests, first_number: int) -> None:
         self._liveness, self._open_requests = liveness, open_requests
         self._open: dict[int, Forwarded] = {}
+        self._polls: dict[tuple[NodeId, FeedRequest], int] = {}
+        """The number of each long poll that was sent. Equal ones wait for its answer."""
+        self._sharing: dict[int, list[int]] = {}
+        """The numbers of those, by that of the poll. So a value crosses the link once for many watches."""
         self._for_peers: dict[int, tuple[NodeId, int]] = {}
         self._recent: dict[NodeId, OrderedDict[int, None]] = {}
         self._number = first_number
@@ -91,6 +95,12 @@ class Forwards:
         if isinstance(request, FeedRequest) and request.wait_ms > FEED_WAIT_MS_MAX:
             request = msgspec.structs.replace(request, wait_ms=FEED_WAIT_MS_MAX)
         self._open[self._number] = Forwarded(handle, to, request, hops, out.now.monotonic)
+        if isinstance(request, FeedRequest) and request.after and request.wait_ms:
+            first = self._polls.get((to, request), 0)
+            if first in self._open:
+                self._sharing.setdefault(first, []).append(self._number)
+                return
+            self._polls[to, request] = self._number
         left = self._open_requests.remaining_ms(handle, out.now.monotonic)
         out.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request))
 
@@ -100,9 +110,9 @@ class Forwards:
         send = out.send_after_fsync if after_fsync else out.send
         send(NODE_LEVEL, to, Forward(self._number, NOTIFY_DEADLINE_MS, request))
 
-    def pop_request(self, number: int) -> Forwarded | None:
-        """Remove and return the request with this number; None if it is closed already."""
-        return self._open.pop(number, None)
+    def pop_requests(self, number: int) -> list[Forwarded]:
+        """Remove and return the open requests that the answer with this number is for."""
+        return [self._open.pop(each) for each in (number, *self._sharing.pop(number, ())) if each in self._open]
 
     def on_failure(self, now: Millis, peer: NodeId, failure: Failure) -> None:
         """Handle that a peer has answered with an error. The retry of a client then reaches another replica."""
@@ -130,6 +140,8 @@ class Forwards:
             elif forwarded.sent_at <= lost_before and isinstance(forwarded.request, FeedRequest):
                 del self._open[number]
                 out.reply(forwarded.handle, Failure.of(NoLeader(f"{forwarded.to} has not answered a long poll")))
+        self._polls = {poll: first for poll, first in self._polls.items() if first in self._open}
+        self._sharing = {first: rest for first, rest in self._sharing.items() if any(map(self._open.get, rest))}
 
     def new_handle(self) -> int:
         """Return a handle for an internal request. It is negative, and differs from those for requests of peers."""

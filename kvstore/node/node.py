@@ -422,8 +422,7 @@ class Node:
             deadline = Millis(out.now.monotonic + message.deadline_ms)
             self._on_client_request(out, ClientRequest(handle, message.request, deadline), forwarded=True)
         elif isinstance(message, ForwardReply):
-            forwarded = self.forwards.pop_request(message.id)
-            if forwarded is not None:
+            for forwarded in self.forwards.pop_requests(message.id):
                 self._on_forward_reply(out, forwarded, message.answer)
 
     def _on_forward_reply(self, out: StepOutput, forwarded: Forwarded, answer: Answer) -> None:

@@ -60,6 +60,7 @@ FEEDS_CHECK_INTERVAL_MS = 5_000
 """Milliseconds between checks for change feed requests that are past their deadline."""
 
 _EXPIRED = Failure.of(DeadlineExceeded("no answer within the deadline; a write may have happened: ask for its outcome"))
+_FEED_EXPIRED = Failure.of(DeadlineExceeded("no changes were received within the deadline"))
 
 
 class OpenRequests:
@@ -219,12 +220,12 @@ class OpenRequests:
     def expire(self, out: StepOutput) -> None:
         """Answer requests whose deadline has passed."""
         now = out.now.monotonic
-        late = [handle for handle, (deadline, _) in self._open.items() if deadline <= now]
+        for handle in [handle for handle, (deadline, _) in self._open.items() if deadline <= now]:
+            out.reply(handle, _EXPIRED)
         if now - self._feeds_checked_at >= FEEDS_CHECK_INTERVAL_MS:
             self._feeds_checked_at = now
-            late += [handle for handle, deadline in self._feeds.items() if deadline <= now]
-        for handle in late:
-            out.reply(handle, _EXPIRED)
+            for handle in [handle for handle, deadline in self._feeds.items() if deadline <= now]:
+                out.reply(handle, _FEED_EXPIRED)
 
 
 def check_partition(keys: list[bytes], place: Place) -> None:

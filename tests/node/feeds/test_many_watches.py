@@ -174,3 +174,25 @@ def test_a_thousand_idle_watches_continue_at_a_new_leader_of_real_nodes():
 
     with LocalCluster(nodes=3) as cluster:
         cluster.run(run(cluster.async_client(timeout=20)), patience=120)
+
+
+def test_equal_polls_are_forwarded_once(watched):
+    cluster = watched.cluster
+    follower = next(name for name in cluster.names if name != watched.leader)
+
+    def poll(prefix, deadline_ms=5_000):
+        return cluster.request(follower, FeedRequest(watched.group, watched.position, prefix, wait_ms=900), deadline_ms)
+
+    first, *others = [poll(b"a") for _ in range(20)]
+    apart = poll(b"b")
+    cluster.run(100)
+    assert len(cluster.nodes[watched.leader].feeds) == 2
+    cluster.nodes[follower].open_requests.close(first)
+    cluster.run(300)
+    watched.put(b"a", b"value")
+    cluster.run(100)
+    assert all([change.key for change in changes(cluster.answers[handle])] == [b"a"] for handle in others)
+    assert apart not in cluster.answers
+    cluster.run(3_000)
+    forwards = cluster.nodes[follower].forwards
+    assert not changes(cluster.answers[apart]) and not (forwards._open or forwards._polls or forwards._sharing)
