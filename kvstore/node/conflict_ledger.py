@@ -16,7 +16,7 @@ receives the operation. So refused values wait in memory until the client must h
 does not know the operation, they go to the conflict ledger. A crash loses them, but the client has got an error.
 """
 
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator
 from heapq import merge
 from itertools import chain
@@ -205,8 +205,8 @@ class _BoundedLog:
         self._end = conflict_key(number + 1, 0)
         self._removed_up_to = 0
         """Rows up to this stamp are removed, though the engine may still show them."""
-        self._recent_rows: dict[_Operation, Row] = {}
-        """Rows that the engine does not show yet."""
+        self._recent_rows: OrderedDict[_Operation, Row] = OrderedDict()
+        """Rows that the engine does not show yet. A dict would pass all removed rows to find its first one."""
         self.evicted = 0
         """Values that were removed before their time, or not added, for lack of space; since the start."""
         self.entries, self.size_bytes = self._load_totals()

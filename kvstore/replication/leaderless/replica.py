@@ -399,13 +399,13 @@ class LeaderlessReplica:
 
     def _on_fetch(self, now: Instant, sender: NodeId, message: Fetch, out: Effects) -> None:
         read_row = self.table.digest if message.digests else self.table.record
-        answers = []
-        for key in message.keys:
+        found = dict.fromkeys(message.keys, b"")  # concurrent reads of a key arrive as one request
+        for key in found:
             try:
-                answers.append(read_row(key))
+                found[key] = read_row(key)
             except Corruption:
                 self.on_damage(key)
-                answers.append(b"")
+        answers = [found[key] for key in message.keys]
         if self.row_repair.has_damaged(message.keys) and not message.is_repair:
             return  # the requester will ask another replica
         answers = self.reads.limit_to_message_size(answers)
