@@ -37,6 +37,8 @@ from kvstore.core.versions import Version
 
 # ── crdt updates ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
+UPDATES_PER_BATCH = 16
+"""Of sets and maps. Each may rewrite a large value, and a leader cannot divide a batch (`apply_budget.py`)."""
 _PUT, _UPDATE = int(Kind.PUT), int(Kind.UPDATE)
 LEADER_ACTOR: Final = 1
 """Actor id of updates in keyspaces with a leader, which puts all updates in one order."""
@@ -96,8 +98,11 @@ class CrdtLocation(NamedTuple):
         )
         data = encode(update)
         await acquire_capacity(view._runtime, route, 1, len(stored) + len(data) + OPERATION_BYTES, deadline)
+        written = batcher.add(_UPDATE, stored, data, 0, 0, deadline, seen)
+        if not route.is_causal and update.at_key in (Type.SET, Type.MAP):
+            batcher.seal_batch_of(stored, UPDATES_PER_BATCH)
         try:
-            return await batcher.add(_UPDATE, stored, data, 0, 0, deadline, seen)
+            return await written
         except PreconditionFailed as error:
             raise PreconditionFailed(describe_bounds(stored, update), **error.facts) from None
 

@@ -119,10 +119,10 @@ class WriteBatcher(Batcher, Generic[R]):
             batch.seal()
         return future
 
-    def seal_batch_of(self, key: bytes) -> None:
-        """Add no more writes to the batch that has just got this key."""
+    def seal_batch_of(self, key: bytes, operations: int = 1) -> None:
+        """Add no more writes to the batch that has just got this key, if it has that many."""
         batch = self._open_batches.get(self._groups[self.route.partition_of(key)])
-        if batch is not None:
+        if batch is not None and len(batch.keys) >= operations:
             batch.seal()
 
 

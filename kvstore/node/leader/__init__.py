@@ -11,7 +11,7 @@
     member_changes.py   moves the group to other nodes           move_sender.py              snapshots for new replicas
     edit_commands.py    checks and executes edits                history_sender.py           recent writes after them
     edit_replies.py     their replies, for retries               gaps.py                     deleted ranges, for scans
-    range_budget.py     limits the validation of ranges
+    apply_budget.py     limits the work of entries
 
 A group that carries many partitions, and their hand-over to another group:
 

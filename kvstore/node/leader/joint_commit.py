@@ -13,9 +13,9 @@ from kvstore.core.commands import Result, Status, encode
 from kvstore.core.errors import KvError, TransactionConflict
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.transaction_messages import Shares
+from kvstore.node.leader.apply_budget import beyond_budget, range_rows
 from kvstore.node.leader.client_table import Answer, Answers
 from kvstore.node.leader.partition import LeaderPartition, QueuedWrite, refuse
-from kvstore.node.leader.range_budget import beyond_budget, range_rows
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import KEY_IS_LOCKED
 from kvstore.node.leader.write_batches import check_rows
@@ -70,7 +70,7 @@ class JointCommit:
             if state is not None and not (may_have_locks or state.open.locks or each.carrier.is_single_replica):
                 unlocked[number] = state
         if range_rows(chain.from_iterable(map(dict.values, transactions))):
-            late = set(beyond_budget({at: range_rows(shares.values()) for at, shares in enumerate(transactions)}))
+            late = beyond_budget([range_rows(shares.values()) for shares in transactions])
             transactions = [{} if at in late else shares for at, shares in enumerate(transactions)]
         admitted = [
             shares if _is_usual(shares, unlocked) or _try_to_admit(out, shares, partitions) else {}
@@ -173,7 +173,7 @@ class JointCommitQueue:
         self.ready: list[JointCommit] = []
         """Those for the next log entry."""
         self.blocked: list[JointCommit] = []
-        """Those that wait until other transactions release their keys, or for the `RangeBudget`."""
+        """Those that wait until other transactions release their keys, or for the `ApplyBudget`."""
 
     def add(self, joint: JointCommit) -> None:
         """Queue a commit for the next log entry, or until others release its keys."""

@@ -47,6 +47,7 @@ ROW_EFFORT = 2_048
 NEWER_VERSIONS_MAX = 1_000
 """The memory tables have more versions of a key than the history keeps. A read of the past passes at most this many."""
 COLLECTED_ROWS_MIN = 256
+LARGE_VALUE_BYTES = 16 << 10
 DAMAGED_ROW_STAMP = 1
 """Stands for the stamp of a damaged row. No write has so small a stamp."""
 _DELETE = int(Kind.DELETE)  # members of an enum are slow to look up
@@ -121,6 +122,8 @@ class PartitionRows:
         self._prefix = value_prefix(data)
         self._dirty, self._flushing = MemoryTable(), NO_WRITES
         self._gaps = Gaps()
+        self._large_stamps: dict[bytes, int] = {}
+        """The stamps of large values without expiry that conditions have read since the last flush began."""
         self.unused_bytes = 0
         """Effort of all that reads have examined and not returned. Only differences have a meaning."""
 
@@ -165,13 +168,19 @@ class PartitionRows:
 
     def stamp_of(self, key: bytes) -> int:
         """Return the stamp of the value that a reader would get; 0 if there is none."""
+        if key in self._large_stamps and key not in self._dirty.newest:
+            return self._large_stamps[key]
         try:
             current = self.read(key)
         except Corruption:
             if not self._is_single_replica:
                 raise
             return DAMAGED_ROW_STAMP
-        return current[0] if current is not None else 0
+        if current is None:
+            return 0
+        if len(current[1]) > LARGE_VALUE_BYTES and len(current) == 2 and key not in self._dirty.newest:
+            self._large_stamps[key] = current[0]
+        return current[0]
 
     def lasting_stamp(self, key: bytes) -> int | None:
         """Return the same for any later time of the log; None if the value expires, or its row is damaged."""

@@ -21,6 +21,7 @@ snapshot reads there is no cost. (The term is CockroachDB's.)
 
 from collections import deque
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec.msgpack import encode
@@ -44,10 +45,10 @@ from kvstore.core.transaction_messages import (
     PrepareRequest,
     keys_written,
 )
+from kvstore.node.leader.apply_budget import ApplyBudget, may_take_long, rows_of
 from kvstore.node.leader.client_table import Answers
 from kvstore.node.leader.memtable import NEVER
 from kvstore.node.leader.partition import LeaderPartition, QueuedWrite, refuse
-from kvstore.node.leader.range_budget import RangeBudget, range_rows
 from kvstore.node.requests import Acks, Failure, Receipt, Written
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft.effects import ProposalRequested
@@ -70,13 +71,12 @@ def _arrival(write: QueuedWrite) -> int:
 class ProposedEntry:
     """The writes of one log entry that is not applied yet."""
 
-    __slots__ = ("_keys", "answers_early", "first_stamp", "range_rows", "term", "writes")
+    __slots__ = ("_keys", "answers_early", "first_stamp", "term", "writes")
 
     def __init__(self, term: Term, writes: list[QueuedWrite], first_stamp: int) -> None:
         self.term, self.writes, self.first_stamp = term, writes, first_stamp
         self.answers_early = _LEADER in [write.acks for write in writes]
         """Whether a write is answered as soon as this disk has it."""
-        self.range_rows = range_rows([write.batch for write in writes])
         self._keys: dict[int, frozenset[bytes]] = {}
 
     def fail(self, out: StepOutput, error: KvError) -> None:
@@ -109,7 +109,7 @@ class Proposals:
         self.time = Millis(0)
         """The log's time after this leader's latest entry."""
         self._clock_offset: int | None = None
-        self._range_budget = RangeBudget()
+        self._budget = ApplyBudget(self.entries)
 
     def is_writing(self, partition: LeaderPartition, keys: list[bytes] | None, until: int) -> bool:
         """Return whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
@@ -142,15 +142,15 @@ class Proposals:
         if group.joints.ready:
             for joints in group.joints.take_entries(out, PAYLOAD_BYTES_MAX, late):
                 self.propose_entry(out, joints)
+        self._budget.on_proposed(self._raft.last.index)
 
     def _beyond_budget(self, writes: list[QueuedWrite]) -> set[int]:
-        """Return the handles of the commits that wait for the `RangeBudget`."""
-        rows = {joint.handle: joint.range_rows for joint in self._group.joints.ready if joint.range_rows}
-        if range_rows([write.batch for write in writes]):
-            rows |= {write.handle: count for write in writes if (count := range_rows([write.batch]))}
-        if not rows:
-            return set()
-        return self._range_budget.defer(rows, sum([entry.range_rows for entry in self.entries.values()]))
+        """Return the handles of the writes and commits that wait for the `ApplyBudget`."""
+        slow = {write.handle: partial(rows_of, write) for write in writes if may_take_long(write.batch)}
+        for joint in self._group.joints.ready:
+            if joint.range_rows:
+                slow[joint.handle] = partial(int, joint.range_rows)
+        return self._budget.defer(slow) if slow else set()
 
     def propose_entry(
         self, out: StepOutput, writes: list[QueuedWrite], changes: Sequence[PartitionChange] = ()

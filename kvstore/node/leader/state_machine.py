@@ -386,6 +386,7 @@ class PartitionState(PartitionRows):
         self._gaps.leave(self._dirty)
         self._flushing = self._dirty
         self._dirty = MemoryTable()
+        self._large_stamps.clear()
         self.client_table.freeze()
         self.replies.freeze()
         self.open.freeze()

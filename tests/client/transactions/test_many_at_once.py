@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from kvstore.errors import DeadlineExceeded, TransactionConflict
 
+from kvstore.node.leader.apply_budget import range_rows
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.proposals import Proposals
-from kvstore.node.leader.range_budget import RANGE_ROWS_MAX, RangeBudget, range_rows
 from kvstore.testing import SimCluster
 from kvstore.txn.locks import LockTable, PreparedLocks
 
@@ -77,7 +77,7 @@ def test_a_read_of_the_past_passes_a_limited_number_of_versions(cluster, monkeyp
 
 @pytest.mark.parametrize("partitions", [1, 8])
 def test_large_ranges_are_validated_in_several_entries(cluster, monkeypatch, partitions):
-    monkeypatch.setattr("kvstore.node.leader.range_budget.RANGE_ROWS_MAX", 150)
+    monkeypatch.setattr("kvstore.node.leader.apply_budget.ROWS_MAX", 150)
     entries = count_calls(monkeypatch, Proposals, "propose_entry")
 
     async def main():
@@ -187,11 +187,3 @@ def test_a_waiting_transaction_that_has_lost_a_lock_fails_without_waiting_for_it
         await waiting[0]
 
     cluster.run(main())
-
-
-def test_commits_with_ranges_take_turns():
-    budget = RangeBudget()
-    assert budget.defer({1: RANGE_ROWS_MAX, 2: RANGE_ROWS_MAX, 3: 5}, 0) == {2, 3}
-    assert budget.defer({4: RANGE_ROWS_MAX}, RANGE_ROWS_MAX) == {4}
-    assert budget.defer({5: 5, 4: RANGE_ROWS_MAX, 3: 5, 2: RANGE_ROWS_MAX}, 0) == {3, 4, 5}
-    assert budget.defer({5: 5, 4: RANGE_ROWS_MAX, 3: 5}, 0) == {5}

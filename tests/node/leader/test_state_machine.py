@@ -62,6 +62,7 @@ class PartitionMachine(RuleBasedStateMachine):
         self.patch.setattr(client_table, "WINDOWS_MAX", windows)  # so few clients are remembered between flushes
         self.patch.setattr(state_machine, "RUN_WRITES", 2 + windows)
         self.patch.setattr(flush, "SLACK", slack)
+        self.patch.setattr("kvstore.node.leader.mvcc_store.LARGE_VALUE_BYTES", 0)
         self.patch.setattr(flush, "SUPERSEDED_ROWS_AT_ONCE", slack)
         self.patch.setattr(flush, "SUPERSEDED_BYTES_MAX", 1 + 20 * windows)
         self.patch.setattr(flush, "NEW_KEYS_MIN", 1 + windows)
