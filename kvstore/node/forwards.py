@@ -94,10 +94,11 @@ class Forwards:
         self._number += 1
         if isinstance(request, FeedRequest) and request.wait_ms > FEED_WAIT_MS_MAX:
             request = msgspec.structs.replace(request, wait_ms=FEED_WAIT_MS_MAX)
-        self._open[self._number] = Forwarded(handle, to, request, hops, out.now.monotonic)
+        self._open[self._number] = forwarded = Forwarded(handle, to, request, hops, out.now.monotonic)
         if isinstance(request, FeedRequest) and request.after and request.wait_ms:
             first = self._polls.get((to, request), 0)
-            if first in self._open:
+            if first in self._open:  # if that one is lost, this one is, too
+                self._open[self._number] = forwarded._replace(sent_at=self._open[first].sent_at)
                 self._sharing.setdefault(first, []).append(self._number)
                 return
             self._polls[to, request] = self._number

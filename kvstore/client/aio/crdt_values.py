@@ -37,7 +37,7 @@ from kvstore.core.versions import Version
 
 # ── crdt updates ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-UPDATES_PER_BATCH = 16
+UPDATES_PER_BATCH = 32
 """Of sets and maps. Each may rewrite a large value, and a leader cannot divide a batch (`apply_budget.py`)."""
 _PUT, _UPDATE = int(Kind.PUT), int(Kind.UPDATE)
 LEADER_ACTOR: Final = 1

@@ -13,7 +13,7 @@ from kvstore.core.commands import Result, Status, encode
 from kvstore.core.errors import KvError, TransactionConflict
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.transaction_messages import Shares
-from kvstore.node.leader.apply_budget import beyond_budget, range_rows
+from kvstore.node.leader.apply_budget import Turn, beyond_budget, range_rows
 from kvstore.node.leader.client_table import Answer, Answers
 from kvstore.node.leader.partition import LeaderPartition, QueuedWrite, refuse
 from kvstore.node.leader.state_machine import PartitionState
@@ -44,7 +44,9 @@ class JointCommit:
         ]
         """One for each share. The first of each transaction has the handle."""
         self.size_bytes = sum([len(write.data) for write in self.writes])
-        self.range_rows = range_rows([write.batch for write in self.writes])
+        rows = range_rows([write.batch for write in self.writes])
+        clients = (share.client for shares in admitted for share in shares.values())
+        self.turn = Turn(next(clients), lambda: rows) if rows else None
         self._answers: list[Answer | None] = []
 
     @classmethod
@@ -178,6 +180,10 @@ class JointCommitQueue:
     def add(self, joint: JointCommit) -> None:
         """Queue a commit for the next log entry, or until others release its keys."""
         (self.blocked if joint.must_wait() else self.ready).append(joint)
+
+    def turns(self) -> dict[int, Turn]:
+        """Return the ready commits that have ranges, by their handles."""
+        return {joint.handle: joint.turn for joint in self.ready if joint.turn is not None}
 
     def take_entries(self, out: StepOutput, bytes_max: int, late: set[int]) -> Iterator[list[QueuedWrite]]:
         """Yield the writes of each log entry. Refuse commits with a partition that accepts no writes.

@@ -21,7 +21,6 @@ snapshot reads there is no cost. (The term is CockroachDB's.)
 
 from collections import deque
 from collections.abc import Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from msgspec.msgpack import encode
@@ -45,7 +44,7 @@ from kvstore.core.transaction_messages import (
     PrepareRequest,
     keys_written,
 )
-from kvstore.node.leader.apply_budget import ApplyBudget, may_take_long, rows_of
+from kvstore.node.leader.apply_budget import ApplyBudget
 from kvstore.node.leader.client_table import Answers
 from kvstore.node.leader.memtable import NEVER
 from kvstore.node.leader.partition import LeaderPartition, QueuedWrite, refuse
@@ -127,7 +126,7 @@ class Proposals:
         writes = [write for partition in partitions.values() for write in partition.take_writes(out)]
         if len(partitions) > 1 and any(write.runs for write in writes):
             writes.sort(key=_arrival)  # writes of one key may have waited in the queues of different partitions
-        if late := self._beyond_budget(writes):
+        if late := self._budget.defer(writes, group.joints.turns()):
             for write in writes:
                 if write.handle in late:
                     write.partition.block(write)
@@ -143,14 +142,6 @@ class Proposals:
             for joints in group.joints.take_entries(out, PAYLOAD_BYTES_MAX, late):
                 self.propose_entry(out, joints)
         self._budget.on_proposed(self._raft.last.index)
-
-    def _beyond_budget(self, writes: list[QueuedWrite]) -> set[int]:
-        """Return the handles of the writes and commits that wait for the `ApplyBudget`."""
-        slow = {write.handle: partial(rows_of, write) for write in writes if may_take_long(write.batch)}
-        for joint in self._group.joints.ready:
-            if joint.range_rows:
-                slow[joint.handle] = partial(int, joint.range_rows)
-        return self._budget.defer(slow) if slow else set()
 
     def propose_entry(
         self, out: StepOutput, writes: list[QueuedWrite], changes: Sequence[PartitionChange] = ()
@@ -200,6 +191,7 @@ class Proposals:
     def pop_committed(self, out: StepOutput, entry: Entry) -> ProposedEntry | None:
         """Return the writes of a committed entry, if this leader has proposed it."""
         proposed = self.entries.pop(entry.index, None)
+        self._budget.on_resumed()
         if proposed is not None and proposed.term != entry.term:
             # The entry of another leader has this index, so this leader's entry can never be committed.
             refuse(out, proposed.writes)

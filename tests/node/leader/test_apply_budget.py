@@ -5,28 +5,47 @@ import asyncio
 import pytest
 from kvstore.errors import PreconditionFailed
 
-from kvstore.node.leader.apply_budget import ROWS_MAX, ApplyBudget
+from kvstore.node.leader.apply_budget import ROWS_MAX, ApplyBudget, Turn
 from kvstore.node.leader.mvcc_store import PartitionRows
 from kvstore.node.leader.proposals import Proposals
 from kvstore.testing import SimCluster
 
 
-def test_writes_take_turns():
+def test_clients_take_turns():
     unapplied = set()
     budget = ApplyBudget(unapplied)
 
     def propose(index, *handles):
-        late = budget.defer({handle: lambda handle=handle: 5 if handle == 3 else ROWS_MAX for handle in handles})
+        """The first digit of a handle is its client. Return the handles that are admitted."""
+        late = budget.defer([], {handle: Turn(handle // 10, lambda: ROWS_MAX) for handle in handles})
         budget.on_proposed(index)
         unapplied.add(index)
-        return late
+        return set(handles) - late
 
-    assert propose(1, 1, 2, 3) == {2, 3}
-    assert propose(2, 4) == {4}
-    unapplied.clear()
-    assert propose(3, 5, 4, 3, 2) == {3, 4, 5}
-    unapplied.clear()
-    assert propose(4, 5, 4, 3) == {5}
+    assert propose(1, 11, 12, 13) == {11}
+    assert propose(2, 22) == propose(3, 21) == set()
+    waiting, order = {12, 13, 21, 22}, []
+    for index in range(4, 8):
+        unapplied.clear()
+        order += propose(index, *waiting - {*order})
+    assert order == [12, 22, 13, 21]
+
+
+@pytest.mark.parametrize("partitions", [1, 8])
+def test_a_delete_does_not_overtake_updates_of_its_key_but_other_writes_do(monkeypatch, partitions):
+    monkeypatch.setattr("kvstore.node.leader.apply_budget.ROWS_MAX", 1)
+
+    async def main(db):
+        await db.put("first", b"")
+        adds = asyncio.gather(*[db.set("set").add(number) for number in range(320)], db.delete("set"))
+        await asyncio.sleep(0.002)
+        await asyncio.gather(db.put("other", b""), db.counter("counter").add())
+        assert not adds.done()
+        await adds
+        return await db.get("set")
+
+    with SimCluster(seed=1, partitions=partitions) as cluster:
+        assert cluster.run(main(cluster.async_client())) is None
 
 
 @pytest.mark.parametrize("partitions", [1, 8])
@@ -48,7 +67,7 @@ def test_updates_of_a_large_set_are_spread_over_entries_and_keep_their_order(mon
 
     with SimCluster(seed=1, partitions=partitions) as cluster:
         assert cluster.run(main(cluster.async_client())) == set(range(50))
-    assert sum(sizes) == 150 and max(sizes) == 16
+    assert sum(sizes) == 150 and max(sizes) < 2 * 32
 
 
 def test_conditions_read_a_large_value_once_and_see_later_writes(monkeypatch):
