@@ -113,8 +113,8 @@ class CausalPartition(EventDrivenReplica):
             out.send(self.group, peer, message)
         for peer, message in effects.send_after_fsync:
             out.send_after_fsync(self.group, peer, message)
-        now = max(out.now.wall, wall_of(self._clock.latest))
         for handle, answer in effects.replies:
+            now = max(out.now.wall, wall_of(self._clock.latest))
             try:
                 out.reply(handle, self._convert_answer(out, answer, now))
             except RequestTooLarge as error:

@@ -99,7 +99,7 @@ class CrdtLocation(NamedTuple):
         data = encode(update)
         await acquire_capacity(view._runtime, route, 1, len(stored) + len(data) + OPERATION_BYTES, deadline)
         written = batcher.add(_UPDATE, stored, data, 0, 0, deadline, seen)
-        if not route.is_causal and update.at_key in (Type.SET, Type.MAP):
+        if not route.is_causal and update.rewrites_collection:
             batcher.seal_batch_of(stored, UPDATES_PER_BATCH)
         try:
             return await written

@@ -808,7 +808,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
 
         `strategy`: `optimistic` detects conflicts at the commit, `pessimistic` locks each key so that others wait. The
         default is a setting of the first keyspace used. `level`: with `snapshot`, keys that were only read may have
-        changed before the commit, and a read-only transaction never fails because of that.
+        changed before the commit, and a read-only transaction fails only if the history no longer has its snapshot.
 
         `timeout` limits the time for which the transaction can stay open (default and maximum: 60 s); individual calls
         have the usual timeout. It is also the time for which others wait for its locks if this process is killed. A

@@ -84,6 +84,11 @@ class Update(msgspec.Struct, array_like=True, frozen=True, gc=False):
         return Type.MAP if self.path else self.type
 
     @property
+    def rewrites_collection(self) -> bool:
+        """Whether it rewrites a set or a map, which may be large."""
+        return self.at_key in (Type.SET, Type.MAP)
+
+    @property
     def is_bounded(self) -> bool:
         """Whether the update has bounds, and so may be refused."""
         return self.type == Type.COUNTER and len(self.arguments) == 3

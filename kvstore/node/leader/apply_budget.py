@@ -37,7 +37,7 @@ def range_rows(batches: Iterable[LogBatch]) -> int:
 def may_take_long(batch: LogBatch) -> TypeGuard[CommandBatch | PrepareRequest]:
     if type(batch) is CommandBatch:
         values = (command.value for command in batch.commands if command.kind == _UPDATE)
-        return any(updates.decode(value).at_key in (updates.Type.SET, updates.Type.MAP) for value in values)
+        return any(updates.decode(value).rewrites_collection for value in values)
     return type(batch) is PrepareRequest and bool(batch.ranges)
 
 

@@ -44,9 +44,9 @@ class JointCommit:
         ]
         """One for each share. The first of each transaction has the handle."""
         self.size_bytes = sum([len(write.data) for write in self.writes])
-        rows = range_rows([write.batch for write in self.writes])
-        clients = (share.client for shares in admitted for share in shares.values())
-        self.turn = Turn(next(clients), lambda: rows) if rows else None
+        all_shares = [share for shares in admitted for share in shares.values()]
+        rows = range_rows(all_shares)
+        self.turn = Turn(all_shares[0].client, lambda: rows) if rows else None
         self._answers: list[Answer | None] = []
 
     @classmethod
