@@ -1,0 +1,76 @@
+"""Rules of the queues at a leader: for the apply budget, for two-phase commits, and for locks."""
+
+from collections.abc import Callable
+from typing import Any
+
+from chaos.mutations.patching import Rule, replace_with, wrap_with
+from kvstore.node.leader.apply_budget import ApplyBudget, may_take_long
+from kvstore.node.leader.mvcc_store import PartitionRows
+from kvstore.node.leader.state_machine import PartitionState
+from kvstore.node.leader.transaction_coordinator import TransactionCoordinators
+from kvstore.txn.lock_queue import LockQueue
+
+Function = Callable[..., Any]
+
+
+def _defer_only_long_writes(defer: Function) -> Function:
+    return lambda self, writes, commits: defer(self, [each for each in writes if may_take_long(each.batch)], commits)
+
+
+def _drop_with_locks(start_queued: Function) -> Function:
+    def broken(self: TransactionCoordinators, out: Any) -> None:
+        for transaction, queued in list(self._queued.items()):
+            self._queued[transaction] = queued._replace(has_locks=False)
+        start_queued(self, out)
+
+    return broken
+
+
+def _prefer_cached_stamp(stamp_of: Function) -> Function:
+    return lambda self, key: self._large_stamps.get(key) or stamp_of(self, key)
+
+
+def _keep_cached_stamps(begin_flush: Function) -> Function:
+    def broken(self: PartitionRows, *arguments: Any) -> Any:
+        stamps = dict(self._large_stamps)
+        flush = begin_flush(self, *arguments)
+        self._large_stamps = stamps
+        return flush
+
+    return broken
+
+
+RULES = (
+    Rule(
+        "writes-keep-their-turn",
+        "A write waits behind a deferred update with the same client and key.",
+        wrap_with(ApplyBudget, "defer", _defer_only_long_writes),
+    ),
+    Rule(
+        "budget-counts-open-entries",
+        "The apply budget counts a write until its entry is applied.",
+        replace_with(ApplyBudget, "on_proposed", lambda self, last: setattr(self, "_admitted_rows", 0)),
+    ),
+    Rule(
+        "queued-commits-end-their-locks",
+        "A commit with locks runs even if its deadline has passed in the coordinator's queue.",
+        wrap_with(TransactionCoordinators, "_start_queued", _drop_with_locks),
+        mode="transactions",
+    ),
+    Rule(
+        "wounded-waiters-fail-at-once",
+        "A transaction that has lost a lock does not wait for another one.",
+        replace_with(LockQueue, "take_refused", lambda self, locks: []),
+        mode="transactions",
+    ),
+    Rule(
+        "cached-stamps-follow-writes",
+        "A condition on a large value uses its cached stamp only while the key was not written.",
+        wrap_with(PartitionRows, "stamp_of", _prefer_cached_stamp),
+    ),
+    Rule(
+        "cached-stamps-end-with-flushes",
+        "The cached stamps of large values are dropped when a flush begins.",
+        wrap_with(PartitionState, "begin_flush", _keep_cached_stamps),
+    ),
+)
