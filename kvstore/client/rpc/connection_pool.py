@@ -177,17 +177,21 @@ class ConnectionPool:
 
     def on_connection_lost(self, connection: NodeConnection) -> None:
         """Set the time of the next attempt to connect; the delay grows with every failure."""
-        bound_s = min(DELAY_S_MAX, DELAY_S_FIRST * 2.0 ** min(connection.failures, 30))
-        wait_s = _REFUSED_WAIT_S if connection.is_refused else self._rng.random() * bound_s
-        if isinstance(connection.error, Overloaded) and "limit" not in connection.error.facts:
-            first_s, last_s = _BUSY_WAIT_S
-            bound_s = min(last_s, first_s * 2.0 ** min(connection.failures - 1, 30))
-            wait_s = connection.error.retry_after_ms / 1000 + self._rng.random() * bound_s
+        error = connection.error
+        if isinstance(error, Overloaded) and "limit" not in error.facts:  # too many logins, not too many connections
+            wait_s = error.retry_after_ms / 1000 + self._random_wait_s(connection.failures - 1, *_BUSY_WAIT_S)
+        elif connection.is_refused:
+            wait_s = _REFUSED_WAIT_S
+        else:
+            wait_s = self._random_wait_s(connection.failures, DELAY_S_FIRST, DELAY_S_MAX)
         connection.retry_at = self._clock() + wait_s
         if self._reconnect_timer is None and len(self._cluster_map.nodes) > 1 and not connection.is_refused:
             least_s, most_s = _IDLE_RECONNECT_S
             delay_s = min(most_s, least_s * connection.failures)
             self._reconnect_timer = self._runtime.loop.call_later(delay_s, self._reconnect)
+
+    def _random_wait_s(self, doublings: int, first_s: float, last_s: float) -> float:
+        return self._rng.random() * min(last_s, first_s * 2.0 ** min(doublings, 30))
 
     def _reconnect(self) -> None:
         """Keep one connection, over which the ring arrives: all nodes that an idle client knows may be replaced."""

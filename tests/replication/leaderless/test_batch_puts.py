@@ -8,7 +8,7 @@ from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.events import Received, TimePassed
 from kvstore.replication.leaderless import replica, writes
 from kvstore.replication.leaderless.effects import Refused, WriteDone, WriteRequested
-from kvstore.replication.leaderless.messages import Store
+from kvstore.replication.leaderless.messages import Fetch, Fetched, Store
 from tests.replication.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
@@ -160,3 +160,14 @@ def test_large_records_are_repeated_less_often(value_bytes, least, most):
         cluster.now += 10
         cluster.handle_event(N1, TimePassed())
     assert least <= sent <= most
+
+
+def test_a_fetch_reads_a_repeated_key_once_and_answers_each_place(monkeypatch) -> None:
+    cluster = Writers(0)
+    cluster.put(N1, 1, {b"a": b"1", b"b": b"2"}, [])
+    cluster.settle()
+    rows, reads = cluster.tables[N2].rows, []
+    monkeypatch.setattr(cluster.tables[N2], "record", lambda key: reads.append(key) or rows[key])
+    cluster.handle_event(N2, Received(N1, Fetch(7, [b"a", b"b", b"a"])))
+    ((_, _, reply),) = cluster.in_flight
+    assert reply == Fetched(7, [rows[b"a"], rows[b"b"], rows[b"a"]]) and reads == [b"a", b"b"]
