@@ -39,7 +39,8 @@ LAST_READ_S = 0.5
 POLL_DELAY_S_FIRST: Final = 0.02
 POLL_DELAY_S_MAX: Final = 0.5
 """While another holder has the lock, it is checked after a random delay in seconds. The bound of the delay doubles
-from the first value to this one.
+from the first value to this one. A waiter that loses the race for a free lock keeps its bound, so that many waiters
+do not all poll at the highest rate.
 """
 
 log = logging.getLogger("kvstore.client")
@@ -121,8 +122,9 @@ class AsyncLock:
         deadline = self._keys._deadline(self._timeout)
         check_mode((await self._keys._route(deadline)).info)
         self._owner = f"{self._runtime.describe_process()} {self._rng.getrandbits(64):016x}".encode()
+        bound_s = POLL_DELAY_S_FIRST
         while (holder := await self._try_acquire(deadline)) is not None:
-            await self._wait_until_free(holder, deadline)
+            bound_s = await self._wait_until_free(holder, deadline, bound_s)
         return self._fence
 
     async def _try_acquire(self, deadline: float) -> Record[bytes] | None:
@@ -174,9 +176,8 @@ class AsyncLock:
         except KvError as error:
             log.debug("the lock %r was not released and remains until it expires: %s", self._name, error)
 
-    async def _wait_until_free(self, holder: Record[bytes], deadline: float) -> None:
-        """Wait until the lock is free. Raises LockHeld at the deadline."""
-        bound_s = POLL_DELAY_S_FIRST
+    async def _wait_until_free(self, holder: Record[bytes], deadline: float, bound_s: float) -> float:
+        """Wait until the lock is free, and return the next bound of the delay. Raises LockHeld at the deadline."""
         while holder.exists:
             wait_s = self._rng.random() * bound_s
             left_s = deadline - self._clock() - wait_s
@@ -190,6 +191,7 @@ class AsyncLock:
                     raise
                 raise held_error(holder) from None
             bound_s = min(2 * bound_s, POLL_DELAY_S_MAX)
+        return bound_s
 
     async def renew(self, *, timeout: float | str | None = None) -> None:
         """Extend the lock: its ttl starts again now. Raises LockLost if it had expired."""

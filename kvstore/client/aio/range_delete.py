@@ -23,15 +23,16 @@ async def delete_in_steps(space: "AsyncSpace[bytes]", what: Range) -> int:
             f"keyspace {info.name!r} is {info.mode}, where a scan may miss keys; nothing was deleted: scan and delete "
             "the keys yourself, or drop the keyspace"
         )
-    deleted, keys = 0, []
+    deleted, scan = 0, space._open_scan(what, space._options.changed(consistency="linearizable"))
     try:
-        async for key in space.scan(start=what.start, end=what.end, keys_only=True, consistency="linearizable"):
-            keys.append(key)
-            if len(keys) == STEP_KEYS:
-                deleted, keys = deleted + await _delete(space, keys), []
-        return deleted + await _delete(space, keys)
+        while rows := await scan.chunk():  # a delete reads its value, and a chunk ends after some MiB of values
+            for first in range(0, len(rows), STEP_KEYS):
+                deleted += await _delete(space, [key for key, _ in rows[first : first + STEP_KEYS]])
+        return deleted
     except KvError as error:
         raise_after_deleting(deleted, error)
+    finally:
+        scan.close()
 
 
 def raise_after_deleting(count: int, error: KvError) -> NoReturn:

@@ -335,6 +335,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
                 value = change(value)
                 await self.put(key, value, context=record, ttl=ttl, acks=acks, write=write, sloppy=sloppy)
                 return value
+            conflicts = 0
             while True:
                 value = change(record.value)
                 try:
@@ -344,7 +345,10 @@ class AsyncSpace(AsyncEditableSpace[V]):
                     )  # fmt: skip
                     return value
                 except PreconditionFailed as error:
-                    record = current_record_of(error) or await self.read(key)
+                    current = None if conflicts else current_record_of(error)
+                if conflicts:  # without a delay, each success would cost an attempt of every other caller
+                    await sleep(retry_delay_s(conflicts, self._runtime.rng))
+                record, conflicts = current or await self.read(key), conflicts + 1
 
     async def _write_with_receipt(
         self, kind: int, key: Key, encoded: bytes, terms: WriteCondition, deadline: float, options: Options

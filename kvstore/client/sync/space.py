@@ -268,6 +268,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
                 value = change(value)
                 self.put(key, value, context=record, ttl=ttl, acks=acks, write=write, sloppy=sloppy)
                 return value
+            conflicts = 0
             while True:
                 value = change(record.value)
                 try:
@@ -283,7 +284,10 @@ class Space(EditableSpace[V], SpaceHandle[V]):
                     )
                     return value
                 except PreconditionFailed as error:
-                    record = current_record_of(error) or self.read(key)
+                    current = None if conflicts else current_record_of(error)
+                if conflicts:
+                    self._thread.run(sleep(retry_delay_s(conflicts, self._inner._runtime.rng)))
+                record, conflicts = (current or self.read(key), conflicts + 1)
 
     @overload
     def get(

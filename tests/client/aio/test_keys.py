@@ -143,7 +143,7 @@ def test_no_update_is_lost_when_many_change_the_same_key() -> None:
 
         await asyncio.gather(*(visits.update("home", change) for _ in range(20)))
         assert await visits.get("home") == 20
-        assert len(seen) > 20, "some were called again"
+        assert 20 < len(seen) < 100, "some were called again, but not all after each success"
 
     play(scenario)
 

@@ -9,6 +9,7 @@ import pytest
 
 import kvstore
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.aio.lock import AsyncLock
 from kvstore.client.sync.loop_thread import LoopThread
 from kvstore.core.commands import Kind, decode_batch
 from kvstore.core.errors import InvalidRequest, LockHeld, LockLost, WrongMode
@@ -146,3 +147,23 @@ def test_a_renewal_whose_answer_was_lost_does_not_cost_the_lock() -> None:
         assert not await db.exists("jobs")
 
     play(scenario)
+
+
+def test_a_waiter_that_loses_a_race_keeps_its_delay(monkeypatch: pytest.MonkeyPatch) -> None:
+    wait, bounds = AsyncLock._wait_until_free, []
+
+    async def lose_race(self: AsyncLock, holder: Any, deadline: float, bound_s: float) -> float:
+        bounds.append(bound_s)
+        await self._keys.delete("jobs")
+        bound_s = await wait(self, holder, deadline, bound_s)
+        if len(bounds) < 3:
+            await self._keys.put("jobs", b"a faster one")
+        return bound_s
+
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
+        await db.put("jobs", b"the first")
+        await db.lock("jobs").acquire()
+
+    monkeypatch.setattr(AsyncLock, "_wait_until_free", lose_race)
+    play(scenario)
+    assert bounds == [0.02, 0.04, 0.08]
