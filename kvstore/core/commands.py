@@ -52,7 +52,7 @@ class Kind(IntEnum):
     PUT = 0
     DELETE = 1
     UPDATE = 2  # update a CRDT; `value` is the encoded update (`core/crdt/updates.py`)
-    EDIT = 3  # `value` is the encoded edit (`core/edits.py`), `ttl_ms` the default ttl of the keyspace
+    EDIT = 3  # `value` is the encoded edit (`core/edits.py`), `ttl_ms` that of a key which it creates
     PUT_UNTIL = 4  # a put whose `ttl_ms` is the time of its expiry; 0: never, whatever the default ttl is
 
 
@@ -404,7 +404,9 @@ def check_command(command: Command, value_bytes_max: int) -> None:
         updates.decode(command.value)
     is_too_long = command.ttl_ms > TTL_MS_MAX and command.kind != _PUT_UNTIL
     if command.ttl_ms < 0 or is_too_long or (command.ttl_ms and command.kind in (_DELETE, _UPDATE)):
-        raise InvalidRequest(f"a ttl of {command.ttl_ms} ms: only puts have one, of 1 to {TTL_MS_MAX} ms (ten years)")
+        raise InvalidRequest(
+            f"a ttl of {command.ttl_ms} ms: only puts and edits have one, of 1 to {TTL_MS_MAX} ms (ten years)"
+        )
     check_sequence(command.sequence)
 
 

@@ -282,16 +282,18 @@ class WriteReply(_message.Message):
     def __init__(self, version: _Optional[str] = ..., found: _Optional[bool] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ...) -> None: ...
 
 class IncrementRequest(_message.Message):
-    __slots__ = ("keyspace", "key", "amount", "operation")
+    __slots__ = ("keyspace", "key", "amount", "operation", "ttl_ms")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     KEY_FIELD_NUMBER: _ClassVar[int]
     AMOUNT_FIELD_NUMBER: _ClassVar[int]
     OPERATION_FIELD_NUMBER: _ClassVar[int]
+    TTL_MS_FIELD_NUMBER: _ClassVar[int]
     keyspace: str
     key: bytes
     amount: int
     operation: OperationId
-    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., amount: _Optional[int] = ..., operation: _Optional[_Union[OperationId, _Mapping]] = ...) -> None: ...
+    ttl_ms: int
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., amount: _Optional[int] = ..., operation: _Optional[_Union[OperationId, _Mapping]] = ..., ttl_ms: _Optional[int] = ...) -> None: ...
 
 class ExpireRequest(_message.Message):
     __slots__ = ("keyspace", "key", "ttl_ms", "expires_ms", "operation")

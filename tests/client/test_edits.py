@@ -36,6 +36,20 @@ def db(shared, request):
     return shared.client().space(request.node.name + ":")
 
 
+def test_the_ttl_of_an_increment_counts_from_the_first_one(db, shared):
+    assert db.increment("hits", ttl=10) == 1
+    expires = db.read("hits").expires
+    shared.sleep(6)
+    assert db.increment("hits", ttl=10) == 2 and db.read("hits").expires == expires is not None
+    shared.sleep(6)
+    with db.transaction() as tx:
+        assert tx.increment("hits", ttl=10) == 1
+    assert timedelta(seconds=12) <= db.read("hits").expires - expires < timedelta(seconds=13)
+    assert db.increment("lasting") + db.increment("lasting", ttl=10) == 3 and db.read("lasting").expires is None
+    with pytest.raises(InvalidRequest, match="ten years"):
+        db.increment("hits", ttl=10**9)
+
+
 def test_numbers_and_appends_keep_the_expiry(db):
     db.put("n", b"41", ttl="1h")
     expires = db.read("n").expires
@@ -244,13 +258,14 @@ def test_a_backup_restores_edits_from_its_pages_and_from_its_log(tmp_path):
         db.hash("hash").increment("a")
         db.members("set").add("a")
         assert db.pop("taken") == b"" and db.persist("lasting") and db.increment("number") == 2
+        assert db.increment("limit", ttl="1m") == 1
         with db.transaction() as tx:
             assert tx.increment("number") == 3 and tx.increment("lasting-too") == 1 and tx.persist("lasting-too")
         assert db.backup(tmp_path, incremental=True).parent
         before = rows_of(db)
         db.restore(tmp_path, replace=True)
         after = rows_of(db)
-    assert after.keys() == before.keys() and len(before) == 5
+    assert after.keys() == before.keys() and len(before) == 6
     for key, (value, expires) in before.items():
         assert after[key][0] == value and (after[key][1] is expires or abs(after[key][1] - expires).seconds < 1)
 

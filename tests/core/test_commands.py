@@ -160,7 +160,7 @@ REFUSED: list[tuple[Command, type[KvError], str]] = [
     (Command(1, Kind.PUT, b"k", b"", 3), InvalidRequest, "condition 3"),
     (Command(1, Kind.PUT, b"k", ttl_ms=-1), InvalidRequest, "a ttl of -1 ms"),
     (Command(1, Kind.PUT, b"k", ttl_ms=TTL_MS_MAX + 1), InvalidRequest, "ten years"),
-    (Command(1, Kind.DELETE, b"k", ttl_ms=1), InvalidRequest, "only puts have one"),
+    (Command(1, Kind.DELETE, b"k", ttl_ms=1), InvalidRequest, "only puts and edits have one"),
 ]
 
 

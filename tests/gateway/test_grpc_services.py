@@ -170,5 +170,9 @@ async def test_a_repeated_increment_returns_its_sum_and_a_watch_gets_the_expirat
         events += (await watch.read()).events
     watch.cancel()
     assert events[2].kind == kv_pb2.Event.KIND_EXPIRE and events[2].record.expires_ms == events[1].record.expires_ms
+    await nodes[0].Increment(kv_pb2.IncrementRequest(key=b"limit", amount=1, ttl_ms=60_000))
+    assert (await nodes[0].Get(kv_pb2.GetRequest(key=b"limit"))).record.expires_ms
+    async with refused(errors.InvalidRequest, Status.INVALID_ARGUMENT):
+        await nodes[0].Increment(kv_pb2.IncrementRequest(key=b"limit", ttl_ms=2**64 - 1))
     async with refused(errors.WrongMode, Status.INVALID_ARGUMENT):
         await nodes[0].Increment(kv_pb2.IncrementRequest(keyspace="leaderless", key=b"sum"))

@@ -30,10 +30,12 @@ def _missing(context: Context, key: bytes) -> NotFound:
 
 
 def _increment(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key: bytes) -> CliResult:
+    from kvstore.client.aio.edits import bytes_of, increment_of, sum_of
+
     (word,), field = parsed.words("amount") or (Word("1"),), parsed.text("field")
     amount = number_in(word, int if str(word).lstrip("+-").isdecimal() else float)
-    total = space.increment(key, amount) if field is None else space.hash(key).increment(field, amount)
-    return _done(context, key, "value", total)
+    edit = increment_of(amount, None if field is None else bytes_of(field))
+    return _done(context, key, "value", sum_of(space.edit(key, edit, ttl=parsed.seconds("ttl"))))
 
 
 def _append(context: Context, parsed: Parsed, space: "EditableSpace[bytes]", key: bytes) -> CliResult:
@@ -150,9 +152,12 @@ COMMANDS = (
         "add to a number that is stored as text",
         "Prints the sum. A key that does not exist counts as 0. The key keeps its expiry.\n"
         "The verb counter is for another type: a CRDT, which also works without a leader.",
-        ["increment visits", "increment price -0.5", "increment user:1 --field visits"],
+        ["increment visits", "increment price -0.5", "increment user:1 --field visits", "increment hits --ttl 1m"],
         Argument("amount", metavar="N", required=False, help="an integer or a decimal number (default 1)"),
-        options=(Option("field", metavar="NAME", help="add to this field of a hash"),),
+        options=(
+            Option("field", metavar="NAME", help="add to this field of a hash"),
+            Option("ttl", kind=ArgumentType.DURATION, help="if this creates the key, it expires after this time"),
+        ),
     ),
     _command(
         "append",

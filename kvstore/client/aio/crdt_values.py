@@ -278,11 +278,10 @@ class AsyncCounter(AsyncCrdtHandle):
     ) -> int:
         """Add an integer like `add`, and return the new sum.
 
-            ticket = await db.counter("tickets").increment()                     # no other client gets this number
-            if await db.counter("hits:ada", ttl="1m").increment() > 100: ...     # at most 100 requests a minute
+            ticket = await db.counter("tickets").increment()  # no other client gets this number
 
         This needs a keyspace with a leader; others raise WrongMode. It reads the counter and writes it if it has not
-        changed, and otherwise repeats. So `add` is faster, above all for a counter to which many clients add.
+        changed, and otherwise repeats. So on a busy key use `add`, or `increment` of the space.
         """
         arguments = _addition(amount, at_least, at_most)
         _, total = await self._location.replace_value(self.kind, Verb.ADD, arguments, self._ttl_ms, timeout)

@@ -41,11 +41,13 @@ class AsyncEditableSpace(KeyspaceView[V]):
     another type, and the errors of `put`.
     """
 
-    async def edit(self, key: Key, edit: Edit, *, timeout: Timeout = None) -> EditResult:
+    async def edit(self, key: Key, edit: Edit, *, ttl: Ttl | None = None, timeout: Timeout = None) -> EditResult:
         """Apply any edit of `kvstore.edits`, and return its result. The codec is not used.
 
-        result = await db.edit("token", edits.Assign(b"new", if_present=True, keeps_expiry=True, returns_value=True))
-        result.changed, result.value
+            result = await db.edit("token", edits.Assign(b"new", if_present=True, returns_value=True))
+            result.changed, result.value
+
+        `ttl` takes the place of the keyspace's default ttl: it applies to a key that the edit creates.
         """
         stored, deadline, data = self._stored_key(key), self._deadline(timeout), edits.encode(edit)
         route = await self._route(deadline)
@@ -53,14 +55,16 @@ class AsyncEditableSpace(KeyspaceView[V]):
             raise edits_unavailable(route.info.mode)
         if len(data) > route.info.value_bytes_max + EDIT_OVERHEAD_BYTES:
             check_size(route, stored, data)
-        return await self._apply_edit(route, stored, edit, data, deadline)
+        return await self._apply_edit(route, stored, edit, data, ttl_ms_of(ttl), deadline)
 
-    async def _apply_edit(self, route: Route, key: bytes, edit: Edit, data: bytes, deadline: float) -> EditResult:
+    async def _apply_edit(
+        self, route: Route, key: bytes, edit: Edit, data: bytes, ttl_ms: int, deadline: float
+    ) -> EditResult:
         runtime = self._runtime
         while True:
             batcher = runtime.batchers.writes(route, self._options.write_mode(route.info))
             await acquire_capacity(runtime, route, 1, len(key) + len(data) + OPERATION_BYTES, deadline)
-            answer = batcher.add(_EDIT, key, data, 0, 0, deadline)
+            answer = batcher.add(_EDIT, key, data, 0, 0, deadline, b"", ttl_ms)
             if edits.returns_string(edit):
                 batcher.seal_batch_of(key)
             reply = await answer
@@ -88,21 +92,22 @@ class AsyncEditableSpace(KeyspaceView[V]):
         return row
 
     @overload
-    async def increment(self, key: Key, amount: int = 1, *, timeout: Timeout = None) -> int: ...
+    async def increment(self, key: Key, amount: int = 1, *, ttl: Ttl | None = None, timeout: Timeout = None) -> int: ...
 
     @overload
-    async def increment(self, key: Key, amount: float, *, timeout: Timeout = None) -> float: ...
+    async def increment(self, key: Key, amount: float, *, ttl: Ttl | None = None, timeout: Timeout = None) -> float: ...
 
-    async def increment(self, key: Key, amount: float = 1, *, timeout: Timeout = None) -> float:
+    async def increment(self, key: Key, amount: float = 1, *, ttl: Ttl | None = None, timeout: Timeout = None) -> float:
         """Add to a number that is stored as decimal text, and return the sum. The key keeps its expiry.
 
             await db.put("visits", b"41", ttl="1h")
             await db.increment("visits")  # 42
+            if await db.increment("hits:ada", ttl="1m") > 100: ...  # at most 100 requests a minute
 
-        A key that does not exist counts as 0. If `amount` is an int, the value must be an integer of 64 bits. Raises
-        NotANumber or NumberOutOfRange.
+        A key that does not exist counts as 0, and gets the `ttl`. If `amount` is an int, the value must be an integer
+        of 64 bits. Raises NotANumber or NumberOutOfRange.
         """
-        return sum_of(await self.edit(key, increment_of(amount, None), timeout=timeout))
+        return sum_of(await self.edit(key, increment_of(amount, None), ttl=ttl, timeout=timeout))
 
     async def append(self, key: Key, value: Data, *, timeout: Timeout = None) -> int:
         """Append to a value, or create it. Returns the new length in bytes. The key keeps its expiry."""

@@ -127,14 +127,18 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
             return StoredValue(0, row.value, await attempt.now_ms(route, key, deadline) + ttl_ms)
         return StoredValue(0, row.value, own.ttl_ms)
 
-    async def _apply_edit(self, route: Route, key: bytes, edit: Edit, data: bytes, deadline: float) -> EditResult:
+    async def _apply_edit(
+        self, route: Route, key: bytes, edit: Edit, data: bytes, ttl_ms: int, deadline: float
+    ) -> EditResult:
         """Read the key for an update, and write the edited value at the commit. A ttl begins now."""
         row, info = await self._read_stored(key, deadline, for_update=True), route.info
         value, expires = (None, 0) if row is None else (row.value, row.expires)
         now = await self._attempt.now_ms(route, key, deadline)
         if row is not None and row.stamp and expires:
             now = min(now, expires - 1)  # the log decides whether it has expired: then the commit fails
-        after = apply_edit(value, expires, now, edit, bytes_max=info.value_bytes_max, default_ttl_ms=info.ttl_ms)
+        after = apply_edit(
+            value, expires, now, edit, bytes_max=info.value_bytes_max, default_ttl_ms=ttl_ms or info.ttl_ms
+        )
         if after.result.changed:
             await self._attempt.write(route, command_for(key, after.value, after.expires), deadline)
         return after.result

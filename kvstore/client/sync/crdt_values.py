@@ -57,11 +57,10 @@ class Counter(CrdtHandle):
     ) -> int:
         """Add an integer like `add`, and return the new sum.
 
-            ticket = db.counter("tickets").increment()                     # no other client gets this number
-            if db.counter("hits:ada", ttl="1m").increment() > 100: ...     # at most 100 requests a minute
+            ticket = db.counter("tickets").increment()  # no other client gets this number
 
         This needs a keyspace with a leader; others raise WrongMode. It reads the counter and writes it if it has not
-        changed, and otherwise repeats. So `add` is faster, above all for a counter to which many clients add.
+        changed, and otherwise repeats. So on a busy key use `add`, or `increment` of the space.
         """
         return self._thread.run(self._inner.increment(amount, at_least=at_least, at_most=at_most, timeout=timeout))
 

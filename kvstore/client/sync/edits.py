@@ -34,13 +34,15 @@ class EditableSpace(Handle, Generic[V]):
 
     _inner: AsyncEditableSpace[V]
 
-    def edit(self, key: Key, edit: Edit, *, timeout: Timeout = None) -> EditResult:
+    def edit(self, key: Key, edit: Edit, *, ttl: Ttl | None = None, timeout: Timeout = None) -> EditResult:
         """Apply any edit of `kvstore.edits`, and return its result. The codec is not used.
 
-        result = db.edit("token", edits.Assign(b"new", if_present=True, keeps_expiry=True, returns_value=True))
-        result.changed, result.value
+            result = db.edit("token", edits.Assign(b"new", if_present=True, returns_value=True))
+            result.changed, result.value
+
+        `ttl` takes the place of the keyspace's default ttl: it applies to a key that the edit creates.
         """
-        return self._thread.run(self._inner.edit(key, edit, timeout=timeout))
+        return self._thread.run(self._inner.edit(key, edit, ttl=ttl, timeout=timeout))
 
     def read_stored(self, key: Key, *, for_update: bool = False, timeout: Timeout = None) -> StoredValue | None:
         """Return a value as it is stored, with its stamp and its expiry in milliseconds since 1970 (0: never).
@@ -50,21 +52,22 @@ class EditableSpace(Handle, Generic[V]):
         return self._thread.run(self._inner.read_stored(key, for_update=for_update, timeout=timeout))
 
     @overload
-    def increment(self, key: Key, amount: int = 1, *, timeout: Timeout = None) -> int: ...
+    def increment(self, key: Key, amount: int = 1, *, ttl: Ttl | None = None, timeout: Timeout = None) -> int: ...
 
     @overload
-    def increment(self, key: Key, amount: float, *, timeout: Timeout = None) -> float: ...
+    def increment(self, key: Key, amount: float, *, ttl: Ttl | None = None, timeout: Timeout = None) -> float: ...
 
-    def increment(self, key: Key, amount: float = 1, *, timeout: Timeout = None) -> float:
+    def increment(self, key: Key, amount: float = 1, *, ttl: Ttl | None = None, timeout: Timeout = None) -> float:
         """Add to a number that is stored as decimal text, and return the sum. The key keeps its expiry.
 
             db.put("visits", b"41", ttl="1h")
             db.increment("visits")  # 42
+            if db.increment("hits:ada", ttl="1m") > 100: ...  # at most 100 requests a minute
 
-        A key that does not exist counts as 0. If `amount` is an int, the value must be an integer of 64 bits. Raises
-        NotANumber or NumberOutOfRange.
+        A key that does not exist counts as 0, and gets the `ttl`. If `amount` is an int, the value must be an integer
+        of 64 bits. Raises NotANumber or NumberOutOfRange.
         """
-        return self._thread.run(self._inner.increment(key, amount, timeout=timeout))
+        return self._thread.run(self._inner.increment(key, amount, ttl=ttl, timeout=timeout))
 
     def append(self, key: Key, value: Data, *, timeout: Timeout = None) -> int:
         """Append to a value, or create it. Returns the new length in bytes. The key keeps its expiry."""

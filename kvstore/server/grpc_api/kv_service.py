@@ -212,17 +212,17 @@ class KvService(kv_pb2_grpc.KvServicer):
             return await self._write(context, request, command, once=once)
 
     async def Increment(self, request: pb.IncrementRequest, context: Context) -> pb.EditReply:
-        return await self._edit(context, request, edits.Increment(request.amount))
+        return await self._edit(context, request, edits.Increment(request.amount), request.ttl_ms)
 
     async def Expire(self, request: pb.ExpireRequest, context: Context) -> pb.EditReply:
         return await self._edit(context, request, edits.Expire(request.ttl_ms, request.expires_ms))
 
     async def _edit(
-        self, context: Context, call: pb.IncrementRequest | pb.ExpireRequest, edit: edits.Edit
+        self, context: Context, call: pb.IncrementRequest | pb.ExpireRequest, edit: edits.Edit, ttl_ms: int = 0
     ) -> pb.EditReply:
         async with handle_errors(context):
             group, (client, sequence) = self._encoder(call.keyspace).group_of(call.key), self._operation(call.operation)
-            batch = batch_of(client, 0, [Command(sequence, Kind.EDIT, call.key, edits.encode(edit))])
+            batch = batch_of(client, 0, [Command(sequence, Kind.EDIT, call.key, edits.encode(edit), ttl_ms=ttl_ms)])
             written = await self._request(context, WriteRequest(group, encode(batch)))
             if not isinstance(written, Written):
                 raise write_error(_expect_failure(written), repeatable=call.operation.client != 0)

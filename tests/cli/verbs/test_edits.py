@@ -27,6 +27,7 @@ def test_numbers_appends_and_expiry(line, db):
     assert line("expire", "n", "2h", "--only", "earlier").code == 4 and line("expire", "none", "60").code == 3
     assert line("expire", "n").code == line("expire", "n", "--at", "soon").code == 2
     assert line("persist", "n").code == 0 and db.read("n").expires is None
+    assert line("increment", "h", "--field", "a", "--ttl", "1m").text == "1\n" and db.read("h").expires is not None
     assert line("pop", "n").text == "-1.5x\n" and line("pop", "n").code == 3
 
 
