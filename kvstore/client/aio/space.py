@@ -345,7 +345,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
                     )  # fmt: skip
                     return value
                 except PreconditionFailed as error:
-                    current = None if conflicts else current_record_of(error)
+                    current: Record[V] | None = None if conflicts else current_record_of(error)
                 if conflicts:  # without a delay, each success would cost an attempt of every other caller
                     await sleep(retry_delay_s(conflicts, self._runtime.rng))
                 record, conflicts = current or await self.read(key), conflicts + 1

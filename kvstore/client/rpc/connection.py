@@ -21,7 +21,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, RequestBatch
-from kvstore.client.rpc.transport import DirectNode, Transport, decode_error
+from kvstore.client.rpc.transport import Dialling, DirectNode, Transport, decode_error
 from kvstore.core.errors import InvalidRequest, KvError, WrongCluster, WrongTimeline
 from kvstore.v1 import kv_pb2 as pb
 
@@ -107,6 +107,8 @@ class NodeConnection:
         self.transport = self._runtime.connect(self.address)
         if isinstance(self.transport, DirectNode):
             self._runtime.direct_node = self.transport
+        elif isinstance(self.transport, Dialling):
+            self.transport.follow_failures(self.failures)
         self.state, self.is_silent, self.connecting_since = ConnectionState.CONNECTING, False, self._clock()
         self.transport.open(self._hello(), self)
 

@@ -31,6 +31,10 @@ from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
 T = TypeVar("T")
 WELCOME_TIMEOUT_S: Final = 2.0
 """Seconds to wait for the welcome. A stopped process accepts connections but does not respond."""
+WELCOME_DOUBLINGS_MAX: Final = 3
+"""Each failed attempt doubles that time. A node that many clients dial at once is slow for all of them, and would
+finish no handshake if each client gave up and began another.
+"""
 
 PING_INTERVAL_MS: Final = 7_000
 """Idle time in milliseconds after which the client pings a node. Without pings a watch would not notice an unreachable
@@ -76,6 +80,7 @@ class GrpcTransport:
         """Without `certificates` the connection is plain."""
         self.address, self._certificates = address, certificates
         self._metadata: Callable[[], CallMetadata] = tuple
+        self._welcome_timeout_s = WELCOME_TIMEOUT_S
         self._channel: Any = None
         self._listener: Listener | None = None
         self._stream: Any = None
@@ -90,6 +95,9 @@ class GrpcTransport:
 
     def send_with_calls(self, metadata: Callable[[], CallMetadata]) -> None:
         self._metadata = metadata
+
+    def follow_failures(self, failures: int) -> None:
+        self._welcome_timeout_s = WELCOME_TIMEOUT_S * 2 ** min(failures, WELCOME_DOUBLINGS_MAX)
 
     def open(self, hello: pb.SessionHello, listener: Listener) -> None:
         assert self._channel is None, "a transport is opened once"
@@ -120,7 +128,7 @@ class GrpcTransport:
     async def _read(self, stream: Any) -> None:
         reply: Any = None
         try:
-            async with timeout(WELCOME_TIMEOUT_S):
+            async with timeout(self._welcome_timeout_s):
                 reply = await stream.read()
             while reply is not grpc.aio.EOF:
                 if self._listener is not None:
@@ -128,7 +136,7 @@ class GrpcTransport:
                 reply = await stream.read()
             error: KvError = NotConnected(f"{self.address} ended the session")
         except TimeoutError:
-            error = NotConnected(f"{self.address} did not respond within {WELCOME_TIMEOUT_S:g} s")
+            error = NotConnected(f"{self.address} did not respond within {self._welcome_timeout_s:g} s")
         except grpc.aio.AioRpcError as broken:
             cause = await find_tls_error(broken, self.address, self._certificates) if reply is None else None
             error = cause or session_error(broken, self.address)

@@ -87,6 +87,15 @@ class Authorizing(Protocol):
 
 
 @runtime_checkable
+class Dialling(Protocol):
+    """A transport over the network, which gives up if the welcome takes too long."""
+
+    def follow_failures(self, failures: int) -> None:
+        """Wait longer for the welcome, because so many attempts in a row have failed. Called before `open`."""
+        ...
+
+
+@runtime_checkable
 class DirectNode(Protocol):
     """The transport to a node in this process, which also serves requests for single keys without messages."""
 

@@ -284,7 +284,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
                     )
                     return value
                 except PreconditionFailed as error:
-                    current = None if conflicts else current_record_of(error)
+                    current: Record[V] | None = None if conflicts else current_record_of(error)
                 if conflicts:
                     self._thread.run(sleep(retry_delay_s(conflicts, self._inner._runtime.rng)))
                 record, conflicts = (current or self.read(key), conflicts + 1)

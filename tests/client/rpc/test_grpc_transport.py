@@ -174,6 +174,17 @@ async def test_a_node_that_gives_no_welcome(monkeypatch: pytest.MonkeyPatch) -> 
         assert "did not respond" in str(await received.lost)
 
 
+async def test_the_welcome_may_take_longer_after_failures(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(grpc_transport, "WELCOME_TIMEOUT_S", 0.02)
+    cluster = FakeCluster(nodes=1)
+    cluster.nodes["n1"].paused = True
+    async with serving(cluster):
+        transport, received = GrpcTransport(cluster.addresses[0]), RecordingListener()
+        transport.follow_failures(100)
+        transport.open(pb.SessionHello(), received)
+        assert "did not respond within 0.16 s" in str(await received.lost)
+
+
 async def test_a_server_that_goes_away() -> None:
     cluster = FakeCluster(nodes=1)
     async with serving(cluster):
