@@ -73,6 +73,14 @@ def _ignore_seen(concurrent: Callable[..., list[Sibling]]) -> Callable[..., list
     return broken
 
 
+def _merge_once(merge: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: StateTransfer, *arguments: Any) -> None:
+        merge(self, *arguments)
+        self._differing.clear()
+
+    return broken
+
+
 def _finish_early(self: StateTransfer, vector: Context) -> bool:
     return self.goal is not None
 
@@ -172,6 +180,11 @@ RULES = (
         "fits-before-served",
         "A leader that merges another leader's state serves no requests until all dependencies are complete.",
         replace_with(StateTransfer, "is_complete", _finish_early),
+    ),
+    _multileader_rule(
+        "merges-run-to-their-end",
+        "A leader counts a fetched state as applied only after the last step of its merge.",
+        wrap_with(StateTransfer, "_merge", _merge_once),
     ),
     _multileader_rule(
         "transfer-rejects-damaged-pages",

@@ -417,8 +417,8 @@ class MultileaderReplica:
 
     def _set_alarm(self, now: Instant) -> None:
         """Set the next wake-up: every `retry_ms` while a leader lacks something or work is open."""
-        is_counting = len(self.tree_build) or (self.state_transfer is not None and self.state_transfer.is_counting)
-        if not self._applies_left or is_counting or any(link.has_more for link in self.links.values()):
+        has_work = len(self.tree_build) or (self.state_transfer is not None and self.state_transfer.needs_step)
+        if not self._applies_left or has_work or any(link.has_more for link in self.links.values()):
             self.wake_at = now.monotonic
             return
         busy = self.writes.has_timeouts or len(self.row_repair) or self.state_transfer is not None

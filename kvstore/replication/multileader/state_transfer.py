@@ -2,7 +2,7 @@
 
     FetchTree  ──▶ hashes, which show where the leaders differ, and the source's vector: the *base*
     FetchState ──▶ the source's records of the keys there, page by page, each with the vector at the time of reading
-    merge      ──▶ merge all of them into this leader's records at once; from then on the base is applied
+    merge      ──▶ merge all of them into this leader's records, some in each step; then the base is applied
     goal       ──▶ the vector of the last page: until it is applied, some records depend on writes that are missing
                    here, so no client is served
 
@@ -10,7 +10,7 @@ Meanwhile nothing from other leaders is applied. So both sides of the merge are 
 values were replaced and which are new (`conflict_policies.py`). The merge loses nothing: writes that this leader
 accepted meanwhile, or long ago and could not send, are still in its records and its log. Until the merge, it serves its
 old state, which is consistent. If the pages are too large for the memory, or the disk was lost and there is no old
-state, the leader merges page by page and serves no client until the goal is reached. This is recorded on disk
+state, the leader merges page by page. From the first merge to the goal it serves no client. This is recorded on disk
 (`GroupMetadata.voter_status`), so a leader that crashes during the transfer starts it again. The next source may have
 applied less than the first one, so the log also has the vectors of all merged pages, and the goal includes them.
 
@@ -19,7 +19,7 @@ nothing for it otherwise. One message contains all leaves. Leaderless replicas u
 (`replication/merkle.py`).
 """
 
-from collections import Counter
+from collections import Counter, deque
 from typing import TYPE_CHECKING, Final
 
 from kvstore.core.causality import Context, decode_context, descends, encode_context, joined
@@ -38,6 +38,8 @@ _LEAVES_MAX: Final = 1_024
 """If more leaves differ, all keys are fetched: nearly all would have to be inspected anyway."""
 RECORD_COST_BYTES: Final = 512
 """A smaller record counts with this size for the throttle: it costs the clients CPU time rather than bandwidth."""
+MERGED_PAGES_MAX: Final = 2
+"""One step merges as many records as these pages may have, which takes some 25 ms."""
 PATIENCE_MS_MAX: Final = 30_000
 DAMAGED_PAGES_MAX: Final = 10
 """Damaged pages that are requested again from the only source, so that the other leaders can repair it."""
@@ -57,7 +59,7 @@ class StateTransfer:
         self._start = b""
         self._leaves: frozenset[int] | None = None
         """The leaves that differ; empty: all, None: unknown yet."""
-        self.is_counting = False
+        self._is_counting = False
         """Whether this leader's own tree is being built. That takes a number of steps, not a certain time."""
         self._sent_at = self._first_sent_at = Millis(0)
         self._patience_ms = 0
@@ -65,19 +67,27 @@ class StateTransfer:
         On a slow link, the pages for repeated requests would delay all later ones.
         """
         self._base: Context | None = None
-        self._differing: list[tuple[bytes, bytes, Context]] = []
+        self._differing: deque[tuple[bytes, bytes, Context]] = deque()
         """(key, record, vector) of records that differ from this leader's, until the merge."""
         self._differing_bytes = 0
+        self._is_merging = False
+        """Whether the next step continues a merge. No page is requested meanwhile."""
+        self._has_all_pages = False
         self.goal: Context | None = None
         """Set when all pages are merged: what must still be applied before clients are served."""
         self._source = 0
-        """The actor as which the source wrote at that time."""
+        """The actor as which the source wrote when its last page arrived."""
         self._source_vector: Context = {}
         """The part of the goal that the source had applied. The rest comes from the sources of earlier transfers."""
         self._lost_since: Millis | None = None
         self._damaged_pages: Counter[NodeId] = Counter()
         self.throttled_until: Millis | None = None
         """When an arriving leader requests the next page, if it has to wait."""
+
+    @property
+    def needs_step(self) -> bool:
+        """Whether it has work for the next step, and does not wait for a message."""
+        return self._is_counting or self._is_merging
 
     def on_unlinked(self, peer: NodeId) -> None:
         """Handle that a leader was removed."""
@@ -89,15 +99,19 @@ class StateTransfer:
         if self.goal is not None:
             away = f"; not connected: {', '.join(sorted(replica.down))}" if replica.down else ""
             return f"it applies the writes that were made during the copy{away}"
+        if self._is_merging:
+            return "it merges the copy"
         if self._peer not in replica.sources:
             return "no complete replica is up"
         return f"it copies from {self._peer}{', which has damaged rows' * (self._peer in self._damaged_pages)}"
 
     def tick(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
-        """Repeat the request for the next page if it was not answered in time."""
+        """Continue a merge, or repeat the request for the next page if it was not answered in time."""
         if self.goal is not None:
             self._give_up_lost_writes(replica, now, self.goal)
-        elif self.is_counting or self.throttled_until or self._is_overdue(replica, now.monotonic):
+        elif self._is_merging:
+            self._merge(replica, now, out)
+        elif self._is_counting or self.throttled_until or self._is_overdue(replica, now.monotonic):
             self._send_request(replica, now, out)
 
     def _is_overdue(self, replica: "MultileaderReplica", now: Millis) -> bool:
@@ -119,16 +133,16 @@ class StateTransfer:
         if self._peer not in sources:
             self._peer = max(sources, key=lambda peer: self._rank(replica.links[peer], replica))
             self._number, self._start, self._base, self._leaves = 0, b"", None, None
-            self._differing, self._differing_bytes = [], 0
+            self._differing, self._differing_bytes = deque(), 0
             if replica.is_partial:
                 self._leaves = frozenset()  # the source's hashes cover all keys
-        if not self._number or self.is_counting:
+        if not self._number or self._is_counting:
             self._first_sent_at = now.monotonic
         self._patience_ms = max(self._patience_ms, 2 * (now.monotonic - self._first_sent_at))
         self._number, self._sent_at = self._number or replica.next_number(), now.monotonic
         if self._leaves is None and not replica.is_recovering:
-            self.is_counting = replica.table.build_tree() is None
-            if self.is_counting:
+            self._is_counting = replica.table.build_tree() is None
+            if self._is_counting:
                 return
             out.send.append((self._peer, FetchTree(self._number)))
             return
@@ -157,7 +171,8 @@ class StateTransfer:
                 self._leaves = frozenset()
             self._send_request(replica, now, out)
         else:
-            self._finish(replica, self._base, out)
+            self._on_last_page(replica, sender, self._base)
+            self._merge(replica, now, out)
 
     def _is_awaited(self, replica: "MultileaderReplica", sender: NodeId, reply: TreeFetched | StateFetched) -> bool:
         """Return whether a response belongs to the open request and can be used."""
@@ -184,13 +199,16 @@ class StateTransfer:
             free_at = replica.settings.throttle(now.monotonic, max(size, len(page.records) * RECORD_COST_BYTES))
             self.throttled_until = Millis(int(free_at)) if page.upto else None
         self._compare(replica, page, vector)
-        if replica.is_recovering or self._differing_bytes > replica.settings.kept_bytes_max:
-            self._merge(replica)
-        if page.upto:
-            self._start = page.upto
+        self._start = page.upto
+        if not page.upto:
+            self._on_last_page(replica, sender, vector)
+        if self._has_all_pages or replica.is_recovering or self._differing_bytes > replica.settings.kept_bytes_max:
+            self._merge(replica, now, out)
+        else:
             self._send_request(replica, now, out)
-            return
-        self._finish(replica, vector, out)
+
+    def _on_last_page(self, replica: "MultileaderReplica", source: NodeId, vector: Context) -> None:
+        self._has_all_pages, self._source, self._source_vector = True, replica.links[source].actor, vector
 
     def _rejects_damage(self, replica: "MultileaderReplica", source: NodeId) -> bool:
         """Handle a page that lacks damaged rows. Return whether to request it again, here or from another source.
@@ -213,14 +231,11 @@ class StateTransfer:
         is_usable = link.peer in replica.sources and not link.catching_up
         return is_usable and link.peer not in self._damaged_pages and descends(link.vector, self._floor)
 
-    def _finish(self, replica: "MultileaderReplica", vector: Context, out: Effects) -> None:
-        """Merge the remaining pages and set the goal."""
+    def _finish(self, replica: "MultileaderReplica", out: Effects) -> None:
+        """Set the goal, because all pages are merged."""
         assert self._base is not None, "every answer has a vector"
-        self._merge(replica)
         replica.advance_vector(self._base)
-        self._source_vector = vector
-        self.goal = replica.merged_vector = joined(replica.merged_vector, vector)
-        self._source = replica.links[self._peer].actor if self._peer is not None else 0
+        self.goal = replica.merged_vector = joined(replica.merged_vector, self._source_vector)
         for link in replica.links.values():
             link.request_vector(replica, out)
 
@@ -246,15 +261,29 @@ class StateTransfer:
                 self._differing.append((key, record, vector))
                 self._differing_bytes += len(key) + len(record)
 
-    def _merge(self, replica: "MultileaderReplica") -> None:
-        """Merge the collected records. No client is served from now on, until the goal is reached."""
+    def _merge(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
+        """Merge the next collected records, and go on with the transfer after the last one. No client is served from
+        now on, until the goal is reached.
+
+        An offline leader merges all at once: if it were closed in between, it would be of no use until the next sync.
+        """
         replica.is_recovering = True
         replica.step_log.mark_log_incomplete()
-        kept, self._differing, self._differing_bytes = self._differing, [], 0
+        count = len(self._differing)
+        if not replica.is_offline_leader:
+            count = min(count, MERGED_PAGES_MAX * replica.settings.page_records)
+        kept = [self._differing.popleft() for _ in range(count)]
         if kept and replica.vector:  # without a vector, the next transfer replaces all records
             replica.merged_vector = joined(replica.merged_vector, kept[-1][2])
         for key, record, vector in kept:
             replica.step_log.merge(replica, key, record, vector)
+        self._is_merging, self._differing_bytes = bool(self._differing), 0
+        if self._is_merging:
+            return
+        if self._has_all_pages:
+            self._finish(replica, out)
+        else:
+            self._send_request(replica, now, out)
 
     def has_source(self, replica: "MultileaderReplica", except_peer: NodeId) -> bool:
         """Return whether the writes that are still missing will come from the source, which keeps them in its log

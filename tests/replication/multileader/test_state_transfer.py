@@ -188,3 +188,44 @@ def test_a_deleted_value_stays_deleted_if_its_tombstone_is_collected_during_a_st
     cluster.heal()
     cluster.run(5_000)
     assert [table.known(b"k").siblings for table in cluster.tables.values()] == [()] * 4
+
+
+def merging_cluster() -> MultileaderCluster:
+    """Return a cluster in which N3 has merged the first of ten fetched records, and has a write of its own."""
+    cluster = MultileaderCluster(log_bytes_max=1, page_records=1)
+    cluster.run(500)
+    cluster.cut_off(N3)
+    cluster.write(N3, b"own", b"v")
+    for number in range(10):
+        cluster.write(N1, b"%d" % number, b"v")
+    cluster.run(500)
+    for name in (N1, N2):
+        cluster.flush(name)
+    cluster.heal()
+    run_until(cluster, lambda: b"0" in cluster.tables[N3].rows, lambda message: not isinstance(message, Commits))
+    return cluster
+
+
+def test_a_merge_takes_several_steps_in_which_no_client_is_served() -> None:
+    cluster = merging_cluster()
+    replica, sizes = cluster.replicas[N3], []
+    while replica.is_recovering:
+        sizes.append(len(cluster.tables[N3].rows))
+        assert replica.wake_at <= cluster.now and len(replica.vector) == 1
+        cluster.handle_event(N3, TimePassed())
+    assert sizes == [3, 5, 7, 9, 11][: len(sizes)] and len(sizes) >= 4
+    cluster.run(3_000)
+    assert same_rows(cluster) and len(cluster.tables[N3].rows) == 11
+
+
+@pytest.mark.parametrize("fault", ["restart", "cut"])
+def test_a_merge_ends_after_a_restart_and_without_its_source(fault: str) -> None:
+    cluster = merging_cluster()
+    if fault == "restart":
+        cluster.crash(N3)
+        cluster.start(N3)
+        assert cluster.replicas[N3].is_recovering
+    else:
+        cluster.cut_off(N3)
+    cluster.run(3_000)
+    assert len(cluster.tables[N3].rows) == 11 and not cluster.replicas[N3].is_recovering
