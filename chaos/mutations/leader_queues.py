@@ -1,4 +1,4 @@
-"""Rules of the queues at a leader: for the apply budget, for two-phase commits, and for locks."""
+"""Rules of the queues at a leader: for the disk, for the apply budget, for two-phase commits, and for locks."""
 
 from collections.abc import Callable
 from typing import Any
@@ -8,9 +8,18 @@ from kvstore.node.leader.apply_budget import ApplyBudget, may_take_long
 from kvstore.node.leader.mvcc_store import PartitionRows
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transaction_coordinator import TransactionCoordinators
+from kvstore.node.replicas import WriteGathering
 from kvstore.txn.lock_queue import LockQueue
 
 Function = Callable[..., Any]
+
+
+def _wait_for_idle_disk(finish: Function) -> Function:
+    def broken(self: WriteGathering, *arguments: Any) -> None:
+        self._waits_for_batch = 0
+        finish(self, *arguments)
+
+    return broken
 
 
 def _defer_only_long_writes(defer: Function) -> Function:
@@ -41,6 +50,11 @@ def _keep_cached_stamps(begin_flush: Function) -> Function:
 
 
 RULES = (
+    Rule(
+        "busy-disks-take-own-writes",
+        "A collected write waits only for the disk writes that were pending at its arrival.",
+        wrap_with(WriteGathering, "finish", _wait_for_idle_disk),
+    ),
     Rule(
         "writes-keep-their-turn",
         "A write waits behind a deferred update with the same client and key.",

@@ -50,6 +50,7 @@ from kvstore.node.member_tracker import MemberTracker, create_liveness
 from kvstore.node.metadata.group import EpochWaiters
 from kvstore.node.metadata.leader import MetadataLeader, Report
 from kvstore.node.metadata.level_raise import LevelRaise
+from kvstore.node.multileader.commit_backlog import CommitBacklog
 from kvstore.node.node_reports import NodeReporter
 from kvstore.node.open_requests import OpenRequests
 from kvstore.node.replica_factory import check_founders
@@ -73,6 +74,7 @@ from kvstore.node.storage.rollback import PeerDisks, describe_rollback, is_rolle
 from kvstore.node.storage.scrubber import Scrubber
 from kvstore.placement.ring import Ring
 from kvstore.placement.spreading import UsageCounter
+from kvstore.replication.multileader.messages import Commits
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage.disk_history import DiskHistory
 from kvstore.storage.engine import DiskBatch, Engine
@@ -135,6 +137,7 @@ class Node:
         self.call_durations: dict[str, list[int]] = {}
         """Calls in each bucket of the server's histogram, by kind. The server counts; only reports read them."""
         self.feeds, self.page_backlog = Feeds(self.me, self.liveness), Backlog[tuple[int, Request]]()
+        self.commit_backlog = CommitBacklog()
         self.epoch_waiters = EpochWaiters(self.open_requests)
         self.stored_epoch_waiters = EpochWaiters(self.open_requests)
         self._pending_writes = PendingWrites(self.groups.snapshots.on_written)
@@ -201,12 +204,14 @@ class Node:
             self.transaction_coordinators.on_heartbeat(out, groups.on_heartbeat(out, self.open_requests.is_open))
         if groups.hand_over is not None:
             self._hand_over_member.step(out, groups.hand_over, repeat=heartbeats)
+        if self.commit_backlog.deferred:
+            self._resume_commits(out)
         if self.page_backlog.deferred:
             resume_pages(self, out)
         self._is_coordinating = not self.transaction_coordinators.is_idle
         if self._is_coordinating:
             self._complete_internal_requests(out)
-        groups.gathering.finish(out, groups.touched, disk_is_busy=bool(self._pending_writes.batches))
+        groups.gathering.finish(out, groups.touched, self._pending_writes.batches)
         if METADATA_GROUP in groups.touched:
             self.lifecycle.finish(out)
             if groups.metadata_group.is_flush_urgent:
@@ -295,7 +300,7 @@ class Node:
             wake_at = min(wake_at, self._hand_over_member.wake_at)
         if self._is_coordinating and (retry_at := self.transaction_coordinators.wake_at(now)) is not None:
             wake_at = min(wake_at, retry_at)
-        has_backlog = self.feeds.backlog.deferred or self.page_backlog.deferred
+        has_backlog = self.feeds.backlog.deferred or self.page_backlog.deferred or self.commit_backlog.deferred
         effects.wake_at = wake_at if wake_at > now and not has_backlog else now
         return effects
 
@@ -368,7 +373,7 @@ class Node:
         if self.liveness.on_frame(sender, out.now) is PeerChange.UP:
             self.refused_peers.pop(sender, None)
             self.groups.on_peer_up(out, sender)
-        spares_reserve = self.disk_space.is_full and self.disk_space.lacks_room(0)
+        spares_reserve = self.disk_space.spares_reserve
         if not self.liveness.accepts(sender, frame.boot):
             self.forwards.hold(out.now.monotonic, frame)
             return
@@ -382,10 +387,18 @@ class Node:
                 self.groups.on_no_room_for_snapshot(out, group, message)
             elif spares_reserve and needs_disk_space(message):
                 continue
+            elif type(message) is Commits:
+                if not self.commit_backlog.defers(out, group, sender, message):
+                    self.groups.receive(out, group, sender, message)
             elif group != NODE_LEVEL:
                 self.groups.receive(out, group, sender, message)
             elif not isinstance(message, NodeHeartbeat):
                 self._on_node_message(out, sender, message)
+
+    def _resume_commits(self, out: StepOutput) -> None:
+        for group, sender, message in self.commit_backlog.resume(out):
+            if not self.disk_space.spares_reserve:
+                self.groups.receive(out, group, sender, message)
 
     def _on_link_lost(self, out: StepOutput, peer: NodeId) -> None:
         if self.liveness.on_link_lost(peer):
@@ -403,6 +416,7 @@ class Node:
             out.effects.rollback_proof = describe_rollback(self.history, sender, heartbeat.seen)
         if self.liveness.on_heartbeat(sender, heartbeat, out.now) is PeerChange.RESTARTED:
             self.forwards.on_peer_restarted(out, sender)
+            self.commit_backlog.on_peer_restarted(sender)
             self.groups.on_peer_up(out, sender, restarted=True)
         was_founded = self.identity.founded
         if was_founded and self.identity.members.get(sender) == heartbeat.incarnation:

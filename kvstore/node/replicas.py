@@ -2,10 +2,13 @@
 
 `replica_lifecycle.py` adds and removes them.
 
-The writes that the replicas have collected become log entries together. They are held back while the disk is busy,
-since an entry could not be written any sooner; and while earlier entries are undecided, or on too few disks, for
-`GATHER_MS` or `GATHER_COMMANDS` at most. So all partitions that a node leads or coordinates propose at the same time,
-and share the frames, commits and wake-ups of three nodes. A single writer never waits.
+The writes that the replicas have collected become log entries together. They are held back while earlier entries are
+undecided, or on too few disks, for `GATHER_MS` or `GATHER_COMMANDS` at most. So all partitions that a node leads or
+coordinates propose at the same time, and share the frames, commits and wake-ups of three nodes. A single writer never
+waits.
+
+They also wait for the disk writes that were pending when the first of them arrived, since an entry could not be written
+any sooner. They do not wait for later ones: the entries of other nodes may keep the disk busy all the time.
 """
 
 from collections import deque
@@ -36,7 +39,7 @@ from kvstore.node.replica_factory import (
     RaftHost,
     ReplicaFactory,
 )
-from kvstore.node.step_output import StepOutput
+from kvstore.node.step_output import PendingBatch, StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import HandOver
 from kvstore.placement.keyspace_table import Place
@@ -67,23 +70,28 @@ class WriteGathering:
         self._gathering: dict[GroupId, AnyHost] = {}
         self._proposed: deque[AnyHost] = deque()
         self._proposed_at = Millis(0)
+        self._waits_for_batch = 0
+        """The number of the last batch that was pending when the first write was collected."""
         self.commands = 0
         """Commands that wait to become log entries."""
         self.wake_at = NEVER
         """When collected writes are proposed; NEVER if there are none, or if only the disk delays them."""
 
-    def finish(self, out: StepOutput, touched: dict[GroupId, AnyHost], *, disk_is_busy: bool) -> None:
+    def finish(self, out: StepOutput, touched: dict[GroupId, AnyHost], pending: Sequence[PendingBatch]) -> None:
         """Let the replicas with events in this step propose and answer. If collected writes are proposed now, their
         replicas are added to `touched`.
         """
         now, proposed, gathering = out.now.monotonic, self._proposed, self._gathering
         while proposed and not proposed[0].has_proposed:
             proposed.popleft()
+        if pending and not (gathering and self._waits_for_batch):
+            self._waits_for_batch = pending[-1].number
+        disk_is_busy = pending and pending[0].number <= self._waits_for_batch
         may_propose = not disk_is_busy and not (
             proposed and self.commands < GATHER_COMMANDS and now - self._proposed_at < GATHER_MS
         )
         if may_propose:
-            self.commands = 0
+            self.commands = self._waits_for_batch = 0
             if gathering:
                 touched.update(gathering)
                 gathering.clear()

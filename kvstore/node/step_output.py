@@ -44,6 +44,8 @@ class StepOutput(msgspec.Struct, eq=False):
     replies_after_fsync: list[tuple[int, Answer]] = []
     read_effort: int = 0
     """What the reads of this step have cost, in bytes (`leader/reads.py`)."""
+    commit_bytes: int = 0
+    """The size of the commits of other leaders that this step has handled (`multileader/commit_backlog.py`)."""
 
     @property
     def rows(self) -> DiskBatch:

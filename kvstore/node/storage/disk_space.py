@@ -75,6 +75,11 @@ class DiskSpace:
         if size_bytes > self.unflushed_bytes_left and self._can_allocate and not self.exceeds_unflushed_limit:
             self.measure(size_bytes)
 
+    @property
+    def spares_reserve(self) -> bool:
+        """Whether the node drops the messages of peers that `needs_disk_space`."""
+        return self.is_full and self.lacks_room(0)
+
     def lacks_room(self, more_bytes: int) -> bool:
         """Return whether more data would reach the half of the disk's reserve that is kept for votes and deletes."""
         node = self._node

@@ -10,6 +10,7 @@ from kvstore.core.causality import Versions, decode
 from kvstore.core.commands import Command, Condition, Kind, batch_of, encode
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import MultileaderConfig, StorageConfig
+from kvstore.node.multileader import commit_backlog
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests import (
     Acks,
@@ -73,6 +74,25 @@ def host(cluster: SteppedCluster, node: NodeId, group: GroupId) -> MultileaderPa
     found = cluster.nodes[node].groups.multileader_partition(group)
     assert found is not None
     return found
+
+
+def test_commits_that_arrive_together_are_applied_in_several_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(commit_backlog, "STEP_BYTES_MAX", 1)
+    cluster, group = made()
+    frames = []
+    for number in range(6):
+        cluster.request(N1, put(cluster, group, b"v", key=b"k%d" % number))
+        while cluster.inbox:
+            to, event = cluster.inbox.popleft()
+            if to == N3:
+                frames.append(event)
+            else:
+                cluster.step(to, [event])
+    replica = host(cluster, N3, group).replica
+    cluster.step(N3, frames)
+    assert replica.applied_commits == 2
+    cluster.run(50)
+    assert (replica.applied_commits, replica.repeated_commits) == (6, 0)
 
 
 def test_any_node_takes_writes_and_the_others_get_them(notes: tuple[SteppedCluster, GroupId]) -> None:
