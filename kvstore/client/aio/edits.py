@@ -47,7 +47,8 @@ class AsyncEditableSpace(KeyspaceView[V]):
             result = await db.edit("token", edits.Assign(b"new", if_present=True, returns_value=True))
             result.changed, result.value
 
-        `ttl` takes the place of the keyspace's default ttl: it applies to a key that the edit creates.
+        `ttl` takes the place of the keyspace's default ttl: it applies to a key that the edit creates, and to one that
+        an `Assign` replaces without a time of its own or `keeps_expiry`.
         """
         stored, deadline, data = self._stored_key(key), self._deadline(timeout), edits.encode(edit)
         route = await self._route(deadline)

@@ -73,6 +73,8 @@ class NodeConnection:
         self.state = ConnectionState.IDLE
         self.failures = 0
         """Number of consecutive failures to connect or to stay connected."""
+        self._waited_s = 0.0
+        """How long the last attempt waited in vain for its welcome."""
         self.retry_at = -inf
         """Earliest time of the next attempt to connect."""
         self.error: KvError | None = None
@@ -108,7 +110,7 @@ class NodeConnection:
         if isinstance(self.transport, DirectNode):
             self._runtime.direct_node = self.transport
         elif isinstance(self.transport, Dialling):
-            self.transport.follow_failures(self.failures)
+            self.transport.follow_attempt(self._waited_s)
         self.state, self.is_silent, self.connecting_since = ConnectionState.CONNECTING, False, self._clock()
         self.transport.open(self._hello(), self)
 
@@ -291,6 +293,7 @@ class NodeConnection:
         in_flight, self.in_flight, self._hedged = list(self.in_flight.values()), {}, {}
         foreign = isinstance(error, WrongCluster | WrongTimeline)
         self.is_refused = foreign or (self.state is ConnectionState.CONNECTING and not error.retryable)
+        self._waited_s = self._clock() - self.connecting_since if self.state is ConnectionState.CONNECTING else 0.0
         self.transport, self.state, self.error, self.is_silent = None, ConnectionState.DOWN, error, False
         self.failures += 1
         for batch in in_flight:

@@ -31,9 +31,9 @@ from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
 T = TypeVar("T")
 WELCOME_TIMEOUT_S: Final = 2.0
 """Seconds to wait for the welcome. A stopped process accepts connections but does not respond."""
-WELCOME_DOUBLINGS_MAX: Final = 3
-"""Each failed attempt doubles that time. A node that many clients dial at once is slow for all of them, and would
-finish no handshake if each client gave up and began another.
+WELCOME_TIMEOUT_S_MAX: Final = 16.0
+"""Each attempt waits twice as long as the one before, up to this. A node that many clients dial at once is slow for all
+of them, and would finish no handshake if each client gave up and began another.
 """
 
 PING_INTERVAL_MS: Final = 7_000
@@ -96,8 +96,8 @@ class GrpcTransport:
     def send_with_calls(self, metadata: Callable[[], CallMetadata]) -> None:
         self._metadata = metadata
 
-    def follow_failures(self, failures: int) -> None:
-        self._welcome_timeout_s = WELCOME_TIMEOUT_S * 2 ** min(failures, WELCOME_DOUBLINGS_MAX)
+    def follow_attempt(self, waited_s: float) -> None:
+        self._welcome_timeout_s = min(max(WELCOME_TIMEOUT_S, round(2 * waited_s, 1)), WELCOME_TIMEOUT_S_MAX)
 
     def open(self, hello: pb.SessionHello, listener: Listener) -> None:
         assert self._channel is None, "a transport is opened once"

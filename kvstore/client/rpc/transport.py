@@ -90,8 +90,8 @@ class Authorizing(Protocol):
 class Dialling(Protocol):
     """A transport over the network, which gives up if the welcome takes too long."""
 
-    def follow_failures(self, failures: int) -> None:
-        """Wait longer for the welcome, because so many attempts in a row have failed. Called before `open`."""
+    def follow_attempt(self, waited_s: float) -> None:
+        """Wait longer for the welcome than the last attempt, which has failed. Called before `open`."""
         ...
 
 

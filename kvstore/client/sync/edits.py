@@ -40,7 +40,8 @@ class EditableSpace(Handle, Generic[V]):
             result = db.edit("token", edits.Assign(b"new", if_present=True, returns_value=True))
             result.changed, result.value
 
-        `ttl` takes the place of the keyspace's default ttl: it applies to a key that the edit creates.
+        `ttl` takes the place of the keyspace's default ttl: it applies to a key that the edit creates, and to one that
+        an `Assign` replaces without a time of its own or `keeps_expiry`.
         """
         return self._thread.run(self._inner.edit(key, edit, ttl=ttl, timeout=timeout))
 

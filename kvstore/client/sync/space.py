@@ -531,7 +531,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
 
             db.delete_range("session:")
 
-        The keys are deleted in steps of 1,000, and `timeout` applies to each. Watches and histories show each deletion.
+        Each step deletes at most 1,000 keys, and `timeout` applies to each. Watches and histories show each deletion.
         Readers may see a part of the range deleted, and a key that is created meanwhile may remain. An error after the
         first deletion is OutcomeUnknown (`.facts["deleted"]` keys at least are deleted): call it again.
 

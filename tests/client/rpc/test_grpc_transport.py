@@ -180,9 +180,9 @@ async def test_the_welcome_may_take_longer_after_failures(monkeypatch: pytest.Mo
     cluster.nodes["n1"].paused = True
     async with serving(cluster):
         transport, received = GrpcTransport(cluster.addresses[0]), RecordingListener()
-        transport.follow_failures(100)
+        transport.follow_attempt(0.1)
         transport.open(pb.SessionHello(), received)
-        assert "did not respond within 0.16 s" in str(await received.lost)
+        assert "did not respond within 0.2 s" in str(await received.lost)
 
 
 async def test_a_server_that_goes_away() -> None:
