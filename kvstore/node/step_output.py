@@ -46,6 +46,8 @@ class StepOutput(msgspec.Struct, eq=False):
     """What the reads of this step have cost, in bytes (`leader/reads.py`)."""
     commit_bytes: int = 0
     """The size of the commits of other leaders that this step has handled (`multileader/commit_backlog.py`)."""
+    has_merged: bool = False
+    """Whether a multileader partition has continued the merge of a fetched state in this step."""
 
     @property
     def rows(self) -> DiskBatch:

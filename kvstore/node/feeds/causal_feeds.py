@@ -224,7 +224,8 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
     def check(self, now: Millis) -> None:
         """Check that this node can serve the feed. Raises NotReady or MergeFunctionMissing."""
         super().check(now)
-        self.partition.replica.check_serving()
+        if not self.partition.replica.serves_feed_in_merge:
+            self.partition.replica.check_serving()
 
     @property
     def end_position(self) -> Context:

@@ -234,7 +234,11 @@ class MultileaderPartition(CausalPartition):
         super().on_persisted(out, end)
 
     def on_time(self, out: StepOutput) -> None:
-        """Handle the time `wake_at`."""
+        """Handle the time `wake_at`. A step continues the merge of one partition: the one with the oldest alarm."""
+        if (transfer := self.replica.state_transfer) is not None and transfer.is_merging:
+            if out.has_merged:
+                return
+            out.has_merged = True
         self.session_waits.fail_timed_out(
             out, out.now.monotonic, f"{self._me} has not yet applied everything that this session has seen"
         )

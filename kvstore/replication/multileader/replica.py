@@ -138,6 +138,13 @@ class MultileaderReplica:
         return self.me in self.membership.serving and self.membership.is_current
 
     @property
+    def serves_feed_in_merge(self) -> bool:
+        """Whether watches stay, although it serves no other client. The logs of the others do not reach back to their
+        cursors, and this one gets the merged records.
+        """
+        return self.is_serving and self.state_transfer is not None and self.state_transfer.is_in_last_merge
+
+    @property
     def is_arriving(self) -> bool:
         return self.me in self.membership.arriving
 

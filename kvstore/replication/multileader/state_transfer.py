@@ -70,7 +70,7 @@ class StateTransfer:
         self._differing: deque[tuple[bytes, bytes, Context]] = deque()
         """(key, record, vector) of records that differ from this leader's, until the merge."""
         self._differing_bytes = 0
-        self._is_merging = False
+        self.is_merging = False
         """Whether the next step continues a merge. No page is requested meanwhile."""
         self._has_all_pages = False
         self.goal: Context | None = None
@@ -87,7 +87,12 @@ class StateTransfer:
     @property
     def needs_step(self) -> bool:
         """Whether it has work for the next step, and does not wait for a message."""
-        return self._is_counting or self._is_merging
+        return self._is_counting or self.is_merging
+
+    @property
+    def is_in_last_merge(self) -> bool:
+        """Whether all pages have arrived, and some of their records are not merged yet."""
+        return self._has_all_pages and self.goal is None
 
     def on_unlinked(self, peer: NodeId) -> None:
         """Handle that a leader was removed."""
@@ -99,7 +104,7 @@ class StateTransfer:
         if self.goal is not None:
             away = f"; not connected: {', '.join(sorted(replica.down))}" if replica.down else ""
             return f"it applies the writes that were made during the copy{away}"
-        if self._is_merging:
+        if self.is_merging:
             return "it merges the copy"
         if self._peer not in replica.sources:
             return "no complete replica is up"
@@ -109,7 +114,7 @@ class StateTransfer:
         """Continue a merge, or repeat the request for the next page if it was not answered in time."""
         if self.goal is not None:
             self._give_up_lost_writes(replica, now, self.goal)
-        elif self._is_merging:
+        elif self.is_merging:
             self._merge(replica, now, out)
         elif self._is_counting or self.throttled_until or self._is_overdue(replica, now.monotonic):
             self._send_request(replica, now, out)
@@ -199,13 +204,15 @@ class StateTransfer:
             free_at = replica.settings.throttle(now.monotonic, max(size, len(page.records) * RECORD_COST_BYTES))
             self.throttled_until = Millis(int(free_at)) if page.upto else None
         self._compare(replica, page, vector)
-        self._start = page.upto
+        self._start, settings = page.upto, replica.settings
         if not page.upto:
             self._on_last_page(replica, sender, vector)
-        if self._has_all_pages or replica.is_recovering or self._differing_bytes > replica.settings.kept_bytes_max:
-            self._merge(replica, now, out)
-        else:
+        if not (self._has_all_pages or replica.is_recovering or self._differing_bytes > settings.kept_bytes_max):
             self._send_request(replica, now, out)
+        elif len(self._differing) > settings.page_records and not replica.is_offline_leader:
+            self.is_merging = True  # the node decides when: the last pages of many partitions may arrive together
+        else:
+            self._merge(replica, now, out)
 
     def _on_last_page(self, replica: "MultileaderReplica", source: NodeId, vector: Context) -> None:
         self._has_all_pages, self._source, self._source_vector = True, replica.links[source].actor, vector
@@ -277,8 +284,8 @@ class StateTransfer:
             replica.merged_vector = joined(replica.merged_vector, kept[-1][2])
         for key, record, vector in kept:
             replica.step_log.merge(replica, key, record, vector)
-        self._is_merging, self._differing_bytes = bool(self._differing), 0
-        if self._is_merging:
+        self.is_merging, self._differing_bytes = bool(self._differing), 0
+        if self.is_merging:
             return
         if self._has_all_pages:
             self._finish(replica, out)
