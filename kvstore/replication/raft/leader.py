@@ -51,6 +51,7 @@ class LeaderState:
         "next_requesters",
         "preferred_since",
         "preferred_upto",
+        "preferred_upto_at",
         "progress",
         "quiescing_since",
         "round",
@@ -84,7 +85,8 @@ class LeaderState:
 
         self.transfer: PendingTransfer | None = None
         self.preferred_since = now  # since when the preferred leader has kept up
-        self.preferred_upto = Index(0)  # index that it must reach by the next tick to have kept up
+        self.preferred_upto = Index(0)  # index that it must reach to have kept up …
+        self.preferred_upto_at = now  # … within half an election timeout from this time
         self.disk_mark = first_index  # an entry that this disk has not confirmed yet …
         self.disk_mark_at = now  # … and since when it is being written
         self.drain_at = now  # a drained leader tries no transfer before

@@ -107,7 +107,10 @@ def is_pending(replica: "RaftReplica", leadership: LeaderState) -> bool:
 
 
 def _transfer_to_preferred(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
-    """Transfer to the preferred leader when it has kept up at every tick for a while.
+    """Transfer to the preferred leader when it has kept up for a while.
+
+    It keeps up if it has each entry on disk within half an election timeout. A round trip and an fsync may take
+    several ticks, and under load it never has the whole log.
 
     Tried once a term: if it does not take over, there is a reason.
     """
@@ -115,11 +118,13 @@ def _transfer_to_preferred(replica: "RaftReplica", now: Millis, leadership: Lead
     if preferred not in leadership.progress or leadership.lease_forfeited:
         return
     progress = leadership.progress[preferred]
-    has_kept_up = progress.state is ProgressState.STREAM and progress.match >= leadership.preferred_upto
-    leadership.preferred_upto = replica.log.last.index
-    if not has_kept_up or not can_lead(replica, progress):
+    has_reached = progress.state is ProgressState.STREAM and progress.match >= leadership.preferred_upto
+    if has_reached:
+        leadership.preferred_upto, leadership.preferred_upto_at = replica.log.last.index, now
+    is_late = now - leadership.preferred_upto_at >= replica.settings.election_timeout_ms_min // 2
+    if is_late or not can_lead(replica, progress):
         leadership.preferred_since = now
-    elif now - leadership.preferred_since >= replica.settings.prefer_after_ms:
+    elif has_reached and now - leadership.preferred_since >= replica.settings.prefer_after_ms:
         leadership.preferred_since = now
         begin(replica, now, leadership, preferred, out)
 
