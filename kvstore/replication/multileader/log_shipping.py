@@ -49,6 +49,8 @@ _STEPS_PER_READ = 64
 """Log entries that are read together."""
 _STEPS_PER_TURN = 1_024
 """Log entries that are scanned before other work gets a turn: most may contain nothing that the other leader lacks."""
+_COPY_PATIENCE = 30
+"""A leader that copies its first state counts as stuck after this many times `stuck_ms`."""
 
 
 class ShippingScope(IntEnum):
@@ -153,6 +155,11 @@ class Link:
         """Whether other leaders' writes may be fetched from it: an offline leader may have only a part of them."""
         return self.offline_relation is None or self.offline_relation.is_home
 
+    @property
+    def _copies_first_state(self) -> bool:
+        """Whether it has nothing, and fetches the state. It applies no commit meanwhile, and the state has them all."""
+        return self.catching_up and self.offline_relation is None and not any(self.vector.values())
+
     def lag(self, replica: "MultileaderReplica") -> int:
         """Return the number of writes that this leader has applied and the peer has not."""
         return sum(max(0, count - self.vector.get(actor, 0)) for actor, count in replica.vector.items())
@@ -209,13 +216,15 @@ class Link:
 
     def on_applied(self, replica: "MultileaderReplica", message: Applied, out: Effects) -> None:
         """Handle the message with its vector."""
+        was_copying = self._copies_first_state
         self.vector, self.catching_up = decode_context(message.vector), message.catching_up
         self._answered_id = max(self._answered_id, message.id)
         if message.stable:
             self.stable = (decode_context(message.stable), self.vector)
         if self._state_fetch is not None and not self.catching_up and descends(self.vector, self._state_fetch[1]):
             self._state_fetch = None
-        if not self.has_sent_vector or self._is_truncated or self.actor != message.actor:
+        has_copied = was_copying and not self._copies_first_state
+        if not self.has_sent_vector or self._is_truncated or self.actor != message.actor or has_copied:
             self.actor = message.actor
             self.has_sent_vector = self.ever_sent_vector = True
             self._answered_id, self._stuck, self._forwarded_actors = self._sent_id, {}, set()
@@ -248,7 +257,7 @@ class Link:
             not self.has_sent_vector
             or self._is_truncated
             or self.peer in replica.down
-            or not (self.share or self._forwarded_actors)
+            or not ((self.share and not self._copies_first_state) or self._forwarded_actors)
             or (self.peer in replica.membership.closed and not self.catching_up)
         ):
             return
@@ -372,11 +381,12 @@ class Link:
             self._stuck = {}  # the writes of other actors may come after those that are arriving
         self._stuck = {actor: since for actor, since in self._stuck.items() if actor in missing}
         found, is_waiting = set(), False
+        stuck_ms = replica.settings.stuck_ms * (_COPY_PATIENCE if self._copies_first_state else 1)
         for actor in missing:
             has, before = self.vector.get(actor, 0), self._stuck.get(actor)
             if before is None or before.has != has:
                 self._stuck[actor] = _Standstill(has, now)
-            elif now - before.since >= replica.settings.stuck_ms:
+            elif now - before.since >= stuck_ms:
                 awaited_id = before.awaited_id or self._sent_id
                 if self.offline_relation is not None and self._answered_id < awaited_id:
                     self._stuck[actor], is_waiting = _Standstill(has, now, awaited_id), True
