@@ -12,7 +12,7 @@ returned, R + W > N does not guarantee that a read finds the write.
 """
 
 from collections.abc import Container, Iterable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, Millis, NodeId
@@ -29,13 +29,13 @@ BYTES_PER_MS_MIN = 2_000
 """Hints count as sent when they would be transferred at this speed, so that large ones are not repeated meanwhile."""
 
 
-class KeysInFlight:
+class KeysInFlight(NamedTuple):
     """Keys whose records were sent to a replica that had missed them, and are not acknowledged yet."""
 
-    __slots__ = ("keys", "number", "sent_at")
-
-    def __init__(self, number: int, keys: list[bytes], now: Millis) -> None:
-        self.number, self.keys, self.sent_at = number, keys, now
+    number: int
+    keys: list[bytes]
+    sent_at: Millis
+    repeats: int
 
 
 class Hints:
@@ -95,16 +95,35 @@ class Hints:
             if peer in replica.down:
                 continue
             in_flight = self._unacknowledged.get(peer)
-            if in_flight is not None:
-                if now.monotonic - in_flight.sent_at < replica.settings.store_timeout_ms:
-                    continue
-                # not acknowledged in time: send them again
-                self._missed_keys[peer] = {**dict.fromkeys(in_flight.keys), **self._missed_keys[peer]}
-                del self._unacknowledged[peer]
-            self._send_batch(replica, now, peer, out)
+            if in_flight is None:
+                self._send_batch(replica, now, peer, out)
+            elif now.monotonic - in_flight.sent_at >= replica.settings.hint_timeout_ms(in_flight.repeats):
+                self._repeat_batch(replica, now, peer, out)
+
+    def _repeat_batch(self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, out: Effects) -> None:
+        """Send unacknowledged hints again. The same keys keep their id, so that a late acknowledgement still counts."""
+        earlier = self._unacknowledged.pop(peer)
+        keys = dict.fromkeys(earlier.keys)
+        self._send_keys(replica, now, peer, keys, out, earlier)
+        if keys:
+            self._missed_keys[peer] = {**keys, **self._missed_keys.get(peer, {})}
 
     def _send_batch(self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, out: Effects) -> None:
-        missed, settings = self._missed_keys[peer], replica.settings
+        self._send_keys(replica, now, peer, self._missed_keys[peer], out)
+        if not self._missed_keys[peer] and peer not in self._unacknowledged:
+            del self._missed_keys[peer]
+
+    def _send_keys(
+        self,
+        replica: "LeaderlessReplica",
+        now: Instant,
+        peer: NodeId,
+        missed: dict[bytes, None],
+        out: Effects,
+        earlier: KeysInFlight | None = None,
+    ) -> None:
+        """Send the records of the first keys, and remove these from `missed`."""
+        settings = replica.settings
         keys: list[bytes] = []
         records: list[Record] = []
         size = 0
@@ -125,11 +144,10 @@ class Hints:
         for key in keys:
             del missed[key]
         if records:
-            number = replica.next_number()
-            self._unacknowledged[peer] = KeysInFlight(number, keys, Millis(now.monotonic + size // BYTES_PER_MS_MIN))
+            number = earlier.number if earlier is not None and earlier.keys == keys else replica.next_number()
+            sent_at = Millis(now.monotonic + size // BYTES_PER_MS_MIN)
+            self._unacknowledged[peer] = KeysInFlight(number, keys, sent_at, earlier.repeats + 1 if earlier else 0)
             out.send.append((peer, Store(number, records, tag=replica.gc_epochs.tag)))
-        elif not missed:
-            del self._missed_keys[peer]
 
     def on_stored(self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, reply: Stored, out: Effects) -> None:
         """Handle that a replica has its hints on disk."""

@@ -99,7 +99,8 @@ class HintsInFlight(NamedTuple):
 
     number: int
     hints: dict[bytes, Hint]
-    sent_at: Millis
+    repeats: int
+    repeat_at: Millis
 
 
 class HintStoreEffects(Effects):
@@ -332,16 +333,14 @@ class HintStore:
             if owner not in self._up:
                 continue
             in_flight = self._unacknowledged.get(owner)
-            if in_flight is not None:
-                again_at = Millis(in_flight.sent_at + self.settings.store_timeout_ms)
-                if now.monotonic < again_at:
-                    due.append(again_at)
-                    continue
+            if in_flight is not None and now.monotonic < in_flight.repeat_at:
+                due.append(in_flight.repeat_at)
+                continue
             if now.monotonic < self._throttle.free_at:
                 due.append(self._throttle.free_at)
                 continue
             self._send_batch(now, owner, out)
-            due.append(Millis(now.monotonic + self.settings.store_timeout_ms))
+            due.append(self._unacknowledged[owner].repeat_at)
         self.wake_at = min(due, default=None)
 
     def _send_batch(self, now: Instant, owner: NodeId, out: HintStoreEffects) -> None:
@@ -352,11 +351,17 @@ class HintStore:
                 break
             batch[key] = hint
             size += len(key) + len(hint.record)
-        self._number += 1
-        self._unacknowledged[owner] = HintsInFlight(self._number, batch, now.monotonic)
+        earlier = self._unacknowledged.get(owner)
+        if earlier is not None and earlier.hints == batch:  # it keeps its id, so that a late acknowledgement counts
+            number = earlier.number
+        else:
+            number = self._number = self._number + 1
+        repeats = earlier.repeats + 1 if earlier else 0
+        repeat_at = Millis(now.monotonic + self.settings.hint_timeout_ms(repeats))
+        self._unacknowledged[owner] = HintsInFlight(number, batch, repeats, repeat_at)
         self._throttle.charge(now.monotonic, len(batch), size)
         tag = min(hint.tag for hint in batch.values())
-        out.send.append((owner, Store(self._number, [(key, hint.record) for key, hint in batch.items()], tag=tag)))
+        out.send.append((owner, Store(number, [(key, hint.record) for key, hint in batch.items()], tag=tag)))
 
     # ── truncating the log ────────────────────────────────────────────────────────────────────────────────────────────
 

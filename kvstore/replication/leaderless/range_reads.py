@@ -24,6 +24,8 @@ OPEN_PAGES_MAX: Final = 32
 """Pages that wait for responses. A busy replica would answer all their repetitions, too."""
 REPEATS_COUNTED: Final = 2
 """A page that was requested again this often does not count for that limit: the next may need other replicas."""
+PATIENCE_MS_MAX: Final = 8_000
+"""Longest wait of a rebuild for a page."""
 
 
 class PageRead:
@@ -196,14 +198,20 @@ class ReplicaRebuild:
         self._copied: set[NodeId] = set()
         self._cursor: dict[NodeId, bytes] = {}
         self._number = 0
+        """The id of the open request; 0: none. A repetition keeps it, so that a slow response still counts."""
         self._source: NodeId | None = None
-        self._sent_at = Millis(0)
+        self._sent_at = self._first_sent_at = Millis(0)
+        self._patience_ms = 0
+        """Twice as long as the last page took, or the open one so far: repetitions would fill a slow link."""
         self._ends_at: int | None = None
         """The log entry with the last of the copied records."""
 
     def tick(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Request the next page from a replica that is up."""
-        if self._ends_at is not None or now.monotonic - self._sent_at < replica.settings.retry_ms:
+        delay_ms: int = replica.settings.retry_ms
+        if self._number and self._source not in replica.down:
+            delay_ms = max(replica.settings.store_timeout_ms, min(self._patience_ms, PATIENCE_MS_MAX))
+        if self._ends_at is not None or now.monotonic - self._sent_at < delay_ms:
             return
         if replica.gc_epochs.needs_floor:
             return  # records could be older than tombstones that this replica voted for
@@ -215,7 +223,10 @@ class ReplicaRebuild:
             return
         peer = self._source if self._source in candidates else candidates[0]
         assert peer is not None, "candidates is not empty"
-        self._source, self._sent_at, self._number = peer, now.monotonic, replica.next_number()
+        if not self._number or peer != self._source:
+            self._number, self._first_sent_at = replica.next_number(), now.monotonic
+        self._patience_ms = max(self._patience_ms, 2 * (now.monotonic - self._first_sent_at))
+        self._source, self._sent_at = peer, now.monotonic
         settings = replica.settings
         start = self._cursor.get(peer, b"")
         out.send.append(
@@ -228,7 +239,7 @@ class ReplicaRebuild:
         """Store the next page. Return False if it is no response to this rebuild."""
         if reply.id != self._number or peer != self._source:
             return False
-        self._number = 0
+        self._number, self._patience_ms = 0, 2 * (now.monotonic - self._first_sent_at)
         replica.merge_each(reply.records)
         if reply.upto:
             self._cursor[peer] = reply.upto

@@ -42,6 +42,10 @@ class LeaderlessSettings(NamedTuple):
     merger: Merger | None = None
     """The keyspace's merge function, which combines the siblings of a key when they are many."""
 
+    def hint_timeout_ms(self, repeats: int) -> int:
+        """Return the delay before hints are sent again. It grows, because the hints of all partitions share a link."""
+        return self.store_timeout_ms << min(repeats, 3)
+
 
 class ExchangeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Limits and times of anti-entropy. Raise ConfigError naming an invalid setting."""

@@ -264,3 +264,18 @@ def test_the_hints_of_a_dropped_partition_are_dropped() -> None:
     harness.store(b"a", b"b")
     harness.hint_store.drop()
     assert harness.hint_store.is_done and harness.budget.dropped == 2 and not harness.budget.records
+
+
+@pytest.mark.parametrize("is_updated", [False, True])
+def test_a_late_acknowledgement_counts_for_repeated_hints_unless_they_have_changed(is_updated: bool) -> None:
+    harness = HintStoreHarness()
+    harness.store(b"k")
+    first, delays = harness.handle_event(PeerUp(N3)), []
+    if is_updated:
+        harness.store(b"k", counter=2)
+    for _ in range(5):
+        delays.append(harness.hint_store.wake_at - harness.now)
+        harness.now += delays[-1]
+        assert harness.handle_event(TimePassed()).send
+    harness.owner_takes(first)
+    assert delays == [1_000, 2_000, 4_000, 8_000, 8_000] and harness.hint_store.count(N3) == is_updated

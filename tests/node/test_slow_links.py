@@ -1,0 +1,67 @@
+"""Transfers between nodes end although a message takes longer than the interval between its repetitions."""
+
+import asyncio
+
+import pytest
+
+from kvstore.sim.faults import NetworkFaults, Weather
+from kvstore.testing import SimCluster
+
+
+def test_hints_are_delivered_over_a_slow_link():
+    with SimCluster(seed=1, mode="leaderless", partitions=4) as cluster:
+        db, machines = cluster.client(), cluster._cluster.machines
+        cluster.kill(1)
+        cluster.sleep(3)
+        db.put_many({f"{number}": bytes(2_000) for number in range(600)})
+        cluster.inject(Weather(NetworkFaults(delay_us_min=600_000, delay_us_max=600_000), (("n1", "n2"), ("n1", "n3"))))
+        cluster.inject(Weather(NetworkFaults(bytes_per_s=400_000), (("n2", "n1"), ("n3", "n1"))))
+        cluster.start(1, wait=False)
+        cluster.sleep(30)
+        hosts = [machines[name].node.groups.host(each.group) for name in ("n2", "n3") for each in db.partitions()]
+        assert sum(host.replica.hints.count("n1") for host in hosts) == 0
+
+
+@pytest.mark.parametrize(("delay_us", "bytes_per_s"), [(125_000, 0), (30_000, 1_250_000)])
+def test_a_lost_disk_is_rebuilt_over_a_slow_link(delay_us, bytes_per_s):
+    with SimCluster(seed=1, mode="leaderless", partitions=1) as cluster:
+        db = cluster.client()
+        db.put_many({f"{number}": bytes(500) for number in range(1_000)})
+        cluster.inject(Weather(NetworkFaults(delay_us_min=delay_us, delay_us_max=delay_us, bytes_per_s=bytes_per_s)))
+        cluster.kill(1)
+        cluster.wipe(1)
+        cluster.start(1, wait=False)
+        cluster.sleep(10)
+        assert db.get("0", read="all") == bytes(500)
+
+
+def test_a_lost_disk_is_copied_over_a_slow_link():
+    with SimCluster(seed=1, mode="multileader", partitions=8) as cluster:
+        db = cluster.client()
+        for part in range(16):
+            db.put_many({f"{part}-{number}": bytes(4_000) for number in range(250)})
+        cluster.sleep(6)
+        cluster.inject(Weather(NetworkFaults(delay_us_min=30_000, delay_us_max=30_000, bytes_per_s=2_500_000)))
+        cluster.kill(1)
+        cluster.wipe(1)
+        cluster.start(1, wait=False)
+        cluster.sleep(15)
+        groups = cluster._cluster.machines["n1"].node.groups
+        assert not any(groups.host(each.group).replica.is_recovering for each in db.partitions())
+
+
+def test_a_distant_preferred_leader_takes_over_under_load():
+    async def main(db):
+        (place,) = await db.partitions()
+        preferred, other, _ = place.replicas
+        cluster.slow(preferred, 75)
+        await db.transfer_leader(place.group, other)
+        began = cluster.now
+        for _ in range(250):
+            if (await db.write("key", b"")).receipt.node == preferred:
+                break
+            await asyncio.sleep(0.05)
+        return cluster.now - began
+
+    with SimCluster(seed=1, partitions=1) as cluster:
+        assert 9 < cluster.run(main(cluster.async_client())) < 12
