@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kvstore.sim.faults import NetworkFaults, Weather
+from kvstore.sim.faults import NetworkFaults, SlowDisk, Weather
 from kvstore.testing import SimCluster
 
 
@@ -50,11 +50,12 @@ def test_a_lost_disk_is_copied_over_a_slow_link():
         assert not any(groups.host(each.group).replica.is_recovering for each in db.partitions())
 
 
-def test_a_distant_preferred_leader_takes_over_under_load():
+@pytest.mark.parametrize("is_distant", [True, False])
+def test_under_load_a_distant_preferred_leader_takes_over_and_one_with_a_slow_disk_does_not(is_distant):
     async def main(db):
         (place,) = await db.partitions()
         preferred, other, _ = place.replicas
-        cluster.slow(preferred, 75)
+        cluster.slow(preferred, 75) if is_distant else cluster.inject(SlowDisk(preferred, 120_000, 120_000))
         await db.transfer_leader(place.group, other)
         began = cluster.now
         for _ in range(250):
@@ -64,4 +65,4 @@ def test_a_distant_preferred_leader_takes_over_under_load():
         return cluster.now - began
 
     with SimCluster(seed=1, partitions=1) as cluster:
-        assert 9 < cluster.run(main(cluster.async_client())) < 12
+        assert (9 < cluster.run(main(cluster.async_client())) < 12) == is_distant

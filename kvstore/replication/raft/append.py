@@ -329,7 +329,7 @@ def on_heartbeat_reply(
         progress.commit = reply.commit
     if not progress.recovering:
         if reply.sent_at > progress.heartbeat_sent_at and not replica.quiesced:
-            progress.heartbeat_sent_at = reply.sent_at
+            progress.heartbeat_sent_at, progress.round_trip_ms = reply.sent_at, now - reply.sent_at
             lease.renew_lease(replica, now, leadership)
         if reply.context > progress.context:
             progress.context = reply.context

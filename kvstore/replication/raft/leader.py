@@ -86,7 +86,7 @@ class LeaderState:
         self.transfer: PendingTransfer | None = None
         self.preferred_since = now  # since when the preferred leader has kept up
         self.preferred_upto = Index(0)  # index that it must reach to have kept up …
-        self.preferred_upto_at = now  # … within half an election timeout from this time
+        self.preferred_upto_at = now  # … soon after this time
         self.disk_mark = first_index  # an entry that this disk has not confirmed yet …
         self.disk_mark_at = now  # … and since when it is being written
         self.drain_at = now  # a drained leader tries no transfer before
@@ -214,6 +214,7 @@ class Progress:
         "quiesced",
         "recovering",
         "replied_at",
+        "round_trip_ms",
         "state",
         "transfer",
         "window",
@@ -237,6 +238,7 @@ class Progress:
 
         self.replied_at = now  # for check-quorum: when any reply arrived
         self.heartbeat_sent_at = Millis(0)  # for the lease: when the latest answered heartbeat was sent
+        self.round_trip_ms = 0  # of that heartbeat
         self.context = 0  # for reads: the latest round that it confirmed
         self.follower_clock: Millis | None = None  # for follower reads: its clock in the reply to the latest message
         self.follower_clock_sent_at = Millis(0)  # … and when that message was sent

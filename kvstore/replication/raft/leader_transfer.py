@@ -109,22 +109,23 @@ def is_pending(replica: "RaftReplica", leadership: LeaderState) -> bool:
 def _transfer_to_preferred(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
     """Transfer to the preferred leader when it has kept up for a while.
 
-    It keeps up if it has each entry on disk within half an election timeout. A round trip and an fsync may take
-    several ticks, and under load it never has the whole log.
+    It keeps up if it has each entry on disk within about a round trip and a tick: under load it never has the
+    whole log. So a distant replica takes over, and one with a slow disk does not.
 
     Tried once a term: if it does not take over, there is a reason.
     """
     preferred = replica.preferred_leader
     if preferred not in leadership.progress or leadership.lease_forfeited:
         return
-    progress = leadership.progress[preferred]
+    progress, settings = leadership.progress[preferred], replica.settings
     has_reached = progress.state is ProgressState.STREAM and progress.match >= leadership.preferred_upto
     if has_reached:
         leadership.preferred_upto, leadership.preferred_upto_at = replica.log.last.index, now
-    is_late = now - leadership.preferred_upto_at >= replica.settings.election_timeout_ms_min // 2
+    allowed_ms = min(progress.round_trip_ms, settings.election_timeout_ms_min // 2) + settings.heartbeat_ms // 2
+    is_late = now - leadership.preferred_upto_at >= allowed_ms
     if is_late or not can_lead(replica, progress):
         leadership.preferred_since = now
-    elif has_reached and now - leadership.preferred_since >= replica.settings.prefer_after_ms:
+    elif has_reached and now - leadership.preferred_since >= settings.prefer_after_ms:
         leadership.preferred_since = now
         begin(replica, now, leadership, preferred, out)
 

@@ -130,9 +130,10 @@ def test_a_recovering_or_damaged_target_does_not_campaign() -> None:
 
 def test_the_preferred_leader_must_have_kept_up_all_the_time() -> None:
     cluster = led_by_n1(preferred="n2", prefer_after_ms=1_000)
+    cluster.run(600)
     cluster.cut(["n1", "n3"], ["n2"])
     cluster.propose("n1", "a")
-    cluster.run(650)  # it lacks the entry for more than half an election timeout
+    cluster.run(220)  # it misses a heartbeat or two
     cluster.heal()
     cluster.run(700)
     assert cluster["n1"].is_leader, "a second after the beginning, but not after the trouble"
@@ -141,7 +142,7 @@ def test_the_preferred_leader_must_have_kept_up_all_the_time() -> None:
 
 
 def test_the_preferred_leader_keeps_up_under_load() -> None:
-    """It never has everything, but soon what there was at an earlier tick."""
+    """It never has everything, but at each tick what there was at the tick before."""
     cluster = led_by_n1(preferred="n2", prefer_after_ms=1_000)
     for _ in range(300):
         cluster.propose("n1", "a") if cluster["n1"].is_leader else cluster.propose("n2", "a")
