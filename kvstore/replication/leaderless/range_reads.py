@@ -202,7 +202,7 @@ class ReplicaRebuild:
         self._source: NodeId | None = None
         self._sent_at = self._first_sent_at = Millis(0)
         self._patience_ms = 0
-        """Twice as long as the last page took, or the open one so far: repetitions would fill a slow link."""
+        """Twice as long as the last response took, or the open page so far: repetitions would fill a slow link."""
         self._ends_at: int | None = None
         """The log entry with the last of the copied records."""
 
@@ -239,7 +239,7 @@ class ReplicaRebuild:
         """Store the next page. Return False if it is no response to this rebuild."""
         if reply.id != self._number or peer != self._source:
             return False
-        self._number, self._patience_ms = 0, 2 * (now.monotonic - self._first_sent_at)
+        self._number, self._patience_ms = 0, 2 * (now.monotonic - self._sent_at)
         replica.merge_each(reply.records)
         if reply.upto:
             self._cursor[peer] = reply.upto
