@@ -352,7 +352,7 @@ def _forward_if_recovering(node: "Node", out: StepOutput, handle: int, request: 
 
 def _forward_feed(node: "Node", out: StepOutput, handle: int, request: FeedRequest, host: CausalHost) -> bool:
     """Forward a request that this node's multileader replica cannot serve, or whose cursor is older than its log."""
-    if isinstance(host, LeaderlessPartition) or (request.after and host.replica.serves_feed_in_merge):
+    if isinstance(host, LeaderlessPartition) or host.continues_feed_in_merge(request.after):
         return False
     if _forward_if_recovering(node, out, handle, request, host):
         return True

@@ -31,7 +31,7 @@ import msgspec
 
 from kvstore.core.causality import Context, decode, decode_context, descends, encode_context, may_expire
 from kvstore.core.change_feed import ACTOR_KEY, COMMANDS_OF_NEXT, REPLICA_SENT_KEY, ChangeBatch, encode_row
-from kvstore.core.errors import FeedCompacted
+from kvstore.core.errors import FeedCompacted, NotReady
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry
@@ -248,6 +248,7 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
         return None if index is None or index > end else self._position(index, log.at(index).vector)
 
     def _first_in_log(self) -> Context:
+        self.partition.replica.check_serving()  # a copy must not begin within a merge
         log, end = self.partition.replica.log, Index(self.end)
         index = min(end, log.floor_for(log.step.vector))
         if log.step.position - log.at(index).position > HISTORY_BYTES_MAX:
@@ -270,6 +271,8 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
             position.get(ACTOR_KEY) != self.partition.replica.actor
             or not log.start_index <= position.get(LOG, 0) <= end
         ):
+            if self.partition.replica.is_recovering:  # the entries of a merge all have the vector from before it
+                raise NotReady(f"{self._me} is catching up with the other leaders of this partition")
             index, delivered = log.find_position(position, log.at(end).vector, end), 0
         return None if index is None else (index, delivered)
 

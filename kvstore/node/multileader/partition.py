@@ -15,6 +15,7 @@ from msgspec import json
 from msgspec.msgpack import encode
 
 from kvstore.core.causality import Context, descends, encode_context
+from kvstore.core.change_feed import ACTOR_KEY
 from kvstore.core.commands import PutBatch, WriteBatch
 from kvstore.core.errors import (
     ConsistencyNotSupported,
@@ -349,6 +350,11 @@ class MultileaderPartition(CausalPartition):
                 "all replicas of the partition have moved, and the new ones do not know all earlier operations: the "
                 "write may have happened; read the key"
             )
+
+    def continues_feed_in_merge(self, cursor: bytes) -> bool:
+        """Return whether a merge is going on, and the cursor is from this leader's feed. Raises InvalidRequest."""
+        replica = self.replica
+        return bool(cursor) and replica.serves_feed_in_merge and decode_position(cursor).get(ACTOR_KEY) == replica.actor
 
     def leaders_with_older_log(self, cursor: bytes) -> tuple[NodeId, ...]:
         """Return the leaders that are up and came first, if a change brought this one after a cursor of the change

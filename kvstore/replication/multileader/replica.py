@@ -142,7 +142,7 @@ class MultileaderReplica:
         """Whether watches stay, although it serves no other client. The logs of the others do not reach back to their
         cursors, and this one gets the merged records.
         """
-        return self.is_serving and self.state_transfer is not None and self.state_transfer.is_in_last_merge
+        return self.is_serving and self.state_transfer is not None and self.state_transfer.is_in_last_merge(self)
 
     @property
     def is_arriving(self) -> bool:

@@ -89,10 +89,9 @@ class StateTransfer:
         """Whether it has work for the next step, and does not wait for a message."""
         return self._is_counting or self.is_merging
 
-    @property
-    def is_in_last_merge(self) -> bool:
-        """Whether all pages have arrived, and some of their records are not merged yet."""
-        return self._has_all_pages and self.goal is None
+    def is_in_last_merge(self, replica: "MultileaderReplica") -> bool:
+        """Return whether all pages have arrived, and the transfer waits for no leader that is down."""
+        return self._has_all_pages and (self.goal is None or self._peer in replica.sources)
 
     def on_unlinked(self, peer: NodeId) -> None:
         """Handle that a leader was removed."""

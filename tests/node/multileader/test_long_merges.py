@@ -3,6 +3,10 @@
 import asyncio
 from collections import Counter
 
+import pytest
+
+from kvstore.core.errors import FeedCompacted
+from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.node import Node
 from kvstore.replication.multileader.step_log import StepLog
 from kvstore.testing import SimCluster
@@ -48,3 +52,36 @@ def test_a_watch_gets_the_records_of_a_merge_that_takes_several_steps():
     with SimCluster(mode="multileader", partitions=1, settings=SHORT_LOGS) as cluster:
         cluster.run(main(cluster.async_client(near="n1"), cluster.async_client(near="n3")))
     assert len(keys) == 8_000
+
+
+def test_a_cursor_of_another_leader_does_not_continue_within_a_merge(monkeypatch):
+    on_time, merges = MultileaderPartition.on_time, []
+
+    def merge_once(host, out):
+        if (transfer := host.replica.state_transfer) is not None and transfer.is_merging:
+            if merges:
+                host.wake_at = out.now.monotonic + 100
+                return
+            merges.append(host)
+        on_time(host, out)
+
+    async def main(writer, reader):
+        await reader.put("own", b"")
+        await asyncio.sleep(1)
+        async with writer.watch(progress=0.2) as events:
+            cursor = (await anext(events)).cursor
+        cluster.partition(["n3"])
+        await asyncio.sleep(2)
+        for batch in range(3):
+            await writer.put_many({f"k{batch}:{number}": b"" for number in range(2_000)})
+            await asyncio.sleep(0.3)
+        cluster.heal()
+        await asyncio.sleep(2)
+        assert merges
+        with pytest.raises(FeedCompacted):
+            async with reader.watch(since=cursor, progress=1) as events:
+                await anext(events)
+
+    monkeypatch.setattr(MultileaderPartition, "on_time", merge_once)
+    with SimCluster(mode="multileader", partitions=1, settings=SHORT_LOGS) as cluster:
+        cluster.run(main(cluster.async_client(near="n1"), cluster.async_client(near="n3")))
