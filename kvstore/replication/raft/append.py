@@ -343,15 +343,18 @@ def on_heartbeat_reply(
 def _repair_lost_appends(
     replica: "RaftReplica", now: Millis, progress: Progress, reply: HeartbeatReply, out: Effects
 ) -> None:
-    """Detect lost appends and replies from a follower's log position, and probe again from there."""
+    """Detect lost appends and replies from a follower's log position, and probe again from there.
+
+    Times count until the heartbeat was sent: on a slow link, the appends that left after it are still on their way.
+    """
     if reply.persisted > progress.match and progress.state is not ProgressState.PROBE:
         on_match(replica, now, progress, reply.persisted, out)
     if reply.needs_snapshot is not None:
         snapshot.begin_repair(replica, now, progress, reply.needs_snapshot, out)
-    stalled = progress.window and now - progress.moved_at >= replica.settings.append_retry_ms
+    stalled = progress.window and reply.sent_at - progress.moved_at >= replica.settings.append_retry_ms
     if progress.state is ProgressState.STREAM and (reply.missing or stalled) and reply.sent_at > progress.lost_at:
         progress.transition(ProgressEvent.LOST)
         progress.lost_at = now  # everything sent until now is covered by this; replies to it must not restart the probe
         progress.next = Index(min(max(progress.match, reply.received), replica.log.last.index) + 1)
-    elif progress.probed_at is not None and now - progress.probed_at >= replica.settings.heartbeat_ms:
+    elif progress.probed_at is not None and reply.sent_at - progress.probed_at >= replica.settings.heartbeat_ms:
         progress.probed_at = None  # the follower is alive and has not answered the probe: it was lost

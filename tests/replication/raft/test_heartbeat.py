@@ -116,10 +116,10 @@ def test_a_follower_that_acknowledges_nothing_for_long_is_probed() -> None:
     cluster.propose("n1", "a")
     cluster.in_flight.clear()
     start = cluster.clock(cluster.nodes[N1])
-    cluster.now += cluster.settings.append_retry_ms - 1
-    assert not cluster.step("n1", beat_reply(2, 1, start)).send
-    cluster.now += 1
-    effects = cluster.step("n1", beat_reply(2, 1, start + 1))
+    cluster.now += cluster.settings.append_retry_ms
+    due = start + cluster.settings.append_retry_ms
+    assert not cluster.step("n1", beat_reply(2, 1, due - 1)).send, "a late reply of a slow link shows no loss"
+    effects = cluster.step("n1", beat_reply(2, 1, due))
     assert [m.previous.index for _, m in effects.send if isinstance(m, AppendRequest)] == [2]
 
 
