@@ -31,13 +31,29 @@ PATIENCE_MS_MAX: Final = 8_000
 class PageRead:
     """One page request in progress."""
 
-    __slots__ = ("begun_at", "counts_self", "needed", "repeats", "request", "requested", "responses", "sent_at")
+    __slots__ = (
+        "begun_at",
+        "counts_self",
+        "needed",
+        "probes",
+        "repeats",
+        "request",
+        "requested",
+        "responses",
+        "sent_at",
+    )
 
     def __init__(self, request: PageRequested, needed: int, now: Millis, *, counts_self: bool) -> None:
         self.request, self.needed, self.sent_at, self.counts_self = request, needed, now, counts_self
         self.begun_at, self.repeats = now, 0
         self.requested: set[NodeId] = set()
         self.responses: dict[NodeId, PageFetched] = {}
+        self.probes: dict[NodeId, int] = {}
+        """The id of the empty request that has followed the last request to a replica."""
+
+    def fetch(self, number: int) -> FetchPage:
+        request = self.request
+        return FetchPage(number, request.start, request.end, request.limit, request.bytes_max)
 
 
 class Pages:
@@ -105,28 +121,40 @@ class Pages:
     def _send_requests(
         self, replica: "LeaderlessReplica", now: Instant, number: int, page: PageRead, out: Effects
     ) -> None:
-        """Query as many replicas as are missing, and repeat unanswered requests. The first responses count."""
-        request = page.request
+        """Query as many replicas as are missing. The first responses count.
+
+        A replica that has not answered is asked for an empty range: if that response comes first, the page was lost.
+        On a slow link, further copies of a page would delay all messages, and cause ever more repetitions.
+        """
         page.sent_at = now.monotonic
-        waiting = [p for p in sorted(page.requested) if p not in page.responses and p not in replica.down]
+        for peer in sorted(page.requested - page.responses.keys() - replica.down):
+            page.probes[peer] = page.probes.get(peer) or replica.next_number()
+            out.send.append((peer, FetchPage(page.probes[peer], b"\0", b"\0", 1, 1)))
         missing = page.needed - page.counts_self - len(page.responses)
         for peer in replica.available_peers(now, page.requested)[: max(0, missing)]:
             page.requested.add(peer)
-            waiting.append(peer)
-        fetch = FetchPage(number, request.start, request.end, request.limit, request.bytes_max)
-        out.send += [(peer, fetch) for peer in waiting]
+            out.send.append((peer, page.fetch(number)))
 
     def on_page_fetched(
         self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, reply: PageFetched, out: Effects
     ) -> None:
         """Handle the response of a replica."""
         page = self._open.get(reply.id)
-        if page is not None and peer in page.requested and not reply.recovering:
+        if page is None:
+            self._repeat_if_lost(peer, reply.id, out)
+        elif peer in page.requested and not reply.recovering:
             page.responses[peer] = reply
             size = len(reply.records) + sum([len(record) for _, record in reply.records]) // RECORD_BYTES
             self._window = min(self._window + 1, OPEN_PAGES_MAX, 1 + WINDOW_RECORDS // (1 + size))
             self._finish_if_complete(replica, reply.id, page, out)
             self._begin_queued(replica, now, out)
+
+    def _repeat_if_lost(self, peer: NodeId, probe: int, out: Effects) -> None:
+        for number, page in self._open.items():
+            if page.probes.get(peer) == probe:
+                del page.probes[peer]
+                if peer not in page.responses:
+                    out.send.append((peer, page.fetch(number)))
 
     def _finish_if_complete(self, replica: "LeaderlessReplica", number: int, page: PageRead, out: Effects) -> None:
         request = page.request

@@ -17,7 +17,7 @@ from kvstore.replication.leaderless.messages import NotStored, Record, Store, St
 if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
 
-SLOW_BYTES_PER_MS = 5_000
+SLOW_BYTES_PER_MS = 1_000
 """Large records take time to arrive, and repetitions would only delay them. So they are repeated at this rate."""
 REPEAT_DELAY_MS_MAX = 3_000
 
