@@ -19,7 +19,7 @@ from kvstore.core.ids import Incarnation, NodeId
 from kvstore.node.effects import Addressed, FrameArrived, LinkLost
 from kvstore.sim.faults import ClientWeather, Link, NetworkFaults, Partition
 from kvstore.sim.scheduler import SECOND, Micros, Scheduler, between, happens
-from kvstore.wire.frames import FrameReader, decode_messages, encode_frame
+from kvstore.wire.frames import FrameReader, decode_messages, encode_frame, encode_frames
 
 HELD_FRAMES_MAX = 200
 """Number of frames that a cut link keeps for later, as a socket buffer would."""
@@ -118,7 +118,8 @@ class Network:
             return
         if self.codec:
             frame = FrameArrived(sender, incarnation, _decoded(encode_frame(messages)), boot)
-        self._post(link, frame)
+        for part in _parts(frame) if faults.bytes_per_s else (frame,):
+            self._post(link, part)
         if faults.repeat_per_mille and happens(rng, faults.repeat_per_mille):
             self.counts["repeated"] += 1
             self._scheduler.after(rng.randint(0, faults.repeat_us_max), self._arrive, link, frame)
@@ -186,6 +187,14 @@ def _draw_delay(rng: Random, faults: NetworkFaults) -> Micros:
     if faults.slow_per_mille and happens(rng, faults.slow_per_mille):
         return between(rng, faults.delay_us_max, max(faults.delay_us_max, faults.slow_us_max))
     return between(rng, faults.delay_us_min, faults.delay_us_max)
+
+
+def _parts(frame: FrameArrived) -> list[FrameArrived]:
+    """Cut the messages of a step into frames as a server does. With limited bandwidth they arrive one by one."""
+    encoded = encode_frames(list(frame.messages))
+    if len(encoded) == 1:
+        return [frame]
+    return [FrameArrived(frame.sender, frame.incarnation, _decoded(each), frame.boot) for each in encoded]
 
 
 def _decoded(data: bytes) -> list[Addressed]:

@@ -25,8 +25,10 @@ GREETING_BYTES_MAX = 4_096
 BYTES_FIELD = 2
 """The protobuf wire type of a length-delimited field."""
 VARINT_BYTES_MAX = 10
-TICK_BYTES_MAX = FRAME_BYTES_MAX // 2
-"""If a step has more bytes for one peer, they are sent as several frames."""
+TICK_BYTES_MAX = 256 << 10
+"""If a step has more bytes for one peer, they are sent as several frames. The peer handles only complete frames, and
+takes the sender for down while a long one crosses a slow link.
+"""
 
 
 def encode_frame(messages: list[Addressed]) -> bytes:

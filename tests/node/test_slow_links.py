@@ -8,6 +8,17 @@ from kvstore.sim.faults import NetworkFaults, SlowDisk, Weather
 from kvstore.testing import SimCluster
 
 
+def test_a_quorum_scan_does_not_fill_slow_links_with_repetitions():
+    with SimCluster(seed=1, mode="leaderless", partitions=8) as cluster:
+        db = cluster.client()
+        for part in range(10):
+            db.put_many({f"{part}-{number}": bytes(4_000) for number in range(250)})
+        cluster.inject(Weather(NetworkFaults(delay_us_min=30_000, delay_us_max=30_000, bytes_per_s=2_500_000)))
+        began = cluster.now
+        assert len(list(db.scan())) == 2_500
+        assert cluster.now - began < 5
+
+
 def test_hints_are_delivered_over_a_slow_link():
     with SimCluster(seed=1, mode="leaderless", partitions=4) as cluster:
         db, machines = cluster.client(), cluster._cluster.machines
@@ -20,6 +31,16 @@ def test_hints_are_delivered_over_a_slow_link():
         cluster.sleep(30)
         hosts = [machines[name].node.groups.host(each.group) for name in ("n2", "n3") for each in db.partitions()]
         assert sum(host.replica.hints.count("n1") for host in hosts) == 0
+
+
+def test_large_values_are_not_repeated_while_they_cross_a_slow_link():
+    with SimCluster(seed=1, mode="leaderless", partitions=1) as cluster:
+        db = cluster.client()
+        cluster.inject(Weather(NetworkFaults(delay_us_min=30_000, delay_us_max=30_000, bytes_per_s=2_000_000)))
+        began = cluster.now
+        for number in range(10):
+            db.put(f"{number}", bytes(1_000_000))
+        assert cluster.now - began < 7
 
 
 @pytest.mark.parametrize(("delay_us", "bytes_per_s"), [(125_000, 0), (30_000, 1_250_000)])
@@ -41,13 +62,28 @@ def test_a_lost_disk_is_copied_over_a_slow_link():
         for part in range(16):
             db.put_many({f"{part}-{number}": bytes(4_000) for number in range(250)})
         cluster.sleep(6)
-        cluster.inject(Weather(NetworkFaults(delay_us_min=30_000, delay_us_max=30_000, bytes_per_s=2_500_000)))
+        cluster.inject(Weather(NetworkFaults(delay_us_min=30_000, delay_us_max=30_000, bytes_per_s=1_250_000)))
         cluster.kill(1)
         cluster.wipe(1)
         cluster.start(1, wait=False)
         cluster.sleep(15)
         groups = cluster._cluster.machines["n1"].node.groups
         assert not any(groups.host(each.group).replica.is_recovering for each in db.partitions())
+
+
+def test_missed_commits_are_not_repeated_while_they_cross_a_slow_link():
+    with SimCluster(seed=1, mode="multileader", partitions=8) as cluster:
+        db, machines = cluster.client(), cluster._cluster.machines
+        cluster.kill(1)
+        cluster.sleep(3)
+        for part in range(8):
+            db.put_many({f"{part}-{number}": bytes(4_000) for number in range(250)})
+        cluster.inject(Weather(NetworkFaults(delay_us_min=30_000, delay_us_max=30_000, bytes_per_s=2_500_000)))
+        cluster.start(1, wait=False)
+        cluster.sleep(10)
+        replicas = [machines["n1"].node.groups.host(each.group).replica for each in db.partitions()]
+        assert all(replica.vector for replica in replicas)
+        assert sum(each.repeated_commits for each in replicas) <= sum(each.applied_commits for each in replicas)
 
 
 @pytest.mark.parametrize("is_distant", [True, False])

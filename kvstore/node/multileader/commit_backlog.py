@@ -15,9 +15,9 @@ from kvstore.replication.multileader.settings import MultileaderSettings
 
 STEP_BYTES_MAX = 128 << 10
 """Small writes of this size take some 50 ms. The last message of a step may exceed it."""
-WAITING_MAX: Final = MultileaderSettings().messages_max
-"""Messages that wait for each partition and sender. A sender exceeds its window only when it begins again after what
-was acknowledged, so the oldest messages are dropped.
+WAITING_MAX: Final = 4 * MultileaderSettings().messages_max
+"""Messages that wait for each partition and sender. A sender exceeds its window only with empty probes, or when it
+begins again after what was acknowledged, so the oldest messages are dropped.
 """
 
 

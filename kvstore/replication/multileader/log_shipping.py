@@ -370,8 +370,8 @@ class Link:
     def _find_stuck(self, replica: "MultileaderReplica", now: Millis, out: Effects) -> set[int]:
         """Return the actors of whose writes it lacks some and has received none for `stuck_ms`.
 
-        The stream of an offline leader may take much longer for one message, and would fill with repetitions. So it
-        first gets an empty message with the last id: the answer shows that the earlier ones have arrived or are lost.
+        A slow stream may take much longer for one message, and would fill with repetitions. So the peer first
+        gets an empty message with the last id: the answer shows that the earlier ones have arrived or are lost.
         """
         missing = {actor for actor, count in replica.vector.items() if self.vector.get(actor, 0) < count}
         self._forwarded_actors &= missing
@@ -388,7 +388,7 @@ class Link:
                 self._stuck[actor] = _Standstill(has, now)
             elif now - before.since >= stuck_ms:
                 awaited_id = before.awaited_id or self._sent_id
-                if self.offline_relation is not None and self._answered_id < awaited_id:
+                if self._answered_id < awaited_id:
                     self._stuck[actor], is_waiting = _Standstill(has, now, awaited_id), True
                 else:
                     self._stuck[actor] = _Standstill(has, now)

@@ -63,7 +63,7 @@ class StateTransfer:
         """Whether this leader's own tree is being built. That takes a number of steps, not a certain time."""
         self._sent_at = self._first_sent_at = Millis(0)
         self._patience_ms = 0
-        """How long an offline leader waits for an answer: twice as long as the last one took, or the open one so far.
+        """How long to wait for an answer: twice as long as the last one took, or the open one so far.
         On a slow link, the pages for repeated requests would delay all later ones.
         """
         self._base: Context | None = None
@@ -119,8 +119,8 @@ class StateTransfer:
             self._send_request(replica, now, out)
 
     def _is_overdue(self, replica: "MultileaderReplica", now: Millis) -> bool:
-        is_slow = replica.is_offline_leader and self._peer in replica.sources
-        return now - self._sent_at >= max(replica.settings.stuck_ms, min(self._patience_ms, PATIENCE_MS_MAX) * is_slow)
+        patience_ms = min(self._patience_ms, PATIENCE_MS_MAX) if self._peer in replica.sources else 0
+        return now - self._sent_at >= max(replica.settings.stuck_ms, patience_ms)
 
     def _send_request(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
         if self.throttled_until is not None and now.monotonic < self.throttled_until:
