@@ -71,6 +71,21 @@ def test_a_lost_disk_is_copied_over_a_slow_link():
         assert not any(groups.host(each.group).replica.is_recovering for each in db.partitions())
 
 
+def test_lost_requests_do_not_slow_down_the_rest_of_a_copy():
+    with SimCluster(seed=1, mode="multileader", partitions=1) as cluster:
+        db = cluster.client(near="n2")
+        (place,) = db.partitions()
+        for part in range(8):
+            db.put_many({f"{part}-{number}": bytes(4_000) for number in range(250)})
+        cluster.sleep(6)
+        cluster.inject(Weather(NetworkFaults(delay_us_min=30_000, delay_us_max=30_000, loss_per_mille=200)))
+        cluster.kill(1)
+        cluster.wipe(1)
+        cluster.start(1, wait=False)
+        cluster.sleep(40)
+        assert not cluster._cluster.machines["n1"].node.groups.host(place.group).replica.is_recovering
+
+
 def test_missed_commits_are_not_repeated_while_they_cross_a_slow_link():
     with SimCluster(seed=1, mode="multileader", partitions=8) as cluster:
         db, machines = cluster.client(), cluster._cluster.machines

@@ -230,7 +230,7 @@ class ReplicaRebuild:
         self._source: NodeId | None = None
         self._sent_at = self._first_sent_at = Millis(0)
         self._patience_ms = 0
-        """Twice as long as the last response took, or the open page so far: repetitions would fill a slow link."""
+        """Twice as long as the last response took, or as long as the open page: repetitions would fill a slow link."""
         self._ends_at: int | None = None
         """The log entry with the last of the copied records."""
 
@@ -253,7 +253,7 @@ class ReplicaRebuild:
         assert peer is not None, "candidates is not empty"
         if not self._number or peer != self._source:
             self._number, self._first_sent_at = replica.next_number(), now.monotonic
-        self._patience_ms = max(self._patience_ms, 2 * (now.monotonic - self._first_sent_at))
+        self._patience_ms = max(self._patience_ms, now.monotonic - self._first_sent_at)
         self._source, self._sent_at = peer, now.monotonic
         settings = replica.settings
         start = self._cursor.get(peer, b"")

@@ -64,7 +64,8 @@ class StateTransfer:
         self._sent_at = self._first_sent_at = Millis(0)
         self._patience_ms = 0
         """How long to wait for an answer: twice as long as the last one took, or the open one so far.
-        On a slow link, the pages for repeated requests would delay all later ones.
+        On a slow link, the pages for repeated requests would delay all later ones. Between nodes requests also get
+        lost, so the wait grows more slowly there, and an answer is timed from the last repetition.
         """
         self._base: Context | None = None
         self._differing: deque[tuple[bytes, bytes, Context]] = deque()
@@ -142,7 +143,8 @@ class StateTransfer:
                 self._leaves = frozenset()  # the source's hashes cover all keys
         if not self._number or self._is_counting:
             self._first_sent_at = now.monotonic
-        self._patience_ms = max(self._patience_ms, 2 * (now.monotonic - self._first_sent_at))
+        factor = 2 if replica.is_offline_leader else 1
+        self._patience_ms = max(self._patience_ms, factor * (now.monotonic - self._first_sent_at))
         self._number, self._sent_at = self._number or replica.next_number(), now.monotonic
         if self._leaves is None and not replica.is_recovering:
             self._is_counting = replica.table.build_tree() is None
@@ -194,7 +196,8 @@ class StateTransfer:
         """Handle the next page."""
         if not self._is_awaited(replica, sender, page) or (page.damaged and self._rejects_damage(replica, sender)):
             return
-        vector, self._patience_ms = decode_context(page.vector), 2 * (now.monotonic - self._first_sent_at)
+        sent_at = self._first_sent_at if replica.is_offline_leader else self._sent_at
+        vector, self._patience_ms = decode_context(page.vector), 2 * (now.monotonic - sent_at)
         if self._base is None:
             self._base = vector
         size = sum(len(key) + len(record) for key, record in page.records)
