@@ -12,6 +12,7 @@ from kvstore.core.ids import NodeId
 from kvstore.node.leaderless.hint_stores import HintStores
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.metadata import replica_changes, replica_state
+from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.replication.leaderless import catch_up, reads, reconfiguration, writes
 from kvstore.replication.leaderless import replica as replica_module
 from kvstore.replication.leaderless.catch_up import CatchUp
@@ -175,7 +176,10 @@ RULES = (
     _rule(
         "hints-before-the-replica",
         "A node returns its hints for a partition before it opens a replica of it.",
-        replace_with(HintStores, "__contains__", return_false),
+        combine(
+            replace_with(HintStores, "__contains__", return_false),
+            replace_with(ReplicaLifecycle, "_has_hint_log", return_false),
+        ),
     ),
     _rule(
         "hints-outlive-their-owner",

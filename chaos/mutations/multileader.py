@@ -116,7 +116,7 @@ def _only_damaged_rows(self: RowRepair, start: bytes, end: bytes) -> list[bytes]
     return [key for key in self._required_vectors if is_within(key, start, end)]
 
 
-def _find_no_gaps(self: Link, leader: MultileaderReplica, now: Millis) -> set[int]:
+def _find_no_gaps(self: Link, leader: MultileaderReplica, now: Millis, out: Any) -> set[int]:
     return set()
 
 

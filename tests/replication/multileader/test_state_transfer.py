@@ -9,6 +9,7 @@ from kvstore.placement.hashing import key_hash
 from kvstore.placement.keyspaces import TOPOLOGIES
 from kvstore.replication.events import PeerUp, TimePassed
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS
+from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.messages import Commits, FetchState, Message
 from kvstore.replication.multileader.state_transfer import LEAVES
 from tests.replication.multileader.cluster import MultileaderCluster
@@ -78,7 +79,8 @@ def test_a_leader_catches_up_while_others_write_more_than_their_logs_keep(topolo
     assert same_rows(cluster)
 
 
-def test_a_transfer_from_a_leader_that_went_down_is_discarded_for_one_from_another() -> None:
+def test_a_transfer_from_a_leader_that_went_down_is_discarded_for_one_from_another(monkeypatch) -> None:
+    monkeypatch.setattr(Link, "_copies_first_state", False)  # as nodes of the release, they send commits meanwhile
     cluster = MultileaderCluster(page_records=1)
     cluster.write(N2, b"a", b"old")
     cluster.write(N2, b"z", b"old")
