@@ -5,7 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from chaos.mutations.patching import Break, Patch, Rule, do_nothing, replace_with, return_true, wrap_with
+from chaos.mutations.patching import Break, Patch, Rule, combine, do_nothing, replace_with, return_true, wrap_with
 from kvstore.node.feeds import change_search
 from kvstore.server.access import data_rules, guard, stamps, sync_rules, views
 from kvstore.server.access.caller import Caller
@@ -13,6 +13,7 @@ from kvstore.server.access.data_rules import DataRules
 from kvstore.server.access.fairness import Share
 from kvstore.server.access.gate import Gate
 from kvstore.server.access.guard import Guard
+from kvstore.server.grpc_api import admin
 
 Function = Callable[..., Any]
 
@@ -111,7 +112,7 @@ RULES = (
     Rule(
         "rings-hide-keyspaces",
         "A ring has only the keyspaces in which its user has a right.",
-        replace_with(views, "restrict_ring", do_nothing),
+        combine(replace_with(views, "restrict_ring", do_nothing), replace_with(admin, "visible_keyspaces", do_nothing)),
     ),
     Rule(
         "connections-take-turns",
