@@ -4,10 +4,21 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true, wrap_with
+from chaos.mutations.patching import (
+    Rule,
+    combine,
+    do_nothing,
+    replace_with,
+    replaced,
+    return_false,
+    return_true,
+    wrap_with,
+)
 from kvstore.core.causality import Context, Sibling, Versions, descends
 from kvstore.core.ids import Millis
 from kvstore.core.ranges import is_within
+from kvstore.node.feeds.causal_feeds import VectorFeed
+from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.multileader import (
     causal_buffer,
@@ -77,6 +88,14 @@ def _merge_once(merge: Callable[..., None]) -> Callable[..., None]:
     def broken(self: StateTransfer, *arguments: Any) -> None:
         merge(self, *arguments)
         self._differing.clear()
+
+    return broken
+
+
+def _place_within_merge(place_in_log: Callable[..., Any]) -> Callable[..., Any]:
+    def broken(self: VectorFeed, position: Context) -> Any:
+        with replaced(self.partition.replica, "is_recovering", False):  # type: ignore[arg-type]
+            return place_in_log(self, position)
 
     return broken
 
@@ -185,6 +204,14 @@ RULES = (
         "merges-run-to-their-end",
         "A leader counts a fetched state as applied only after the last step of its merge.",
         wrap_with(StateTransfer, "_merge", _merge_once),
+    ),
+    _multileader_rule(
+        "merges-keep-only-own-cursors",
+        "A leader that merges a fetched state does not continue a watch by the vector of its cursor.",
+        combine(
+            wrap_with(VectorFeed, "place_in_log", _place_within_merge),
+            replace_with(MultileaderPartition, "continues_feed_in_merge", return_true),
+        ),
     ),
     _multileader_rule(
         "transfer-rejects-damaged-pages",

@@ -5,11 +5,12 @@ import asyncio
 import pytest
 
 from kvstore.sim.faults import SlowDisk
-from kvstore.testing import SimCluster
+from kvstore.testing import LocalCluster, SimCluster
 
 
-@pytest.mark.parametrize("mode", ["leader", "multileader", "leaderless"])
-def test_a_write_waits_only_for_the_disk_writes_before_it(mode):
+def time_of_a_write(cluster, mode, timeout):
+    """Return the mean seconds of writes at a node with a slow disk, while another node leads a busy keyspace."""
+
     async def flood(space):
         while True:
             await space.put("busy", b"")
@@ -27,9 +28,21 @@ def test_a_write_waits_only_for_the_disk_writes_before_it(mode):
         await asyncio.sleep(0.1)
         began = cluster.now
         for number in range(5):
-            assert (await quiet.write(f"{number}", b"", timeout=1)).receipt.node == slow
+            assert (await quiet.write(f"{number}", b"", timeout=timeout)).receipt.node == slow
         busy.cancel()
         return (cluster.now - began) / 5
 
+    return cluster.run(main(cluster.async_client()))
+
+
+@pytest.mark.parametrize("mode", ["leader", "multileader", "leaderless"])
+def test_a_write_waits_only_for_the_disk_writes_before_it(mode):
     with SimCluster(seed=1) as cluster:
-        assert cluster.run(main(cluster.async_client())) < 0.11
+        assert time_of_a_write(cluster, mode, timeout=1) < 0.11
+
+
+@pytest.mark.cluster
+@pytest.mark.heavy
+def test_the_same_on_real_processes():
+    with LocalCluster(3) as cluster:
+        assert time_of_a_write(cluster, "multileader", timeout=10) < 1
