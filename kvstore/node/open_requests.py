@@ -69,6 +69,8 @@ class OpenRequests:
     def __init__(self, limits: LimitsConfig, space: DiskSpace) -> None:
         self._limits, self._space = limits, space
         self._open: dict[int, tuple[Millis, int]] = {}
+        self._internal: set[int] = set()
+        """Those of `_open` that this node has begun. They may wait for as long as a replica is down."""
         self._feeds: dict[int, Millis] = {}
         """Deadlines of change feed requests that wait for changes. They do not count towards the limits of other
         requests.
@@ -103,10 +105,11 @@ class OpenRequests:
             check_client(request.client)
         if size > self._limits.request_bytes_max:
             raise RequestTooLarge(f"the request has {size} bytes, at most {self._limits.request_bytes_max} are allowed")
-        if self._open and (
-            len(self._open) >= self._limits.queue_requests_max or self.bytes_open + size > self._limits.queue_bytes_max
+        count = len(self._open) - len(self._internal)
+        if count and (
+            count >= self._limits.queue_requests_max or self.bytes_open + size > self._limits.queue_bytes_max
         ):
-            raise Overloaded(f"{len(self._open)} requests are waiting", retry_after_ms=50)
+            raise Overloaded(f"{count} requests are waiting", retry_after_ms=50)
         if not forwarded and isinstance(request, WriteRequest):
             check_client_batch(request.commands)
         self._open[handle] = (deadline, size)
@@ -115,6 +118,7 @@ class OpenRequests:
     def admit_internal(self, handle: int, deadline: Millis) -> None:
         """Accept an internal request of this node. It is never refused, because other requests wait for it."""
         self._open[handle] = (deadline, 0)
+        self._internal.add(handle)
 
     def check_write(self, request: WriteRequest, place: Place) -> AnyBatch:
         """Decode a batch for the log and check all of it.
@@ -203,6 +207,8 @@ class OpenRequests:
         if opened is None:
             return self._feeds.pop(handle, None) is not None
         self.bytes_open -= opened[1]
+        if handle < 0:
+            self._internal.discard(handle)
         return True
 
     def is_open(self, handle: int) -> bool:

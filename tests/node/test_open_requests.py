@@ -296,3 +296,13 @@ def test_deletes_wait_while_the_reserve_is_low(open_requests, space) -> None:
     assert space.was_short, "the log is compacted"
     space.is_reserve_low = False
     open_requests.check_write(delete, PLACE)
+
+
+def test_internal_requests_leave_the_queue_to_clients(open_requests):
+    for handle in range(-5, 0):
+        open_requests.admit_internal(handle, Millis(100))
+    open_requests.close(-1)
+    for handle in (1, 2, 3):
+        open_requests.admit(handle, write(put(handle)), Millis(100), Millis(0))
+    with pytest.raises(Overloaded, match="3 requests"):
+        open_requests.admit(4, write(put(4)), Millis(100), Millis(0))

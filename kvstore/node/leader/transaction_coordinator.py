@@ -35,7 +35,7 @@ from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis
 from kvstore.core.transaction_messages import CommitRequest, Decision, DecisionForgotten, DecisionQuery
 from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.requests import Answer, Failure, Receipt, WriteRequest, Written
+from kvstore.node.requests import Acks, Answer, Failure, Receipt, WriteRequest, Written
 from kvstore.node.step_output import StepOutput
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
 from kvstore.txn.locks import Prepared, TransactionId
@@ -293,7 +293,10 @@ class TransactionCoordinators:
                 self._send_requests(out, coordinator, coordinator.notify(decided.committed))
 
     def _query_anchor(self, out: StepOutput, group: GroupId, prepared: Prepared) -> None:
-        """Query the anchor for the decision, and write it to this partition's log."""
+        """Query the anchor for the decision, and write it to this partition's log.
+
+        A majority is enough, also where `acks` is `all`: the keys must not stay locked while a replica is down.
+        """
         transaction = prepared.id
         self._queried.add(transaction)
 
@@ -305,7 +308,7 @@ class TransactionCoordinators:
             self._queried.discard(transaction)
 
         def send_decision(out: StepOutput, committed: int) -> None:
-            request = WriteRequest(group, encode(Decision(*transaction, committed)))
+            request = WriteRequest(group, encode(Decision(*transaction, committed)), Acks.MAJORITY)
             self._send(out, InternalRequest(request, done, failed, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)))
 
         def on_result(out: StepOutput, result: Result, receipt: Receipt) -> None:
@@ -317,7 +320,7 @@ class TransactionCoordinators:
             else:
                 failed(out, error)
 
-        query = WriteRequest(GroupId(prepared.anchor), encode(DecisionQuery(*transaction)))
+        query = WriteRequest(GroupId(prepared.anchor), encode(DecisionQuery(*transaction)), Acks.MAJORITY)
         self._send(out, InternalRequest(query, on_result, on_error, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)))
 
 

@@ -187,3 +187,21 @@ def test_a_waiting_transaction_that_has_lost_a_lock_fails_without_waiting_for_it
         await waiting[0]
 
     cluster.run(main())
+
+
+@pytest.mark.parametrize("delay_s", [0, 0.002, 0.004, 0.006, 0.008, 0.01])
+def test_a_commit_that_waits_for_all_replicas_does_not_keep_its_locks_while_one_is_down(delay_s):
+    async def main(db):
+        for name in ("one", "other"):
+            await db.create_keyspace(name, partitions=1, acks="all")
+            await db.keyspace(name).put("first", b"")
+        commit = asyncio.gather(write_both(db, "one", "other", "key"), return_exceptions=True)
+        await asyncio.sleep(delay_s)
+        cluster.kill(3)
+        await commit
+        assert await db.keyspace("one").get("key") == await db.keyspace("other").get("key")
+        for name in ("one", "other"):
+            await db.keyspace(name).put("key", b"later", acks="majority")
+
+    with SimCluster(seed=1) as cluster:
+        cluster.run(main(cluster.async_client()))
