@@ -18,6 +18,7 @@ from kvstore.client.method_hints import with_method_hints
 from kvstore.client.options import TransactionLevel, TransactionStrategy, Ttl, check_limit, ttl_ms_of
 from kvstore.client.records import Record
 from kvstore.client.rpc.read_requests import PageRow
+from kvstore.client.rpc.retry_policy import backoff_s
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range
 from kvstore.client.transactions.attempt import DURATION_S_MAX, LEVELS, STRATEGIES, Attempt, Precedence
@@ -353,8 +354,8 @@ eventually.
 
 
 def retry_delay_s(tries: int, rng: Random) -> float:
-    """Return a random delay in seconds after a number of conflicts, as in `rpc.retry_policy`."""
-    return rng.random() * min(RETRY_DELAY_S_MAX, RETRY_DELAY_S_FIRST * 2.0 ** min(tries, 30))
+    """Return a random delay in seconds after a number of conflicts."""
+    return backoff_s(tries, RETRY_DELAY_S_FIRST, RETRY_DELAY_S_MAX, rng)
 
 
 def strategy_after(tries: int, chosen: TransactionStrategy | None) -> TransactionStrategy | None:

@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 
 from kvstore.client.rpc.connection import OPEN, ConnectionState, NodeConnection
 from kvstore.client.rpc.request_batch import RequestBatch
-from kvstore.client.rpc.retry_policy import DELAY_S_FIRST, DELAY_S_MAX, Fail, retry_decision
+from kvstore.client.rpc.retry_policy import DELAY_S_FIRST, DELAY_S_MAX, Fail, backoff_s, retry_decision
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.transport import Transport, with_address
 from kvstore.core.errors import (
@@ -179,19 +179,16 @@ class ConnectionPool:
         """Set the time of the next attempt to connect; the delay grows with every failure."""
         error = connection.error
         if isinstance(error, Overloaded) and "limit" not in error.facts:  # too many logins, not too many connections
-            wait_s = error.retry_after_ms / 1000 + self._random_wait_s(connection.failures - 1, *_BUSY_WAIT_S)
+            wait_s = error.retry_after_ms / 1000 + backoff_s(connection.failures - 1, *_BUSY_WAIT_S, self._rng)
         elif connection.is_refused:
             wait_s = _REFUSED_WAIT_S
         else:
-            wait_s = self._random_wait_s(connection.failures, DELAY_S_FIRST, DELAY_S_MAX)
+            wait_s = backoff_s(connection.failures, DELAY_S_FIRST, DELAY_S_MAX, self._rng)
         connection.retry_at = self._clock() + wait_s
         if self._reconnect_timer is None and len(self._cluster_map.nodes) > 1 and not connection.is_refused:
             least_s, most_s = _IDLE_RECONNECT_S
             delay_s = min(most_s, least_s * connection.failures)
             self._reconnect_timer = self._runtime.loop.call_later(delay_s, self._reconnect)
-
-    def _random_wait_s(self, doublings: int, first_s: float, last_s: float) -> float:
-        return self._rng.random() * min(last_s, first_s * 2.0 ** min(doublings, 30))
 
     def _reconnect(self) -> None:
         """Keep one connection, over which the ring arrives: all nodes that an idle client knows may be replaced."""

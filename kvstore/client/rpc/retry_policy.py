@@ -97,7 +97,12 @@ def delay_s(error: KvError, attempts: int, node: str, rng: Random) -> float:
         return 0.0  # the next attempt goes to another node
     if isinstance(error, NotLeader) and error.leader not in (None, "", node) and attempts <= REDIRECTIONS_MAX:
         return 0.0
-    return rng.random() * min(DELAY_S_MAX, DELAY_S_FIRST * 2.0 ** min(attempts - 1, 30))
+    return backoff_s(attempts - 1, DELAY_S_FIRST, DELAY_S_MAX, rng)
+
+
+def backoff_s(doublings: int, first_s: float, last_s: float, rng: Random) -> float:
+    """Return a random delay below a bound that doubles from `first_s` to `last_s`."""
+    return rng.random() * min(last_s, first_s * 2.0 ** min(doublings, 30))
 
 
 def as_unknown_outcome(error: KvError, maybe_applied: bool) -> KvError:
