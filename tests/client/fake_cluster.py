@@ -15,6 +15,7 @@ import msgspec
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.commands import Command, Condition, Kind, Result, StampRun, Status, decode_batch, encode
 from kvstore.core.errors import DeadlineExceeded, KvError, NotConnected, NotLeader, UnknownKeyspace, WrongPartition
+from kvstore.core.transaction_messages import Release, decode_any
 from kvstore.placement.hashing import partition_of
 from kvstore.server.grpc_api.admin import CALLS
 from kvstore.v1 import admin_pb2, ring_pb2
@@ -58,6 +59,8 @@ class FakeGroup:
     """Stamp, key and value of every write, oldest first; None is a deletion."""
 
     def write(self, data: bytes) -> list[Result]:
+        if isinstance(decode_any(data), Release):  # the turn of a lock; reads are granted theirs at once
+            return []
         batch = decode_batch(data)
         self.batches.append((batch.answered_below, batch.atomic, len(batch.commands)))
         names = [(batch.client, command.sequence) for command in batch.commands]

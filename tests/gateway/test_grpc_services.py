@@ -1,6 +1,7 @@
 """Sessions, locks and interactive transactions as unary calls."""
 
 import asyncio
+from itertools import groupby
 
 import grpc
 import pytest
@@ -78,6 +79,27 @@ async def test_a_lock_has_one_owner_among_all_clients(cluster, db):
         assert not waiting.done()
     assert first.fence <= repeated.fence < python.fence < (await waiting).fence
     assert (await other.Release(pb.ReleaseLockRequest(**bob))).was_held
+
+
+async def test_waiting_owners_get_the_lock_in_turn(cluster, db):
+    holders = []
+
+    async def by_grpc():
+        node, owner = stubs.LocksStub(cluster.channel()), {"name": b"turns", "owner": b"ada"}
+        for _ in range(5):
+            await node.Acquire(pb.AcquireLockRequest(**owner, ttl_ms=60_000, wait_ms=30_000), timeout=60)
+            holders.append("grpc")
+            await asyncio.sleep(0.1)
+            await node.Release(pb.ReleaseLockRequest(**owner))
+
+    async def by_python():
+        for _ in range(5):
+            async with db.lock("turns", timeout=30):
+                holders.append("python")
+                await asyncio.sleep(0.1)
+
+    await asyncio.gather(by_grpc(), by_python())
+    assert len(list(groupby(holders))) >= 6  # 10, unless the machine stalls; 2 without a queue
 
 
 async def test_of_concurrent_owners_one_gets_the_lock(cluster):

@@ -4,6 +4,8 @@ A lock is a key that is put if it is absent, with a ttl. A holder that stops or 
 the lock after the ttl. It may not notice and continue. Therefore the protected resource should get the `fence` with
 each request, and reject any that is lower than the highest it has seen (Kleppmann, "How to do distributed locking",
 2016).
+
+Waiting clients get the lock in the order of their arrival (`transactions/lock_turn.py`).
 """
 
 import logging
@@ -16,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 from kvstore.client.keys import Key, Token, encode_key
 from kvstore.client.options import Acks, Options, Ttl, ttl_ms_of
 from kvstore.client.records import KeyspaceInfo, Record
+from kvstore.client.transactions.lock_turn import LockTurn
 from kvstore.core.errors import (
     ClientClosed,
     DeadlineExceeded,
@@ -55,6 +58,13 @@ def check_mode(info: KeyspaceInfo) -> None:
         )
 
 
+async def create_turn(keys: "AsyncSpace[bytes]", name: bytes, ttl_s: float, deadline: float) -> LockTurn:
+    """Return a place in the queue of a lock, without taking it yet. Raises WrongMode."""
+    route = await keys._route(deadline)
+    check_mode(route.info)
+    return LockTurn(keys._runtime, route, keys._stored_key(name), ttl_s)
+
+
 def held_error(holder: Record[bytes]) -> LockHeld:
     held_by = f" by {holder.value.decode(errors='replace')}" if holder.value else ""
     return LockHeld(f"{holder.key!r} is held{held_by}", key=holder.key)
@@ -92,6 +102,7 @@ class AsyncLock:
         """
         self._expires_at = -inf
         self._fence = 0
+        self._turn: LockTurn | None = None
 
     @property
     def fence(self) -> int:
@@ -120,11 +131,17 @@ class AsyncLock:
                 f"{self._name!r} is already held by this lock object: create another one to wait for it"
             )
         deadline = self._keys._deadline(self._timeout)
-        check_mode((await self._keys._route(deadline)).info)
+        turn = await create_turn(self._keys, self._name, self._ttl_s, deadline)
         self._owner = f"{self._runtime.describe_process()} {self._rng.getrandbits(64):016x}".encode()
         bound_s = POLL_DELAY_S_FIRST
-        while (holder := await self._try_acquire(deadline)) is not None:
-            bound_s = await self._wait_until_free(holder, deadline, bound_s)
+        try:
+            await turn.wait(deadline)
+            while (holder := await self._try_acquire(deadline)) is not None:
+                bound_s = await self._wait_until_free(holder, turn, deadline, bound_s)
+        except BaseException:
+            turn.close()
+            raise
+        self._turn = turn
         return self._fence
 
     async def _try_acquire(self, deadline: float) -> Record[bytes] | None:
@@ -176,14 +193,15 @@ class AsyncLock:
         except KvError as error:
             log.debug("the lock %r was not released and remains until it expires: %s", self._name, error)
 
-    async def _wait_until_free(self, holder: Record[bytes], deadline: float, bound_s: float) -> float:
+    async def _wait_until_free(self, holder: Record[bytes], turn: LockTurn, deadline: float, bound_s: float) -> float:
         """Wait until the lock is free, and return the next bound of the delay. Raises LockHeld at the deadline."""
         while holder.exists:
             wait_s = self._rng.random() * bound_s
-            left_s = deadline - self._clock() - wait_s
-            if left_s <= 0:
+            if self._clock() + wait_s >= deadline:
                 raise held_error(holder)
             await sleep(wait_s)
+            await turn.wait(deadline)
+            left_s = max(deadline - self._clock(), 0.001)
             try:
                 holder = await self._keys.read(self._name, timeout=left_s)
             except DeadlineExceeded:
@@ -208,7 +226,13 @@ class AsyncLock:
         await shield(giving_back)
 
     async def _release(self, timeout: float | str | None) -> None:
-        await self._change_if_held(lambda seen: self._keys.delete(self._name, if_version=seen, timeout=timeout))
+        self._runtime.check_loop()
+        turn, self._turn = self._turn, None
+        try:
+            await self._change_if_held(lambda seen: self._keys.delete(self._name, if_version=seen, timeout=timeout))
+        finally:
+            if turn is not None:
+                turn.close()
         self._version, self._expires_at = None, -inf
 
     async def _change_if_held(self, change: Callable[[Token], Awaitable[T]]) -> T:

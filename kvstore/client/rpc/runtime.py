@@ -21,7 +21,7 @@ import ctypes
 import logging
 import os
 import sys
-from asyncio import AbstractEventLoop, Future, Task, _get_running_loop, get_running_loop, wait
+from asyncio import AbstractEventLoop, Future, Lock, Task, _get_running_loop, get_running_loop, wait
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import copy_context
@@ -31,7 +31,7 @@ from random import Random
 from socket import gethostname
 from threading import get_ident
 from typing import Any, Final, Protocol
-from weakref import WeakSet
+from weakref import WeakSet, WeakValueDictionary
 
 from kvstore.client.config import Target
 from kvstore.client.deadlines import MACHINE, block_deadline
@@ -187,6 +187,8 @@ class ClientRuntime:
         self.dispatcher = RequestDispatcher(self)
         self.timeout_monitor = TimeoutMonitor(self)
         self.batchers = Batchers(self)
+        self.lock_queues: WeakValueDictionary[tuple[int, bytes], Lock] = WeakValueDictionary()
+        """The callers that wait for a distributed lock, by keyspace id and key; see `transactions/lock_turn.py`."""
         self._thread = get_ident()
         self._running = True
 
@@ -243,12 +245,12 @@ class ClientRuntime:
         self.await_on_close(task)
         return task
 
-    def await_on_close(self, task: Task[Any]) -> None:
+    def await_on_close(self, task: Future[Any]) -> None:
         """Let `close` wait for this task for a while, even if the call that awaits it is cancelled."""
         self.cleanup_tasks.add(task)
         task.add_done_callback(self._on_cleanup_done)
 
-    def _on_cleanup_done(self, task: Task[Any]) -> None:
+    def _on_cleanup_done(self, task: Future[Any]) -> None:
         self.cleanup_tasks.discard(task)
         if not task.cancelled():
             task.exception()  # so that asyncio does not log it as never retrieved

@@ -8,6 +8,8 @@
               │ PrepareRequest for each partition
    Commits, TransactionEnd              requests.py        sent to the leaders by the dispatcher, as are LockedReads
 
+`lock_turn.py` uses the locks of transactions to queue the clients that wait for a distributed lock.
+
 Nothing is written before the commit, so a client that stops in the middle leaves no partial writes. The transaction
 still sees its own writes: `read_write_set.apply_own_write` applies them to the rows that the nodes return, and
 `read_write_set.py` includes them in scans.

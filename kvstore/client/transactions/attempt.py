@@ -16,11 +16,11 @@ from kvstore.client.transactions.requests import (
     Commits,
     LockedReads,
     OpenOperation,
-    TransactionEnd,
     commit_request,
+    release_locks,
     validate_reads,
 )
-from kvstore.core.commands import Command, Kind, Result, Status, StoredValue, encode
+from kvstore.core.commands import Command, Kind, Result, Status, StoredValue
 from kvstore.core.errors import (
     ClientClosed,
     DeadlineExceeded,
@@ -36,12 +36,10 @@ from kvstore.core.errors import (
 )
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import GroupId, OperationId
-from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest, PrepareRequest, Release, Shares
+from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest, PrepareRequest, Shares
 from kvstore.v1 import kv_pb2 as pb
 
 DURATION_S_MAX: Final = DURATION_MS_MAX / 1000
-RELEASE_S_MAX: Final = 5.0
-"""Seconds for which the client tries to release locks."""
 
 
 class Strategy(StrEnum):
@@ -438,22 +436,9 @@ class Attempt:
         """Release all locks without waiting for the responses. Locks that cannot be released expire."""
         locked, self._locked = self._locked, {}
         named = self.operation
-        if named is None or not locked:
-            return
-        message, deadline = encode(Release(*named)), self.runtime.clock() + RELEASE_S_MAX
-        for group, route in locked.items():
-            batch = TransactionEnd(route, group, deadline, named, message)
-            self.runtime.in_flight_limit.acquire_now(1, 0)
-            answer = batch.create_future(self.runtime.loop)
-            self.runtime.cleanup_tasks.add(answer)
-            answer.add_done_callback(self._on_released)
-            self.runtime.dispatcher.enqueue(batch)
-
-    def _on_released(self, answer: "Future[Any]") -> None:
-        """Retrieve the error, so that asyncio does not log it."""
-        self.runtime.cleanup_tasks.discard(answer)
-        if not answer.cancelled():
-            answer.exception()
+        if named is not None:
+            for group, route in locked.items():
+                release_locks(self.runtime, route, group, named)
 
     def _finish(self) -> None:
         """Stop the timer and mark the operation number as unused."""

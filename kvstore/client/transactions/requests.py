@@ -9,7 +9,7 @@ than all responses.
 
 from asyncio import Future, gather
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.client.options import ReadMode
 from kvstore.client.rpc.batching import LATEST, ReadBatcher
@@ -33,6 +33,7 @@ from kvstore.core.transaction_messages import (
     CommitRequest,
     LockRequest,
     RangeCheck,
+    Release,
     Shares,
     decode_commit_results,
     digest_of,
@@ -41,6 +42,9 @@ from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:
     from kvstore.client.transactions.attempt import Attempt
+
+RELEASE_S_MAX: Final = 5.0
+"""Seconds for which the client tries to release locks."""
 
 
 class OpenOperation:
@@ -105,6 +109,14 @@ def _error_of(operation: OperationId, anchor: GroupId, error: KvError) -> KvErro
     """Return the error of a commit, with the facts that `outcome` needs."""
     facts: dict[str, Any] = {"operation": str(operation), "group": anchor}
     return copy_error(error, **facts)
+
+
+def release_locks(runtime: ClientRuntime, route: Route, group: GroupId, operation: OperationId) -> None:
+    """Release a transaction's locks in one partition, without waiting for the response. If that fails, they expire."""
+    batch = TransactionEnd(route, group, runtime.clock() + RELEASE_S_MAX, operation, encode(Release(*operation)))
+    runtime.in_flight_limit.acquire_now(1, 0)
+    runtime.await_on_close(batch.create_future(runtime.loop))
+    runtime.dispatcher.enqueue(batch)
 
 
 def commit_request(route: Route, shares: Shares, deadline: float, acks: int) -> TransactionEnd:

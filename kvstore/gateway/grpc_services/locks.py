@@ -5,12 +5,19 @@ A write is conditional on the version that was read just before, so a call can b
 
 import asyncio
 import random
-from contextlib import suppress
-from time import monotonic
+from contextlib import closing, suppress
 from typing import Final
 
-from kvstore.client.aio.lock import POLL_DELAY_S_FIRST, POLL_DELAY_S_MAX, check_mode, held_error, lost_error
+from kvstore.client.aio.lock import (
+    POLL_DELAY_S_FIRST,
+    POLL_DELAY_S_MAX,
+    check_mode,
+    create_turn,
+    held_error,
+    lost_error,
+)
 from kvstore.client.aio.space import AsyncSpace
+from kvstore.client.deadlines import MACHINE
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
 from kvstore.gateway.grpc_services.dispatch import Call
 from kvstore.v1 import coordination_pb2 as pb
@@ -20,22 +27,27 @@ WAIT_SHARE: Final = 0.9
 
 
 async def acquire(call: Call, request: pb.AcquireLockRequest) -> pb.AcquireLockReply:
-    gives_up_at = monotonic() + min(request.wait_ms / 1_000, WAIT_SHARE * call.timeout_s)
+    began = MACHINE.monotonic()
+    gives_up_at = began + min(request.wait_ms / 1_000, WAIT_SHARE * call.timeout_s)
     keys, ttl, bound_s = await _keys(call, request), _ttl_s(request), POLL_DELAY_S_FIRST
-    while True:
-        holder = await keys.read(request.name)
-        if not holder.exists or holder.value == request.owner:  # the latter: the call is repeated
-            with suppress(PreconditionFailed):
-                version = await keys.put(
-                    request.name, request.owner, if_absent=not holder.exists, if_version=holder.version, ttl=ttl
-                )
-                return pb.AcquireLockReply(fence=version.stamp)
-            continue
-        left_s = gives_up_at - monotonic()
-        if left_s <= 0:
-            raise held_error(holder)
-        await asyncio.sleep(min(left_s, random.uniform(0, bound_s)))
-        bound_s = min(2 * bound_s, POLL_DELAY_S_MAX)
+    with closing(await create_turn(keys, request.name, ttl, began + call.timeout_s)) as turn:
+        if request.wait_ms and (await keys.read(request.name)).value != request.owner:
+            await turn.wait(gives_up_at)
+        while True:
+            holder = await keys.read(request.name)
+            if not holder.exists or holder.value == request.owner:  # the latter: the call is repeated
+                with suppress(PreconditionFailed):
+                    version = await keys.put(
+                        request.name, request.owner, if_absent=not holder.exists, if_version=holder.version, ttl=ttl
+                    )
+                    return pb.AcquireLockReply(fence=version.stamp)
+                continue
+            left_s = gives_up_at - MACHINE.monotonic()
+            if left_s <= 0:
+                raise held_error(holder)
+            await asyncio.sleep(min(left_s, random.uniform(0, bound_s)))
+            await turn.wait(gives_up_at)
+            bound_s = min(2 * bound_s, POLL_DELAY_S_MAX)
 
 
 async def renew(call: Call, request: pb.RenewLockRequest) -> pb.RenewLockReply:

@@ -152,10 +152,10 @@ def test_a_renewal_whose_answer_was_lost_does_not_cost_the_lock() -> None:
 def test_a_waiter_that_loses_a_race_keeps_its_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     wait, bounds = AsyncLock._wait_until_free, []
 
-    async def lose_race(self: AsyncLock, holder: Any, deadline: float, bound_s: float) -> float:
+    async def lose_race(self: AsyncLock, holder: Any, turn: Any, deadline: float, bound_s: float) -> float:
         bounds.append(bound_s)
         await self._keys.delete("jobs")
-        bound_s = await wait(self, holder, deadline, bound_s)
+        bound_s = await wait(self, holder, turn, deadline, bound_s)
         if len(bounds) < 3:
             await self._keys.put("jobs", b"a faster one")
         return bound_s

@@ -1,0 +1,80 @@
+"""The queue of the clients that wait for a distributed lock (`aio/lock.py`).
+
+Without it, a holder that releases a lock and asks for it again is faster than every client that polls. So a client
+first takes its *turn*: the lock of a transaction on a key beside the lock's, which is never written. The leader grants
+these in the order of arrival (`txn/lock_queue.py`). The client keeps the turn until it releases the lock, so that the
+next one need not poll. A turn that is not renewed ends after a second.
+
+The queue only decides the order; the lock's key excludes other holders. So it may fail in any way: older clients ignore
+it, and a new leader begins with an empty one.
+"""
+
+import asyncio
+from contextlib import suppress
+from math import inf
+from typing import Final
+
+from kvstore.client.rpc.bulk import acquire_capacity
+from kvstore.client.rpc.request_batch import OPERATION_BYTES
+from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.client.transactions.requests import LockedReads, release_locks
+from kvstore.core.errors import KvError, TransactionConflict
+from kvstore.core.ids import OperationId
+from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.core.transaction_messages import LockRequest
+
+SUFFIX: Final = b"\xffturn"
+LEASE_S_MAX: Final = 1.0
+"""Seconds for which a client that is paused or has crashed delays the next one."""
+RESERVE_S: Final = 1.0
+"""Seconds before its deadline at which a client leaves the queue: it still has to try the lock, and find its holder."""
+
+
+class LockTurn:
+    """The place of one acquisition in the queue of a lock."""
+
+    def __init__(self, runtime: ClientRuntime, route: Route, stored_name: bytes, ttl_s: float) -> None:
+        self._runtime, self._route, self._key = runtime, route, stored_name + SUFFIX
+        self._lease_s = min(ttl_s, LEASE_S_MAX)
+        self._operation: OperationId | None = None
+        self._started = 0
+        """The stamp of its arrival, once it has had the turn."""
+        self._renew_at = -inf
+
+    async def wait(self, deadline: float) -> None:
+        """Wait for the turn, or renew it. Also returns after an error, and shortly before the deadline."""
+        runtime, until = self._runtime, deadline - RESERVE_S
+        if not self._renew_at <= runtime.clock() < until or len(self._key) > KEY_BYTES_MAX:
+            return
+        with suppress(KvError, TimeoutError):
+            if self._started:
+                await self._request(until)
+                return
+            # One request for each client: if its process is paused, each would delay the others by a lease.
+            one_at_a_time = runtime.lock_queues.setdefault((self._route.info.id, self._key), asyncio.Lock())
+            async with asyncio.timeout(until - runtime.clock()), one_at_a_time:
+                await self._request(until)
+
+    async def _request(self, deadline: float) -> None:
+        runtime, route, size = self._runtime, self._route, len(self._key) + OPERATION_BYTES
+        await acquire_capacity(runtime, route, 1, size, deadline)
+        if self._operation is None:
+            self._operation = OperationId(runtime.operation_ids.client, runtime.operation_ids.allocate(1))
+        lock = LockRequest(*self._operation, self._started, True, max(1, int(self._lease_s * 1000)))
+        batch = LockedReads(route, route.group_of(self._key), deadline, lock, deadline - runtime.clock())
+        batch.keys, batch.size = [self._key], size
+        granted = batch.create_future(runtime.loop)
+        runtime.dispatcher.enqueue(batch)
+        try:
+            _, self._started = await granted
+        except TransactionConflict:  # a client that arrived earlier has taken the turn back
+            self._operation = None
+            raise
+        self._renew_at = runtime.clock() + self._lease_s / 4
+
+    def close(self) -> None:
+        """Leave the queue, without waiting for the response."""
+        operation, self._operation = self._operation, None
+        if operation is not None and self._route.is_valid:  # not after a fork, or in a closed client
+            release_locks(self._runtime, self._route, self._route.group_of(self._key), operation)
