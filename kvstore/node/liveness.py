@@ -40,8 +40,10 @@ from math import erfc, log, log10, pi, sqrt
 from typing import Final
 
 from kvstore.core import format_levels
+from kvstore.core.hybrid_clock import AHEAD_MS_MAX
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId, TimelineId
 from kvstore.node.effects import REPLACED, ClusterFormation, DiskSeen, NodeHeartbeat
+from kvstore.node.peer_clocks import PeerClocks
 from kvstore.placement.member_list import MemberList
 from kvstore.replication.raft.replica import next_tick
 from kvstore.storage.disk_history import DiskHistory, refutes, writer_of
@@ -220,8 +222,9 @@ class Liveness:
         timeout_ms: int,
         *,
         must_join: bool = False,
+        clock_ahead_ms_max: int = AHEAD_MS_MAX,
     ) -> None:
-        self.identity = identity
+        self.identity, self.clocks = identity, PeerClocks(clock_ahead_ms_max)
         self.history: DiskHistory | None = None
         """History of this node's disk; None if none is kept."""
         self.holds_level = False
@@ -261,7 +264,7 @@ class Liveness:
         return NodeHeartbeat(
             identity.incarnation,
             identity.boot,
-            now.wall,
+            Millis(now.wall + self.clocks.correction_ms),  # a corrected clock is no evidence for others
             identity.founded,
             recorded,
             history.persisted if history else 0,
@@ -321,7 +324,10 @@ class Liveness:
         if not heartbeat.extra:
             peer.failure_detector.on_heartbeat(now.monotonic)
         peer.boot, peer.incarnation, peer.last_frame_at = heartbeat.boot, heartbeat.incarnation, now.monotonic
-        peer.clock_ahead_ms = heartbeat.wall - now.wall
+        peer.clock_ahead_ms = heartbeat.wall - now.wall - self.clocks.correction_ms
+        if not heartbeat.extra:
+            self.clocks.on_heartbeat(sender, heartbeat.wall, now.monotonic)
+            self.clocks.choose_reference(self.peers, is_any_up=True)
         peer.newest_level, peer.holds_level = heartbeat.newest_level, heartbeat.holds_level
         peer.members_epoch = heartbeat.members_epoch
         self._heartbeats[sender] = heartbeat
@@ -425,6 +431,7 @@ class Liveness:
         ]
         for name in silent:
             self.peers[name].mark_down()
+        self.clocks.choose_reference(self.peers, is_any_up=any(peer.up for peer in self.peers.values()))
         return True, silent + self._never_seen(now.monotonic)
 
     def _never_seen(self, now: Millis) -> list[NodeId]:
@@ -439,9 +446,22 @@ class Liveness:
         return never
 
     def clock_ahead_ms(self) -> int:
-        """Return the milliseconds by which this node's clock is ahead of most peers that are up; 0 if it is not."""
-        ahead = sorted(-peer.clock_ahead_ms for peer in self.peers.values() if peer.up)
-        return max(0, ahead[(len(ahead) - 1) // 2]) if ahead else 0
+        """Return the milliseconds by which this node's clock is ahead of most peers; 0 if it is not.
+
+        Peers that are down count only in favour of this clock: the ones that are up may be behind.
+        """
+        up = [-peer.clock_ahead_ms for peer in self.peers.values() if peer.up]
+        known = [-peer.clock_ahead_ms for peer in self.peers.values() if peer.up or peer.boot]
+        return max(self.clocks.correction_ms, min(_exceeded_by_most(up), _exceeded_by_most(known)))
+
+    def clock_behind_ms(self) -> int:
+        """Return the milliseconds by which this node's clock is behind most peers that are up; 0 if it is not."""
+        return _exceeded_by_most([peer.clock_ahead_ms for peer in self.peers.values() if peer.up])
+
+
+def _exceeded_by_most(values: list[int]) -> int:
+    """Return the largest number that more than half of the values reach, and at least 0."""
+    return max(0, sorted(values)[(len(values) - 1) // 2]) if values else 0
 
 
 def _check_disk(peer: Peer, heartbeat: NodeHeartbeat) -> None:

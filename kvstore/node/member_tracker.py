@@ -44,7 +44,14 @@ def create_liveness(config: NodeConfig, identity: Identity, engine: Engine) -> L
     must_join = bool(config.cluster.join) and not identity.founded and load_metadata(engine, METADATA_GROUP) is None
     peers = () if must_join or listed is not None else tuple(NodeId(member.id) for member in config.peers)
     raft = config.raft
-    liveness = Liveness(identity, peers, raft.heartbeat_ms, raft.election_timeout_ms_max, must_join=must_join)
+    liveness = Liveness(
+        identity,
+        peers,
+        raft.heartbeat_ms,
+        raft.election_timeout_ms_max,
+        must_join=must_join,
+        clock_ahead_ms_max=config.limits.clock_ahead_ms_max,
+    )
     if listed is not None:
         liveness.follow(listed)
     return liveness

@@ -166,7 +166,7 @@ class Node:
 
         Most steps have one small event, so a component is called only if it has something to do.
         """
-        out = StepOutput(now)
+        out = StepOutput(self.liveness.clocks.corrected(now))
         if self._initial_batch.operations:
             out.batch, self._initial_batch = self._initial_batch, DiskBatch()
         try:
@@ -490,8 +490,9 @@ class Node:
         self.open_requests.expire(out)
         self.forwards.expire(out)
         self.open_requests.clock_ahead_ms = self.liveness.clock_ahead_ms()
+        self.open_requests.is_clock_replaced = self.liveness.clocks.is_replaced_by_majority
         self.disk_space.measure()
-        if self.open_requests.clock_ahead_ms > self.config.limits.clock_ahead_ms_max:
+        if self.open_requests.is_clock_ahead:
             self.groups.transfer_leaderships(out)
 
     def _set_alarms(self) -> None:

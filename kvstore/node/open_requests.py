@@ -78,6 +78,8 @@ class OpenRequests:
         self._feeds_checked_at = Millis(0)
         self.bytes_open = 0
         self.stopping = False
+        self.is_clock_replaced = False
+        """Whether steps use the time of a majority of the cluster in place of this node's."""
         self.clock_ahead_ms = 0
 
     @property
@@ -166,7 +168,7 @@ class OpenRequests:
 
     @property
     def is_clock_ahead(self) -> bool:
-        return self.clock_ahead_ms > self._limits.clock_ahead_ms_max
+        return self.clock_ahead_ms > self._limits.clock_ahead_ms_max and not self.is_clock_replaced
 
     def check_clock(self) -> None:
         """Check whether this node's clock may stamp a write. Raises ClockTooFarAhead."""

@@ -551,4 +551,6 @@ def problems_of(node: "Node") -> list[str]:
         problems.append(lack)
     if node.open_requests.clock_ahead_ms > node.config.limits.clock_ahead_ms_max:
         problems.append(f"this node's clock is {node.open_requests.clock_ahead_ms} ms ahead of most others")
+    if (behind_ms := node.liveness.clock_behind_ms()) > node.config.limits.clock_ahead_ms_max:
+        problems.append(f"this node's clock is {behind_ms} ms behind most others")
     return problems

@@ -288,18 +288,15 @@ def put_forward(cluster: InProcessCluster, name: str, ms: int) -> None:
     runtime.clock.now = wrong  # type: ignore[method-assign]
 
 
-async def test_a_node_whose_clock_is_far_ahead_gives_its_leaderships_away_and_stamps_nothing(tmp_path: Path) -> None:
+async def test_a_node_whose_clock_is_far_ahead_uses_the_time_of_the_others(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 3, limits=LimitsConfig(clock_ahead_ms_max=5_000)) as cluster:
         name = cluster.leader_of(b"key")
-        others = [runtime for other, runtime in cluster.runtimes.items() if other != name]
         before = await cluster.kv().Put(pb.PutRequest(key=b"key", value=b"1"))
+        await until(lambda: cluster.runtimes[name].node.liveness.clocks._has_majority, "it has no heartbeats")
         put_forward(cluster, name, 3_600_000)
         node = cluster.runtimes[name].node
-        group = cluster.group_of(b"key")
         await until(lambda: node.open_requests.clock_ahead_ms > 5_000, "it did not notice")
-        await until(lambda: all(runtime.node.leader_of(group) not in (None, name) for runtime in others), "it leads on")
         written = await cluster.kv(name).Put(pb.PutRequest(key=b"key", value=b"2"))
-        assert written.receipt.node != name, "another node wrote it"
         assert written.receipt.stamp - before.receipt.stamp < 3_000_000 << 16, "a stamp of its clock got in"
         [report] = (await cluster.admin(name).Status(admin_pb2.StatusRequest())).nodes_json
         problems = msgspec.json.decode(report)["problems"]

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 def ms_ahead(node: "Node", wall: Millis, stamp: int) -> int:
     """Return the milliseconds until the fastest clock of the nodes reaches a stamp. Raises ClockTooFarAhead.
 
-    A clock does not count if it is so far ahead of most others that its node refuses writes.
+    A clock does not count if it is so far ahead of most others that its node does not use it.
     """
     if stamp <= node.clock.latest:
         return 0
