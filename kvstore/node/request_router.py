@@ -203,7 +203,7 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
         return
     if isinstance(batch, (CommitRequest, Release)):
         node.usage.operations[place.keyspace.id] += 1
-        _on_transaction(node, out, handle, host, batch)
+        _on_transaction(node, out, handle, host, batch, request.acks)
         return
     try:
         node.open_requests.check_clock()
@@ -227,14 +227,20 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
 
 
 def _on_transaction(
-    node: "Node", out: StepOutput, handle: int, host: LeaderPartition | CausalHost, batch: CommitRequest | Release
+    node: "Node",
+    out: StepOutput,
+    handle: int,
+    host: LeaderPartition | CausalHost,
+    batch: CommitRequest | Release,
+    acks: int,
 ) -> None:
     """Handle a message of a transaction that is for the leader and does not go into the log."""
     assert isinstance(host, LeaderPartition), "`check_write` refuses transactions in this mode"
     if isinstance(batch, CommitRequest):
-        if _commit_together(node, out, handle, host, batch):
+        if acks != Acks.ALL and _commit_together(node, out, handle, host, batch):
             return
-        node.transaction_coordinators.begin(out, handle, host, batch, node.open_requests.deadline_of(handle))
+        acks = Acks.ALL if acks == Acks.ALL else Acks.DEFAULT  # never fewer than the keyspace of a share requires
+        node.transaction_coordinators.begin(out, handle, host, batch, node.open_requests.deadline_of(handle), acks)
         return
     host.release(out, TransactionId(batch.client, batch.sequence))
     node.groups.touch_partition(host.group)

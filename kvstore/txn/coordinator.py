@@ -102,6 +102,10 @@ class Coordinator:
         return {self.anchor: self._shares[self.anchor]} | self._shares
 
     @property
+    def is_resumed(self) -> bool:
+        return not self._shares
+
+    @property
     def is_decided(self) -> bool:
         return self.phase in (Phase.NOTIFYING, Phase.DONE)
 

@@ -15,7 +15,7 @@ from kvstore.client.codecs import Codec
 from kvstore.client.deadlines import seconds_of
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.method_hints import with_method_hints
-from kvstore.client.options import TransactionLevel, TransactionStrategy, Ttl, check_limit, ttl_ms_of
+from kvstore.client.options import Acks, TransactionLevel, TransactionStrategy, Ttl, check_limit, ttl_ms_of
 from kvstore.client.records import Record
 from kvstore.client.rpc.read_requests import PageRow
 from kvstore.client.rpc.retry_policy import backoff_s
@@ -382,4 +382,6 @@ def begin_attempt(
     if seconds > DURATION_S_MAX:
         raise InvalidRequest(f"a transaction lasts {DURATION_S_MAX:.0f} s at most, not {seconds:g}")
     chosen = None if strategy is None else STRATEGIES[strategy]
-    return kind(view._runtime, chosen, LEVELS[level], seconds, earlier)
+    attempt = kind(view._runtime, chosen, LEVELS[level], seconds, earlier)
+    attempt.waits_for_all_replicas = view._options.acks == Acks.ALL
+    return attempt

@@ -94,6 +94,8 @@ class RequestBatch:
     """Seconds for which the node may hold the request before a response is due (long polls). The timeout monitor
     does not count them as silence.
     """
+    acks = 0
+    """The level that a write asks for; 0: that of the keyspace."""
     counts_towards_limit = True
     """Whether it counts towards the in-flight limit."""
 

@@ -19,11 +19,13 @@ from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvstore.client.options import Acks
 from kvstore.client.rpc.connection import ConnectionState, NodeConnection
 from kvstore.client.rpc.connection_pool import RING_TIMEOUT_S
 from kvstore.client.rpc.request_batch import RequestBatch
 from kvstore.client.rpc.retry_policy import RetryBudget, interrupted_error
 from kvstore.core.errors import DeadlineExceeded, KvError
+from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:
     from kvstore.client.rpc.runtime import ClientRuntime
@@ -121,6 +123,8 @@ class TimeoutMonitor:
             why = f"node {connection.node} {'is silent' if connection.is_silent else 'has not responded'}"
             if batch.is_write and batch.route.info.mode == "leader":
                 why += ", or waits for a transaction that has locked the key"
+                if batch.acks == pb.ACKS_ALL or (not batch.acks and batch.route.info.acks == Acks.ALL):
+                    why += ", or for a replica that is down (acks=all)"
             self._dispatcher.on_failure(batch, interrupted_error(batch.is_write, why, connection.node))
             batch.avoid = (connection.node,)
 

@@ -182,6 +182,10 @@ class WriteCall(KeysBatch):
         self.keys, self.values, self.first = keys, values, first
         self._numbers = range(first, first + len(keys))
 
+    @property
+    def acks(self) -> int:  # type: ignore[override]  # it is never set
+        return self.mode.acks
+
     def fill(self, call: pb.Call) -> None:
         if self._encoded is None:
             if self.may_span and not self.first and len(self.keys) > 1:

@@ -67,6 +67,7 @@ LEVELS: Final = {each.value: each for each in Isolation}
 _SERIALIZABLE, _PESSIMISTIC = Isolation.SERIALIZABLE, Strategy.PESSIMISTIC  # members of an enum are slow to look up
 _UPDATE, _WRITTEN, _LEADER, _ALL = Kind.UPDATE, Status.WRITTEN, Acks.LEADER, Acks.ALL
 _MAJORITY_WRITE, _DEFAULT_WRITE = WriteMode(pb.ACKS_MAJORITY), WriteMode(pb.ACKS_UNSPECIFIED)
+_ALL_WRITE = WriteMode(pb.ACKS_ALL)
 
 
 class Precedence(NamedTuple):
@@ -88,6 +89,8 @@ class Attempt:
 
     lease_s = DURATION_S_MAX
     """Seconds for which a partition keeps its locks after a request for one, at most."""
+    waits_for_all_replicas = False
+    """Whether the options of its space have `acks="all"`."""
 
     def __init__(
         self, runtime: ClientRuntime, strategy: Strategy | None, level: Isolation, seconds: float, earlier: Precedence
@@ -372,7 +375,7 @@ class Attempt:
     def _send_commit(self, route: Route, shares: Shares, size: int, deadline: float) -> "Future[Result]":
         """Add the commit to the batch of its Raft group, or send it in a call of its own."""
         runtime = self.runtime
-        is_alone = self._locked or size >= CALL_BYTES_MAX or route.info.acks == _ALL
+        is_alone = self._locked or size >= CALL_BYTES_MAX or self.waits_for_all_replicas or route.info.acks == _ALL
         target = None if is_alone else route.common_target(shares)
         if target is not None:
             batch: Commits | None = runtime.batchers.open_commits.get(target)
@@ -380,9 +383,9 @@ class Attempt:
                 batch.seal()
                 batch = None
             if batch is None:
-                batch = Commits(runtime, route, target, deadline, _mode_of(route).acks)
+                batch = Commits(runtime, route, target, deadline, self._mode_of(route).acks)
             return batch.add(shares, size, deadline)
-        request = commit_request(route, shares, deadline, _mode_of(route).acks)
+        request = commit_request(route, shares, deadline, self._mode_of(route).acks)
         request.size = size
         future = request.create_future(runtime.loop)
         runtime.dispatcher.enqueue(request)
@@ -393,11 +396,17 @@ class Attempt:
         runtime, key, value = self.runtime, command.key, command.value
         weight = len(key) + len(value) + OPERATION_BYTES
         await acquire_capacity(runtime, route, 1, weight, deadline)
-        batcher = runtime.batchers.writes(route, _mode_of(route))
+        batcher = runtime.batchers.writes(route, self._mode_of(route))
         try:
             await batcher.add(command.kind, key, value, condition, stamp, deadline, b"", command.ttl_ms)
         except PreconditionFailed:
             raise conflict_error(key) from None
+
+    def _mode_of(self, route: Route) -> WriteMode:
+        """Return the mode of a commit: a majority at least acknowledges it."""
+        if self.waits_for_all_replicas:
+            return _ALL_WRITE
+        return _MAJORITY_WRITE if route.info.acks == _LEADER else _DEFAULT_WRITE
 
     def roll_back(self) -> None:
         """End the transaction without writing anything. No effect if it has ended."""
@@ -455,11 +464,6 @@ def snapshot_gone(key: bytes) -> TransactionConflict:
         "written: run it again, or raise history_versions or history_seconds of the keyspace",
         key=key,
     )
-
-
-def _mode_of(route: Route) -> WriteMode:
-    """Return the mode of a commit: a majority at least acknowledges it."""
-    return _MAJORITY_WRITE if route.info.acks == _LEADER else _DEFAULT_WRITE
 
 
 def error_of_result(result: Result, shares: list[PrepareRequest]) -> KvError:

@@ -20,7 +20,7 @@ snapshot reads there is no cost. (The term is CockroachDB's.)
 """
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from msgspec.msgpack import encode
@@ -228,6 +228,11 @@ class Proposals:
         while self.awaiting_all_replicas and self.awaiting_all_replicas[0][0] <= self._raft.stored_on_all:
             index, write, results = self.awaiting_all_replicas.popleft()
             out.reply(write.handle, Written(encode(results), write.partition.receipt(index)))
+
+    def drop_closed(self, is_open: Callable[[int], bool]) -> None:
+        """Drop the writes that wait for every replica although their clients have given up."""
+        if self.awaiting_all_replicas:
+            self.awaiting_all_replicas = deque(each for each in self.awaiting_all_replicas if is_open(each[1].handle))
 
     def on_persisted(self, out: StepOutput, end: LogPosition) -> None:
         """Handle that this disk has the log up to `end`."""

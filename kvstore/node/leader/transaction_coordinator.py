@@ -62,6 +62,7 @@ class RunningTransaction(NamedTuple):
     receipt: Receipt | None = None
     """The receipt of the log that decided, as soon as it has."""
     has_locks: bool = False
+    acks: int = Acks.DEFAULT
 
 
 class InternalRequest(NamedTuple):
@@ -98,12 +99,15 @@ class TransactionCoordinators:
     # ── requests of clients ───────────────────────────────────────────────────────────────────────────────────────────
 
     def begin(
-        self, out: StepOutput, handle: int, anchor: LeaderPartition, commit: CommitRequest, deadline: Millis
+        self, out: StepOutput, handle: int, anchor: LeaderPartition, commit: CommitRequest, deadline: Millis, acks: int
     ) -> None:
-        """Run a transaction, and answer when it is decided. Raises MalformedFrame or InvalidRequest."""
+        """Run a transaction, and answer when it is decided. Raises MalformedFrame, InvalidRequest or OutcomeUnknown."""
         coordinator = Coordinator.of(anchor.group, commit)
+        known = self._running.get(coordinator.id)
+        if known is not None and known.coordinator.is_resumed and (acks == Acks.ALL or anchor.waits_for_all_replicas):
+            raise OutcomeUnknown("the transaction is committed, but not known to be on all replicas")
         has_locks = anchor.admission.locks.has(coordinator.id)
-        self._queued[coordinator.id] = RunningTransaction(coordinator, handle, deadline, has_locks=has_locks)
+        self._queued[coordinator.id] = RunningTransaction(coordinator, handle, deadline, has_locks=has_locks, acks=acks)
         if coordinator.id in self._running:
             self._start(out, self._queued.pop(coordinator.id))
         self._start_queued(out)
@@ -133,7 +137,9 @@ class TransactionCoordinators:
         self._counted_shares -= self._counted.pop(transaction, (0, 0))[1]
 
     def _send_requests(self, out: StepOutput, coordinator: Coordinator, requests: list[LogRequest]) -> None:
-        phase = coordinator.phase
+        phase, running = coordinator.phase, self._running.get(coordinator.id)
+        # No client waits for the notifications, and they must end while a replica is down.
+        acks = Acks.MAJORITY if running is None or coordinator.is_decided else running.acks
         for group, batch in requests:
 
             def on_result(out: StepOutput, result: Result, receipt: Receipt, group: int = group) -> None:
@@ -151,7 +157,7 @@ class TransactionCoordinators:
                     self._on_failure(out, coordinator, error, phase)
 
             until = Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)
-            self._send(out, InternalRequest(WriteRequest(GroupId(group), batch), on_result, failed, until))
+            self._send(out, InternalRequest(WriteRequest(GroupId(group), batch, acks), on_result, failed, until))
 
     def _on_failure(self, out: StepOutput, coordinator: Coordinator, error: KvError, request_phase: Phase) -> None:
         """Handle that a log did not answer in spite of many attempts, or rejected the request."""
@@ -193,7 +199,8 @@ class TransactionCoordinators:
     def _send_forgotten(self, out: StepOutput, anchor: GroupId) -> None:
         forgotten = DecisionForgotten(list(self._forgettable.pop(anchor)))
         until = out.now.monotonic  # if it fails, participants get the decision again, and this is repeated
-        self._send(out, InternalRequest(WriteRequest(anchor, encode(forgotten)), _ignore, _ignore_error, until))
+        request = WriteRequest(anchor, encode(forgotten), Acks.MAJORITY)
+        self._send(out, InternalRequest(request, _ignore, _ignore_error, until))
 
     # ── internal requests ─────────────────────────────────────────────────────────────────────────────────────────────
 

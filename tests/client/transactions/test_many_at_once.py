@@ -205,3 +205,41 @@ def test_a_commit_that_waits_for_all_replicas_does_not_keep_its_locks_while_one_
 
     with SimCluster(seed=1) as cluster:
         cluster.run(main(cluster.async_client()))
+
+
+@pytest.mark.parametrize("keys", [1, 2, 20])
+def test_a_commit_waits_for_all_replicas_if_its_space_asks_for_that(cluster, keys):
+    async def write(tx):
+        for number in range(keys):
+            await tx.put(f"{number}", b"")
+
+    async def main(db):
+        await db.run_transaction(write)
+        cluster.kill(3)
+        await asyncio.sleep(3)
+        with pytest.raises(DeadlineExceeded):
+            await db.run_transaction(write)
+
+    cluster.run(main(cluster.db.with_options(acks="all")))
+
+
+def test_retries_of_commits_that_wait_for_all_replicas_do_not_succeed_while_one_is_down():
+    async def commit(db, number):
+        await asyncio.sleep(number * 0.0005)
+        await write_both(db, "one", "other", f"k{number}")
+        return cluster.now
+
+    async def main(db):
+        for name in ("one", "other"):
+            await db.create_keyspace(name, acks="all")
+            await db.keyspace(name).put("a", b"")
+        commits = asyncio.gather(*[commit(db, number) for number in range(100)], return_exceptions=True)
+        await asyncio.sleep(0.04)
+        cluster.kill(3)
+        late = cluster.now + 0.5
+        assert not [each for each in await commits if isinstance(each, float) and each > late]
+        await asyncio.sleep(20)
+        assert all(machine.node.transaction_coordinators.is_idle for machine in cluster._cluster.up())
+
+    with SimCluster(seed=3) as cluster:
+        cluster.run(main(cluster.async_client(timeout=30)), patience=120)
