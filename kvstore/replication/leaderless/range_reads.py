@@ -230,7 +230,7 @@ class ReplicaRebuild:
         self._source: NodeId | None = None
         self._sent_at = self._first_sent_at = Millis(0)
         self._patience_ms = 0
-        """Twice as long as the last response took, or as long as the open page: repetitions would fill a slow link."""
+        """Longer than the last page took, or as long as the open one: repetitions would fill a slow link."""
         self._ends_at: int | None = None
         """The log entry with the last of the copied records."""
 
@@ -267,7 +267,8 @@ class ReplicaRebuild:
         """Store the next page. Return False if it is no response to this rebuild."""
         if reply.id != self._number or peer != self._source:
             return False
-        self._number, self._patience_ms = 0, 2 * (now.monotonic - self._sent_at)
+        self._number = 0
+        self._patience_ms = max(2 * (now.monotonic - self._sent_at), 5 * (now.monotonic - self._first_sent_at) // 4)
         replica.merge_each(reply.records)
         if reply.upto:
             self._cursor[peer] = reply.upto
