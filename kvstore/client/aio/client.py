@@ -36,7 +36,7 @@ from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
 from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_route
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.client.rpc.transport import Authorizing, Transport
+from kvstore.client.rpc.transport import NetworkTransport, Transport
 from kvstore.core.errors import InvalidRequest, NotYetAvailable, UnknownKeyspace
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.placement.keyspaces import LIMITS_NEED_LEVEL
@@ -57,7 +57,7 @@ def create_transport(address: str, tls: ClientCertificates | None = None) -> Tra
 
 def _authorized_transport(link: Callable[[str], Transport], authorization: Authorization, address: str) -> Transport:
     transport = link(address)
-    if isinstance(transport, Authorizing):
+    if isinstance(transport, NetworkTransport):
         transport.send_with_calls(authorization.metadata)
     return transport
 

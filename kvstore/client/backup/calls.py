@@ -8,13 +8,14 @@ from typing import Any, Final, TypeVar
 
 from kvstore.client.rpc.connection_pool import call_admin, call_node
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.core.errors import FeedCompacted, KvError, StorageFull, Unavailable, UnknownKeyspace
+from kvstore.core.errors import DeadlineExceeded, FeedCompacted, KvError, StorageFull, Unavailable, UnknownKeyspace
 from kvstore.v1 import admin_pb2 as pb
 
 T = TypeVar("T")
 Call = pb.BackupMarkRequest | pb.BackupPageRequest | pb.BackupLogRequest | pb.RestorePageRequest
 
 ATTEMPT_S: Final = 5.0
+"""Seconds for an attempt. They double when too few replicas answer in time: the link may be slow."""
 RETRY_S: Final = 0.05
 GRACE_S: Final = 3.0
 """How long to retry a replica that is not needed."""
@@ -98,6 +99,7 @@ class Calls:
     def __init__(self, runtime: ClientRuntime, patience_s: float, throttle: Throttle | None = None) -> None:
         self.runtime, self.patience_s, self._throttle = runtime, patience_s, throttle
         self._failing_since: dict[str, float] = {}
+        self._attempt_s = ATTEMPT_S
         self._boots: dict[str, tuple[int, float]] = {}
         """The latest boot number of each node that has answered, and when that process started."""
         self.parent_boots: Collection[int] = ()
@@ -135,7 +137,7 @@ class Calls:
         request.CopyFrom(call)  # type: ignore[arg-type]  # of the same type
         request.node = node
         try:
-            reply: pb.BackupReply = await call_node(self.runtime, node, request, began + ATTEMPT_S)
+            reply: pb.BackupReply = await call_node(self.runtime, node, request, began + self._attempt_s)
         except KvError as error:
             if isinstance(error, StorageFull) or not (error.retryable or isinstance(error, FeedCompacted)):
                 raise
@@ -172,7 +174,7 @@ class Calls:
         """
         began = self.runtime.clock()
         while True:
-            errors = {}
+            errors, attempt_s = {}, self._attempt_s
             for node in nodes or self.replicas_of(call.group):
                 result = await self.attempt(call, node)
                 if not self.has_run_since(result, running_since):
@@ -188,6 +190,7 @@ class Calls:
                 raise compacted[0]
             if waited_s >= (patience_s or self.patience_s):
                 raise _unavailable(errors, waited_s)
+            self._lengthen_attempts(attempt_s, errors)
             await sleep(RETRY_S)
 
     async def at_each(
@@ -197,7 +200,7 @@ class Calls:
         began = self.runtime.clock()
         replies: dict[str, pb.BackupReply] = {}
         while True:
-            asked = [node for node in nodes if node not in replies]
+            asked, attempt_s = [node for node in nodes if node not in replies], self._attempt_s
             results = await gather(*(self.attempt(call, node) for node in asked))
             errors = {}
             for node, result in zip(asked, results, strict=True):
@@ -213,7 +216,14 @@ class Calls:
                 raise UnknownKeyspace("the keyspace was dropped")
             if not errors or now - began >= (patience_s or self.patience_s):
                 raise _unavailable(errors, now - began)
+            if len(replies) < needed:
+                self._lengthen_attempts(attempt_s, errors)
             await sleep(RETRY_S)
+
+    def _lengthen_attempts(self, attempt_s: float, errors: dict[str, KvError]) -> None:
+        """Allow twice the time of failed attempts if any of them ran out of it."""
+        if any(isinstance(error, DeadlineExceeded) for error in errors.values()):
+            self._attempt_s = max(self._attempt_s, min(2 * attempt_s, self.patience_s / 2))
 
 
 def _unavailable(errors: dict[str, KvError], waited_s: float) -> Unavailable:

@@ -19,6 +19,7 @@ from kvstore.client.records import KeyspaceInfo
 from kvstore.client.rpc.connection_pool import fetch_ring
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.client.rpc.scan import FIRST_PAGES_BYTES, PAGE_BYTES_MAX, next_page_bytes
 from kvstore.core.access.state import Access
 from kvstore.core.errors import BackupError, FeedCompacted, InvalidRequest, KvError, PermissionDenied, Unavailable
 from kvstore.core.hybrid_clock import Stamp, last_stamp_at, wall_of
@@ -156,6 +157,7 @@ class BackupRun:
         calls.parent_boots = parent.boots if parent is not None else ()
         self._keyspaces: dict[int, list[PartitionJob]] = {}
         self._jobs: list[PartitionJob] = []
+        self._page_bytes = FIRST_PAGES_BYTES // SCANS_AT_ONCE
         self._copied: set[PartitionJob] = set()
         """Those that have all their pages."""
         self._checkpoint: Checkpoint | None = None
@@ -357,8 +359,10 @@ class BackupRun:
     async def _copy_pages(self, job: PartitionJob, copier: Copier, earlier: EarlierRows | None) -> None:
         start = b""
         while job.copier is copier:
-            began = self._runtime.clock()
-            page = await copier.page(start, self._throttle.page_bytes)
+            began, size = self._runtime.clock(), self._page_bytes
+            page = await copier.page(start, min(size, self._throttle.page_bytes or size))
+            if page.upto or len(page.rows) > size // 2:  # a small last page says nothing about the link
+                self._page_bytes = next_page_bytes(size, self._runtime.clock() - began, PAGE_BYTES_MAX)
             block = encode_whole(page) if earlier is None else await to_thread(encode_difference, page, start, earlier)
             job.pages.append(self._writer.add(block))
             await self._throttle.pause(len(page.rows), self._runtime.clock() - began)

@@ -21,7 +21,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, RequestBatch
-from kvstore.client.rpc.transport import Dialling, DirectNode, Transport, decode_error
+from kvstore.client.rpc.transport import DirectNode, NetworkTransport, Transport, decode_error
 from kvstore.core.errors import InvalidRequest, KvError, WrongCluster, WrongTimeline
 from kvstore.v1 import kv_pb2 as pb
 
@@ -85,6 +85,8 @@ class NodeConnection:
         """Whether responses are overdue and nothing at all was received meanwhile."""
         self.last_message_at = runtime.clock()
         """When the last message was received."""
+        self.transferring_at = -inf
+        """When a large message was last seen on its way. Requests and responses wait behind it."""
         self.in_flight: dict[int, RequestBatch] = {}
         """Requests in flight, by call id."""
         self._hedged: dict[int, _HedgedRequest] = {}
@@ -109,7 +111,7 @@ class NodeConnection:
         self.transport = self._runtime.connect(self.address)
         if isinstance(self.transport, DirectNode):
             self._runtime.direct_node = self.transport
-        elif isinstance(self.transport, Dialling):
+        elif isinstance(self.transport, NetworkTransport):
             self.transport.follow_attempt(self._waited_s)
         self.state, self.is_silent, self.connecting_since = ConnectionState.CONNECTING, False, self._clock()
         self.transport.open(self._hello(), self)

@@ -54,6 +54,8 @@ if TYPE_CHECKING:
 
 NO_SPANNING_S: Final = 0.5
 """Seconds for which each partition of a keyspace gets calls of its own, after a spanning call has failed."""
+TRANSFER_S: Final = 1.0
+"""Seconds by which the deadline of a batch that waits for transfers is postponed at a time."""
 FAILED_SESSIONS_MAX: Final = 3
 """A request is failed after it was in flight in this many sessions that the server closed with an error."""
 TRY_OTHER_NODE: Final = (
@@ -318,6 +320,10 @@ class RequestDispatcher:
         return nearest if self.pending or self._in_flight_limit.waiter_count else None
 
     def _expire(self, batch: RequestBatch, now: float) -> None:
+        if batch.waits_for_transfers and batch.state is SENT and now < batch.connection.transferring_at + TRANSFER_S:
+            batch.deadline = now + TRANSFER_S
+            batch.deadlines = [batch.deadline] * len(batch.deadlines)
+            return
         error = expired_error(
             sent=batch.state is SENT or batch.timeouts > 0,
             maybe_applied=batch.maybe_applied,

@@ -6,8 +6,12 @@ kv.proto has the protocol.
 """
 
 import asyncio
+import fcntl
 import logging
 import socket
+import sys
+import termios
+from contextlib import suppress
 from functools import partial
 from ssl import SSLContext
 from typing import Final, cast
@@ -31,6 +35,10 @@ TCP_OPTIONS: Final = {
     "TCP_USER_TIMEOUT": 12_000,
 }
 """Set where the platform has them. If the network drops only this connection, it ends after 12 s, as one of gRPC."""
+TRANSFER_BYTES_MIN: Final = 8 << 10
+"""With this many unacknowledged bytes, a connection is still sending."""
+STALLED_S: Final = 1.0
+"""A transfer has stalled if it has not advanced for this many seconds."""
 
 log = logging.getLogger("kvstore.client")
 
@@ -61,6 +69,9 @@ class FramedTransport(GrpcTransport):
         if framed is None:
             return super().writable
         return not (framed.is_blocked or self._is_ending or framed.transport.is_closing())
+
+    def is_transferring(self) -> bool:
+        return self._framed is not None and self._framed.is_transferring()
 
     def open(self, hello: pb.SessionHello, listener: Listener) -> None:
         self._client = listener
@@ -187,6 +198,7 @@ class _FramedConnection(asyncio.Protocol):
         self._owner = owner
         self._reader = SessionFrameReader(pb.SessionReply, RESPONSE_BYTES_MAX)
         self.is_blocked = False
+        self._unfinished, self._advanced_at = (0, 0), 0.0
         self.greeting: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
         """The first bytes; empty if the connection ended before."""
         self.lost: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -216,6 +228,18 @@ class _FramedConnection(asyncio.Protocol):
             if reply is None:
                 return
             owner._client.on_reply(reply)
+
+    def is_transferring(self) -> bool:
+        """Return whether a message is partly received or partly sent, and has not stalled."""
+        received, unsent = len(self._reader.buffer), self.transport.get_write_buffer_size()
+        with suppress(OSError, ValueError, AttributeError):  # it is closed, or the platform does not tell
+            descriptor = self.transport.get_extra_info("socket").fileno()
+            unsent += int.from_bytes(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+        now, (was_received, was_unsent) = asyncio.get_running_loop().time(), self._unfinished
+        if received != was_received or unsent < was_unsent or was_unsent < TRANSFER_BYTES_MIN <= unsent:
+            self._advanced_at = now
+        self._unfinished = received, unsent
+        return (received > 0 or unsent >= TRANSFER_BYTES_MIN) and now - self._advanced_at < STALLED_S
 
     def pause_writing(self) -> None:
         self.is_blocked = True

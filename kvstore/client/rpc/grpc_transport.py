@@ -96,6 +96,9 @@ class GrpcTransport:
     def send_with_calls(self, metadata: Callable[[], CallMetadata]) -> None:
         self._metadata = metadata
 
+    def is_transferring(self) -> bool:
+        return False  # gRPC shows only whole messages
+
     def follow_attempt(self, waited_s: float) -> None:
         self._welcome_timeout_s = min(max(WELCOME_TIMEOUT_S, round(2 * waited_s, 1)), WELCOME_TIMEOUT_S_MAX)
 

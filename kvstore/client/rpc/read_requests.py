@@ -320,6 +320,7 @@ class FeedCall(RequestBatch):
     __slots__ = ("feed", "only_node", "poll_s", "proves_leader")
 
     counts_towards_limit = False
+    waits_for_transfers = True
     count = 0  # does not delay other requests (`NodeConnection._should_gather`)
 
     def __init__(self, route: Route, group: GroupId, deadline: float, feed: pb.Feed, only: str = "") -> None:

@@ -90,6 +90,8 @@ class RequestBatch:
     """The only node that can serve it; empty if there are others."""
     is_unretriable = False
     """Whether it must not be sent again after an attempt that may have been executed."""
+    waits_for_transfers = False
+    """Whether its deadline is postponed while a large message crosses its connection."""
     poll_s = 0.0
     """Seconds for which the node may hold the request before a response is due (long polls). The timeout monitor
     does not count them as silence.

@@ -10,6 +10,8 @@ wrong when the whole cluster is overloaded. Therefore the timeout doubles with e
 limited by a budget (`RetryBudget`). Requests to a node that was silent for long do not count: the node does
 not execute them, so a retry is no additional load.
 
+No response is overdue while a large message crosses the connection: on a slow link a duplicate would only delay it.
+
 All deadlines of a client share one timer (`DeadlineTimer`), instead of one for each operation.
 """
 
@@ -24,6 +26,7 @@ from kvstore.client.rpc.connection import ConnectionState, NodeConnection
 from kvstore.client.rpc.connection_pool import RING_TIMEOUT_S
 from kvstore.client.rpc.request_batch import RequestBatch
 from kvstore.client.rpc.retry_policy import RetryBudget, interrupted_error
+from kvstore.client.rpc.transport import NetworkTransport
 from kvstore.core.errors import DeadlineExceeded, KvError
 from kvstore.v1 import kv_pb2 as pb
 
@@ -64,6 +67,7 @@ def timeouts_of(batch: RequestBatch, connection: NodeConnection) -> Timeouts:
     attempt.
     """
     due_since = batch.last_sent + (0 if connection.is_silent else batch.poll_s)
+    due_since = max(due_since, connection.transferring_at)
     silent = max(due_since, connection.last_message_at)
     growth = 2.0**batch.timeouts
     timeout_s = TIMEOUT_S_MIN if batch.route.is_causal or batch.any_replica else LEADER_TIMEOUT_S
@@ -90,6 +94,8 @@ class TimeoutMonitor:
         for connection in self._pool.connections:
             if not connection.in_flight and not connection.has_queued:
                 continue
+            if isinstance(connection.transport, NetworkTransport) and connection.transport.is_transferring():
+                connection.transferring_at = now
             was_silent = connection.is_silent
             late, check_at = self._overdue(connection, now)
             nearest = min(nearest, check_at)

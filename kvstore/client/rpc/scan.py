@@ -8,6 +8,7 @@ The history of a key is read in pages, too.
 from asyncio import Future
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 from kvstore.client.options import Options, ReadMode
@@ -26,6 +27,19 @@ PAGE_BYTES_MAX: Final = 1 << 20
 PAGE_BYTES_MIN: Final = 16 << 10
 SCAN_BYTES: Final = 8 << 20
 """Approximate size in bytes of the pages of all partitions together."""
+FIRST_PAGES_BYTES: Final = 256 << 10
+"""Approximate size in bytes of the first pages together: the link may be slow."""
+PAGE_S: Final = 1.0
+"""Pages are sized to arrive within this many seconds."""
+
+
+def next_page_bytes(size: int, waited_s: float, size_max: int) -> int:
+    """Return the size of the next page, after one of this size that took this long.
+
+    >>> [next_page_bytes(100_000, waited_s, 500_000) for waited_s in (0, 0.5, 2)]
+    [500000, 200000, 50000]
+    """
+    return min(size_max, max(PAGE_BYTES_MIN, int(size * PAGE_S / max(waited_s, PAGE_S / 16))))
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,11 +111,14 @@ class ScanCursor:
         self._merger: PageMerger[Row] | None = None
         self._requested: dict[GroupId, int] = {}
         """Number of pages by partition."""
+        self._sizes: dict[GroupId, int] = {}
+        """Size in bytes of the next page, by partition."""
 
     async def _begin(self) -> PageMerger[Row]:
         self.route = await self._find_route(self._deadline())
         self._mode = self.options.read_mode(self.route.info, self.route.timeline)
         self._page_bytes = min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, SCAN_BYTES // (2 * len(self.route.groups))))
+        self._first_bytes = min(self._page_bytes, max(PAGE_BYTES_MIN, FIRST_PAGES_BYTES // len(self.route.groups)))
         self._first_share = page_limit(self._range.limit, len(self.route.groups), 0)
         self._partitions = {group: self._pages(group) for group in self._groups()}
         return PageMerger(self._partitions)
@@ -119,7 +136,7 @@ class ScanCursor:
             start=start,
             end=what.end,
             limit=limit if self.route.is_causal else min(limit, self._left),
-            bytes_max=self._page_bytes,
+            bytes_max=self._sizes.setdefault(group, self._first_bytes),
             keys_only=what.keys_only,
             level=self._mode.level,  # type: ignore[arg-type]  # the number of an enum; the stub expects the enum
             max_staleness_ms=self._mode.max_staleness_ms,
@@ -132,8 +149,13 @@ class ScanCursor:
         self._requested[group] = self._requested.get(group, 0) + 1
         future = batch.create_future(self._runtime.loop)
         future.add_done_callback(_retrieve_error)
+        future.add_done_callback(partial(self._resize_pages, group, self._runtime.clock()))
         self._runtime.dispatcher.enqueue(batch)
         return future
+
+    def _resize_pages(self, group: GroupId, requested_at: float, page: "Future[Any]") -> None:
+        waited_s = self._runtime.clock() - requested_at
+        self._sizes[group] = next_page_bytes(self._sizes[group], waited_s, self._page_bytes)
 
     async def chunk(self) -> list[PageRow]:
         """Return the next rows in the order of their keys; empty at the end. Raises the errors of the partitions."""

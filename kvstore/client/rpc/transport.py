@@ -78,20 +78,19 @@ class Transport(Protocol):
 
 
 @runtime_checkable
-class Authorizing(Protocol):
-    """A transport over the network, which can log in."""
+class NetworkTransport(Protocol):
+    """A transport over the network, which can log in, and may be slow."""
 
     def send_with_calls(self, metadata: Callable[[], CallMetadata]) -> None:
         """Send this metadata with the session and with every admin call. Called before `open`."""
         ...
 
-
-@runtime_checkable
-class Dialling(Protocol):
-    """A transport over the network, which gives up if the welcome takes too long."""
-
     def follow_attempt(self, waited_s: float) -> None:
         """Wait longer for the welcome than the last attempt, which has failed. Called before `open`."""
+        ...
+
+    def is_transferring(self) -> bool:
+        """Return whether a large message is on its way, in either direction, and has advanced recently."""
         ...
 
 
