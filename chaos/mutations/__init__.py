@@ -27,6 +27,7 @@ these results.
     known_bugs.py         bugs that other stores had
     regressions.py        faults of earlier revisions
     environment.py        faults of disk, network and clock that the nodes cannot handle
+    wall_clocks.py        a clock that is far ahead
     table.py              results.md: which seed detected which rule
     command.py            python -m chaos mutants
     node.py               a real node that breaks a rule: --broken of `chaos live`

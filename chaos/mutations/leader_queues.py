@@ -1,9 +1,11 @@
 """Rules of the queues at a leader: for the disk, for the apply budget, for two-phase commits, and for locks."""
 
 from collections.abc import Callable
+from math import inf
 from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
+from kvstore.client.transactions import lock_turn
 from kvstore.node.leader.apply_budget import ApplyBudget, may_take_long
 from kvstore.node.leader.mvcc_store import PartitionRows
 from kvstore.node.leader.state_machine import PartitionState
@@ -75,6 +77,12 @@ RULES = (
         "wounded-waiters-fail-at-once",
         "A transaction that has lost a lock does not wait for another one.",
         replace_with(LockQueue, "take_refused", lambda self, locks: []),
+        mode="transactions",
+    ),
+    Rule(
+        "lock-holders-take-turns",
+        "A client that asks for a distributed lock again waits behind the others.",
+        replace_with(lock_turn, "RESERVE_S", inf),
         mode="transactions",
     ),
     Rule(

@@ -37,6 +37,7 @@ from chaos.mutations import (
     tombstone_gc,
     transactions,
     users,
+    wall_clocks,
 )
 from chaos.mutations.patching import Rule
 
@@ -50,6 +51,7 @@ RULES: dict[str, Rule] = {
         rolling_snapshots,
         state_machine,
         environment,
+        wall_clocks,
         leaderless,
         multileader,
         multileader_changes,

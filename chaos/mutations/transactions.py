@@ -227,4 +227,9 @@ RULES = (
         "A condition or check finds no value that has expired by the time of its entry.",
         replace_with(PartitionRows, "lasting_stamp", PartitionRows.stamp_of),
     ),
+    _rule(
+        "retries-wait-for-all-replicas",
+        "With acks=all, the retry of a commit does not take the result of a resumed coordinator.",
+        replace_with(Coordinator, "is_resumed", False),
+    ),
 )

@@ -9,6 +9,7 @@ from kvstore.node.leader.apply_budget import range_rows
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.proposals import Proposals
 from kvstore.testing import SimCluster
+from kvstore.txn.coordinator import Coordinator
 from kvstore.txn.locks import LockTable, PreparedLocks
 
 
@@ -223,7 +224,12 @@ def test_a_commit_waits_for_all_replicas_if_its_space_asks_for_that(cluster, key
     cluster.run(main(cluster.db.with_options(acks="all")))
 
 
-def test_retries_of_commits_that_wait_for_all_replicas_do_not_succeed_while_one_is_down():
+def test_retries_of_commits_that_wait_for_all_replicas_do_not_succeed_while_one_is_down(monkeypatch):
+    on_answer = Coordinator.on_answer
+
+    def never_end_if_resumed(self, *arguments):  # so that retries meet these coordinators
+        return on_answer(self, *arguments) if self._shares else []
+
     async def commit(db, number):
         await asyncio.sleep(number * 0.0005)
         await write_both(db, "one", "other", f"k{number}")
@@ -241,5 +247,6 @@ def test_retries_of_commits_that_wait_for_all_replicas_do_not_succeed_while_one_
         await asyncio.sleep(20)
         assert all(machine.node.transaction_coordinators.is_idle for machine in cluster._cluster.up())
 
+    monkeypatch.setattr(Coordinator, "on_answer", never_end_if_resumed)
     with SimCluster(seed=3) as cluster:
         cluster.run(main(cluster.async_client(timeout=30)), patience=120)

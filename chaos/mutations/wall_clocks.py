@@ -1,0 +1,31 @@
+"""Rules for a node whose wall clock is far ahead of the others."""
+
+from collections.abc import Callable
+from typing import Any
+
+from chaos.mutations.patching import Rule, replace_with, wrap_with
+from kvstore.node import peer_clocks
+from kvstore.node.peer_clocks import PeerClocks
+
+
+def _ignore_peers_that_are_down(choose_reference: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda self, peers, *, is_any_up: choose_reference(self, peers if is_any_up else (), is_any_up=is_any_up)
+
+
+RULES = (
+    Rule(
+        "steps-use-the-peers-time",
+        "No step uses a wall clock that is far ahead of most peers.",
+        replace_with(PeerClocks, "corrected", lambda self, now: now),
+    ),
+    Rule(
+        "clock-offsets-outlast-partitions",
+        "A node that is cut off still compares its clock with those of its peers.",
+        wrap_with(PeerClocks, "choose_reference", _ignore_peers_that_are_down),
+    ),
+    Rule(
+        "late-heartbeats-keep-the-time",
+        "Heartbeats that arrive late do not set a node's time back.",
+        replace_with(peer_clocks, "SET_BACK_AFTER_MS", 0),
+    ),
+)
