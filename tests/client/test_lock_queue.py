@@ -95,6 +95,28 @@ def test_a_cancelled_waiter_leaves_the_queue(cluster):
     assert cluster.run(main()) < 0.1
 
 
+def test_closed_clients_leave_the_queue(cluster):
+    holder, *closed = (cluster.async_client() for _ in range(6))
+
+    async def main():
+        async with holder.lock("jobs"):
+            waiters = [asyncio.create_task(db.lock("jobs", timeout=60).acquire()) for db in closed for _ in range(2)]
+            await asyncio.sleep(0.1)
+            await asyncio.gather(*[db.close() for db in closed], *waiters, return_exceptions=True)
+        began = cluster.now
+        await holder.lock("jobs", timeout=60).acquire()
+        return cluster.now - began
+
+    assert cluster.run(main()) < 0.1
+
+
+def test_the_queue_is_in_the_partition_of_the_lock(cluster):
+    db = cluster.async_client()
+    route = cluster.run(db._route(cluster.now + 5))
+    names = [b"%d" % number for number in range(20)]
+    assert all(route.group_of(LockTurn(db._runtime, route, name, 1)._key) == route.group_of(name) for name in names)
+
+
 @pytest.mark.parametrize("timeout", [0.1, 1.1, 3])
 def test_a_waiter_behind_others_names_the_holder_at_its_timeout(cluster, timeout):
     holder, head, late = (cluster.async_client() for _ in range(3))

@@ -11,6 +11,8 @@ it, and a new leader begins with an empty one.
 
 import asyncio
 from contextlib import suppress
+from functools import lru_cache
+from itertools import count
 from math import inf
 from typing import Final
 
@@ -19,23 +21,31 @@ from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.transactions.requests import LockedReads, release_locks
-from kvstore.core.errors import KvError, TransactionConflict
+from kvstore.core.errors import ClientClosed, KvError, TransactionConflict
 from kvstore.core.ids import OperationId
 from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.transaction_messages import LockRequest
+from kvstore.placement.hashing import partition_of
 
-SUFFIX: Final = b"\xffturn"
 LEASE_S_MAX: Final = 1.0
 """Seconds for which a client that is paused or has crashed delays the next one."""
 RESERVE_S: Final = 1.0
 """Seconds before its deadline at which a client leaves the queue: it still has to try the lock, and find its holder."""
 
 
+@lru_cache(maxsize=1024)
+def _turn_key(name: bytes, partitions: int) -> bytes:
+    """Return a key with the rights and the partition of a lock: another one may be down while the lock is available."""
+    home = partition_of(name, partitions)
+    keys = (b"%b\xffturn%x" % (name, number) for number in count())
+    return next(key for key in keys if partition_of(key, partitions) == home)
+
+
 class LockTurn:
     """The place of one acquisition in the queue of a lock."""
 
     def __init__(self, runtime: ClientRuntime, route: Route, stored_name: bytes, ttl_s: float) -> None:
-        self._runtime, self._route, self._key = runtime, route, stored_name + SUFFIX
+        self._runtime, self._route, self._key = runtime, route, _turn_key(stored_name, len(route.groups))
         self._lease_s = min(ttl_s, LEASE_S_MAX)
         self._operation: OperationId | None = None
         self._started = 0
@@ -58,6 +68,8 @@ class LockTurn:
 
     async def _request(self, deadline: float) -> None:
         runtime, route, size = self._runtime, self._route, len(self._key) + OPERATION_BYTES
+        if runtime.closed:  # it would stay in the leader's queue
+            raise ClientClosed()
         await acquire_capacity(runtime, route, 1, size, deadline)
         if self._operation is None:
             self._operation = OperationId(runtime.operation_ids.client, runtime.operation_ids.allocate(1))
@@ -66,11 +78,14 @@ class LockTurn:
         batch.keys, batch.size = [self._key], size
         granted = batch.create_future(runtime.loop)
         runtime.dispatcher.enqueue(batch)
+        runtime.before_close[self.close] = None
         try:
             _, self._started = await granted
         except TransactionConflict:  # a client that arrived earlier has taken the turn back
             self._operation = None
             raise
+        finally:
+            runtime.before_close.pop(self.close, None)
         self._renew_at = runtime.clock() + self._lease_s / 4
 
     def close(self) -> None:
