@@ -146,6 +146,8 @@ class ClientRuntime:
         self.closed = False
         self.latest_stamp = 0
         """The largest stamp in any receipt. A snapshot that begins now must include it."""
+        self.scan_bytes = 0
+        """The size of the pages of all partitions that the last scan received in about a second; 0: not known."""
         self.before_close: dict[Callable[[], None], None] = {}
         """Callbacks that `close` calls first: they release resources for which other clients may be waiting."""
         self.cleanup_tasks: set[Future[Any]] = set()

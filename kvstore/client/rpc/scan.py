@@ -28,7 +28,7 @@ PAGE_BYTES_MIN: Final = 16 << 10
 SCAN_BYTES: Final = 8 << 20
 """Approximate size in bytes of the pages of all partitions together."""
 FIRST_PAGES_BYTES: Final = 256 << 10
-"""Approximate size in bytes of the first pages together: the link may be slow."""
+"""Approximate size in bytes of the first pages of a client together: the link may be slow."""
 PAGE_S: Final = 1.0
 """Pages are sized to arrive within this many seconds."""
 
@@ -118,7 +118,8 @@ class ScanCursor:
         self.route = await self._find_route(self._deadline())
         self._mode = self.options.read_mode(self.route.info, self.route.timeline)
         self._page_bytes = min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, SCAN_BYTES // (2 * len(self.route.groups))))
-        self._first_bytes = min(self._page_bytes, max(PAGE_BYTES_MIN, FIRST_PAGES_BYTES // len(self.route.groups)))
+        first_bytes = (self._runtime.scan_bytes or FIRST_PAGES_BYTES) // len(self.route.groups)
+        self._first_bytes = min(self._page_bytes, max(PAGE_BYTES_MIN, first_bytes))
         self._first_share = page_limit(self._range.limit, len(self.route.groups), 0)
         self._partitions = {group: self._pages(group) for group in self._groups()}
         return PageMerger(self._partitions)
@@ -145,17 +146,25 @@ class ScanCursor:
         )
 
     def _request_page(self, group: GroupId, start: bytes) -> "Future[Any]":
-        batch = ScanPageCall(self.route, group, self._deadline(), self._page(group, start), self._mode.session)
+        page = self._page(group, start)
+        batch = ScanPageCall(self.route, group, self._deadline(), page, self._mode.session)
         self._requested[group] = self._requested.get(group, 0) + 1
         future = batch.create_future(self._runtime.loop)
-        future.add_done_callback(_retrieve_error)
-        future.add_done_callback(partial(self._resize_pages, group, self._runtime.clock()))
+        future.add_done_callback(partial(self._resize_pages, group, page, self._runtime.clock()))
         self._runtime.dispatcher.enqueue(batch)
         return future
 
-    def _resize_pages(self, group: GroupId, requested_at: float, page: "Future[Any]") -> None:
-        waited_s = self._runtime.clock() - requested_at
-        self._sizes[group] = next_page_bytes(self._sizes[group], waited_s, self._page_bytes)
+    def _resize_pages(self, group: GroupId, page: pb.Page, requested_at: float, done: "Future[Any]") -> None:
+        """Adapt this scan, and the next ones of the client, to the time that a full page took."""
+        if done.cancelled():
+            return
+        if done.exception() is not None:  # also retrieves it: the scan may be closed
+            self._runtime.scan_bytes = 0
+            return
+        rows, resume = done.result()
+        if resume and len(rows) != page.limit:
+            size = next_page_bytes(page.bytes_max, self._runtime.clock() - requested_at, self._page_bytes)
+            self._sizes[group], self._runtime.scan_bytes = size, size * len(self.route.groups)
 
     async def chunk(self) -> list[PageRow]:
         """Return the next rows in the order of their keys; empty at the end. Raises the errors of the partitions."""
@@ -203,12 +212,6 @@ class ScanCursor:
         for pages in self._partitions.values():
             pages.close()
         self._partitions, self._merger = {}, PageMerger(())
-
-
-def _retrieve_error(page: "Future[Any]") -> None:
-    """Retrieve the error of a page, so that asyncio does not log it when the scan was closed before it arrived."""
-    if not page.cancelled():
-        page.exception()
 
 
 async def read_history(
