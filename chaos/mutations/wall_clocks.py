@@ -9,7 +9,7 @@ from kvstore.node.peer_clocks import PeerClocks
 
 
 def _ignore_peers_that_are_down(choose_reference: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda self, peers, *, is_any_up: choose_reference(self, peers if is_any_up else (), is_any_up=is_any_up)
+    return lambda self, peers, up: choose_reference(self, up, up)
 
 
 RULES = (

@@ -327,7 +327,7 @@ class Liveness:
         peer.clock_ahead_ms = heartbeat.wall - now.wall - self.clocks.correction_ms
         if not heartbeat.extra:
             self.clocks.on_heartbeat(sender, heartbeat.wall, now.monotonic)
-            self.clocks.choose_reference(self.peers, is_any_up=True)
+            self.clocks.choose_reference(self.peers, {sender, *self._peers_up()})
         peer.newest_level, peer.holds_level = heartbeat.newest_level, heartbeat.holds_level
         peer.members_epoch = heartbeat.members_epoch
         self._heartbeats[sender] = heartbeat
@@ -431,8 +431,11 @@ class Liveness:
         ]
         for name in silent:
             self.peers[name].mark_down()
-        self.clocks.choose_reference(self.peers, is_any_up=any(peer.up for peer in self.peers.values()))
+        self.clocks.choose_reference(self.peers, self._peers_up())
         return True, silent + self._never_seen(now.monotonic)
+
+    def _peers_up(self) -> list[NodeId]:
+        return [name for name, peer in self.peers.items() if peer.up]
 
     def _never_seen(self, now: Millis) -> list[NodeId]:
         """Return peers that sent nothing since this node's start, once, when the timeout is over."""

@@ -7,6 +7,7 @@ jumps and while the peer is down.
 A clock that is behind is not replaced. It only delays expiry, and wrong peers must not move a correct clock ahead.
 """
 
+from bisect import bisect_right
 from collections.abc import Collection
 from math import inf
 from typing import Final
@@ -17,6 +18,8 @@ DELAY_MS_MAX: Final = 1_000
 """A heartbeat whose time is further behind than this is late, or the peer's clock was set back."""
 SET_BACK_AFTER_MS: Final = 30_000
 """After this time with only such heartbeats, the clock counts as set back."""
+CUT_OFF_AHEAD_MS_MAX: Final = 24 * 3_600_000
+"""Without any peer, a smaller jump may be right: a virtual machine's monotonic clock does not count a pause."""
 
 
 class PeerClocks:
@@ -27,7 +30,9 @@ class PeerClocks:
         """What was taken off the wall clock in this step."""
         self._has_majority = False
         """Whether a majority of the cluster confirms a correction. If not, the peers' clocks may be the wrong ones."""
-        self._ahead_ms_max = ahead_ms_max
+        self._ahead_ms_max = self._limit_ms = ahead_ms_max
+        self._was_ahead = False
+        """Whether the clock was replaced when the last heartbeat arrived."""
         self._offsets: dict[NodeId, int] = {}
         self._late_since: dict[NodeId, Millis] = {}
         self._reference = inf
@@ -38,7 +43,7 @@ class PeerClocks:
         return self._has_majority and self.correction_ms > 0
 
     def on_heartbeat(self, peer: NodeId, wall: Millis, now: Millis) -> None:
-        offset = wall - now
+        offset, self._was_ahead = wall - now, self.correction_ms > 0
         known = self._offsets.get(peer, offset)
         if offset >= known - DELAY_MS_MAX:
             offset = max(offset, known)
@@ -47,17 +52,23 @@ class PeerClocks:
         self._offsets[peer] = offset
         self._late_since.pop(peer, None)
 
-    def choose_reference(self, peers: Collection[NodeId], *, is_any_up: bool) -> None:
-        """Choose the clock that this node's is compared with. Without a majority, that needs a peer that is up."""
-        offsets = sorted(self._offsets[peer] for peer in peers if peer in self._offsets)
-        middle = len(offsets) // 2
-        self._has_majority = bool(offsets) and 2 * (middle + 1) > len(peers) + 1
-        self._reference = offsets[middle] if offsets and (self._has_majority or is_any_up) else inf
+    def choose_reference(self, peers: Collection[NodeId], up: Collection[NodeId]) -> None:
+        """Choose the clock that this node's is compared with.
+
+        Peers that are down count only in favour of this clock, because theirs may have been set since. If all are down,
+        they still count against a clock that was ahead before, or is ahead by more than a day.
+        """
+        known = sorted(self._offsets[peer] for peer in peers if peer in self._offsets)
+        recent = sorted(self._offsets[peer] for peer in up if peer in self._offsets)
+        reference = max((each[len(each) // 2] for each in (known, recent) if each), default=inf)
+        self._has_majority = 2 * bisect_right(known, reference) > len(peers) + 1
+        self._reference = reference if recent or self._has_majority else inf
+        self._limit_ms = self._ahead_ms_max if recent or self._was_ahead else CUT_OFF_AHEAD_MS_MAX
 
     def corrected(self, now: Instant) -> Instant:
         """Return the time for a step."""
         ahead_ms = now.wall - now.monotonic - self._reference
-        if ahead_ms <= self._ahead_ms_max:
+        if ahead_ms <= self._limit_ms:
             self.correction_ms = 0
             return now
         self.correction_ms = int(ahead_ms)

@@ -12,34 +12,46 @@ HOUR_MS, YEAR_MS = 3_600_000, 365 * 24 * 3_600_000
 MODES = ["leader", "multileader", "leaderless"]
 
 
-def clocks_with(offsets, peers, is_any_up=True):
+def clocks_with(offsets, peers, up=None):
     clocks, names = PeerClocks(10_000), [f"n{number}" for number in range(peers)]
     for name, offset in zip(names, offsets, strict=False):
         clocks.on_heartbeat(name, offset, 0)
-    clocks.choose_reference(names, is_any_up=is_any_up)
+    clocks.choose_reference(names, names[:up])
     return clocks
 
 
 @pytest.mark.parametrize(
-    ("offsets", "peers", "is_any_up", "wall", "by_majority"),
+    ("offsets", "peers", "up", "wall", "by_majority"),
     [
-        ([0, 5], 2, True, 5, True),
-        ([0, 5], 2, False, 5, True),
-        ([0, HOUR_MS], 2, True, HOUR_MS, False),
-        ([0], 2, True, 0, False),
-        ([0], 2, False, HOUR_MS, False),
-        ([0], 1, True, 0, False),
-        ([0, 0, HOUR_MS], 3, True, 0, False),
-        ([0, 0, 0, HOUR_MS], 4, True, 0, True),
-        ([0, 0, HOUR_MS, HOUR_MS], 4, True, HOUR_MS, False),
-        ([YEAR_MS, YEAR_MS], 2, True, HOUR_MS, False),
-        ([], 0, False, HOUR_MS, False),
+        ([0, 5], 2, 2, 5, True),
+        ([0, 5], 2, 1, 5, True),
+        ([0, 5], 2, 0, HOUR_MS, False),
+        ([-YEAR_MS, -YEAR_MS], 2, 0, -YEAR_MS, True),
+        ([0, HOUR_MS], 2, 2, HOUR_MS, False),
+        ([0, HOUR_MS], 2, 1, HOUR_MS, False),
+        ([0], 2, 1, 0, False),
+        ([-YEAR_MS], 2, 0, HOUR_MS, False),
+        ([0], 1, 1, 0, False),
+        ([0, 0, HOUR_MS], 3, 3, 0, False),
+        ([HOUR_MS, 0, 0], 3, 1, HOUR_MS, False),
+        ([0, 0, 0, HOUR_MS], 4, 4, 0, True),
+        ([0, 0, HOUR_MS, HOUR_MS], 4, 4, HOUR_MS, False),
+        ([YEAR_MS, YEAR_MS], 2, 2, HOUR_MS, False),
+        ([], 0, 0, HOUR_MS, False),
     ],
 )
-def test_a_clock_is_replaced_if_it_is_ahead_of_most_peers(offsets, peers, is_any_up, wall, by_majority):
-    clocks = clocks_with(offsets, peers, is_any_up)
+def test_a_clock_is_replaced_if_it_is_ahead_of_most_peers(offsets, peers, up, wall, by_majority):
+    clocks = clocks_with(offsets, peers, up)
     assert clocks.corrected(Instant(0, HOUR_MS)).wall == wall
     assert clocks.is_replaced_by_majority == by_majority
+
+
+def test_a_clock_that_was_ahead_stays_replaced_when_the_node_is_cut_off():
+    clocks = clocks_with([0, 0], 2)
+    clocks.corrected(Instant(0, HOUR_MS))
+    clocks.on_heartbeat("n0", 0, 0)
+    clocks.choose_reference(["n0", "n1"], [])
+    assert clocks.corrected(Instant(0, HOUR_MS)).wall == 0
 
 
 def test_late_heartbeats_do_not_set_the_time_back_but_a_lasting_change_does():
@@ -47,7 +59,7 @@ def test_late_heartbeats_do_not_set_the_time_back_but_a_lasting_change_does():
     for now, expected in ((60_000, HOUR_MS + 60_000), (60_000 + SET_BACK_AFTER_MS, 0)):
         for name in ("n0", "n1"):
             clocks.on_heartbeat(name, 0, now)
-        clocks.choose_reference(["n0", "n1"], is_any_up=True)
+        clocks.choose_reference(["n0", "n1"], ["n0", "n1"])
         assert clocks.corrected(Instant(now, HOUR_MS + now)).wall == expected
 
 
