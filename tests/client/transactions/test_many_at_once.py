@@ -224,7 +224,8 @@ def test_a_commit_waits_for_all_replicas_if_its_space_asks_for_that(cluster, key
     cluster.run(main(cluster.db.with_options(acks="all")))
 
 
-def test_retries_of_commits_that_wait_for_all_replicas_do_not_succeed_while_one_is_down(monkeypatch):
+@pytest.mark.parametrize("seed", [1, 4, 5])
+def test_retries_of_commits_that_wait_for_all_replicas_do_not_succeed_while_one_is_down(monkeypatch, seed):
     on_answer = Coordinator.on_answer
 
     def never_end_if_resumed(self, *arguments):  # so that retries meet these coordinators
@@ -248,5 +249,5 @@ def test_retries_of_commits_that_wait_for_all_replicas_do_not_succeed_while_one_
         assert all(machine.node.transaction_coordinators.is_idle for machine in cluster._cluster.up())
 
     monkeypatch.setattr(Coordinator, "on_answer", never_end_if_resumed)
-    with SimCluster(seed=3) as cluster:
+    with SimCluster(seed=seed) as cluster:
         cluster.run(main(cluster.async_client(timeout=30)), patience=120)
