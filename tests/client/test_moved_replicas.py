@@ -152,6 +152,22 @@ def test_a_cursor_older_than_the_history_is_refused(mode, monkeypatch):
                 next(watch)
 
 
+@pytest.mark.parametrize("mode", CAUSAL_MODES)
+def test_a_history_is_freed_when_the_log_no_longer_continues_it(mode):
+    with SimCluster(nodes=2, seed=5, mode=mode, partitions=1, replicas=1) as cluster:
+        db = cluster.client()
+        with db.watch():
+            db.put("before", b"")
+        move(cluster, db)
+        (place,) = db.partitions()
+        history = cluster._cluster.machines[place.replicas[0]].node.groups.partition(place.group).feed_history
+        assert history._pages
+        for _ in range(12):
+            db.put_many({f"k{number}": bytes(100_000) for number in range(20)})
+            cluster.sleep(10)
+        assert not history._pages
+
+
 def test_progress_is_reported_after_more_time_than_a_long_poll_takes(monkeypatch):
     monkeypatch.setattr(long_polls, "POLL_S_MAX", 2.0)
     with SimCluster(nodes=1, seed=1, partitions=1) as cluster:

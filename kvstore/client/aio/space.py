@@ -229,8 +229,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
             await db.delete("user:1", if_version=record)  # only if it has not changed since it was read
             await carts.delete("42", context=record)      # leaderless: only what was read
 
-        In a leaderless keyspace, without a `context`, the key is read first, and the versions found are deleted. A
-        value that is written concurrently remains. Raises the errors of `put`.
+        Without a single leader and without a `context`, the key is read first, and the versions found are deleted. A
+        value that the read did not find remains. Raises the errors of `put`.
         """
         data = self._stored_key(key)
         deadline = self._deadline(timeout)

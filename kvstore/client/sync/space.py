@@ -186,8 +186,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
             db.delete("user:1", if_version=record)  # only if it has not changed since it was read
             carts.delete("42", context=record)      # leaderless: only what was read
 
-        In a leaderless keyspace, without a `context`, the key is read first, and the versions found are deleted. A
-        value that is written concurrently remains. Raises the errors of `put`.
+        Without a single leader and without a `context`, the key is read first, and the versions found are deleted. A
+        value that the read did not find remains. Raises the errors of `put`.
         """
         return self._thread.run(
             self._inner.delete(

@@ -12,6 +12,7 @@ from typing import Final
 from kvstore.core.causality import Context, decode_context
 from kvstore.core.change_feed import decode_records
 from kvstore.core.ids import Millis, NodeId
+from kvstore.core.session_token import LOG
 
 HISTORY_BYTES_MAX: Final = 4 << 20
 
@@ -41,6 +42,11 @@ class FeedHistory:
     def clear(self) -> None:
         self._pages.clear()
         self.continues_at = None
+
+    def on_log_cut(self, begins: int) -> None:
+        """Drop the history if the log, which now begins after this entry, no longer continues it."""
+        if self.continues_at is not None and self.continues_at.get(LOG, 0) < begins:
+            self.clear()
 
     @property
     def first_position(self) -> Context:

@@ -202,6 +202,8 @@ class LeaderlessPartition(CausalPartition):
             entry_log.append(out.batch, self.group, effects.append, None)
             is_new = self.replica.compared_source is not None and self._me not in self.replica.configuration.before
             self.tail.extend(effects.append, is_arriving=is_new)
+            if self.feed_history is not None:
+                self.feed_history.on_log_cut(self.tail.begins)
             end = self.replica.last
             out.log_ends[self.group] = end
             self.state.advance(end)

@@ -462,6 +462,8 @@ class MultileaderPartition(CausalPartition):
             return
         if begins > max(1, replica.log.start_index):
             replica.log.truncate(begins)
+            if self.feed_history is not None:
+                self.feed_history.on_log_cut(begins)
             before = Index(begins - 1)
             self.group_metadata = self.group_metadata.with_log_start(LogPosition(LOG_TERM, before))
             put_metadata(out.batch, self.group, self.group_metadata)

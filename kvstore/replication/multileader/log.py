@@ -22,6 +22,9 @@ from kvstore.replication.multileader.conflict_policies import Policy, encode_rec
 
 TAIL_BYTES: Final = 1 << 20
 """Bytes at the end of the log that are kept in memory: nearly everything that is sent is there."""
+ENTRY_OVERHEAD_BYTES: Final = 700
+RECORD_OVERHEAD_BYTES: Final = 100
+"""Memory that the objects of an entry, and of each of its records, take besides their content."""
 CHECK_INTERVAL_BYTES: Final = 1 << 18
 """Check which entries may leave the memory after this many more bytes."""
 
@@ -103,6 +106,7 @@ class Log:
         self._tail: deque[Numbered] = deque()
         self._tail_position = step.position
         """That of the entry before the tail."""
+        self._tail_overhead = 0
         self._start_position = 0
         """That of the entry `begins`, unless it is damaged."""
         with suppress(Corruption):
@@ -131,10 +135,16 @@ class Log:
         """Append an entry and return its index."""
         self.last, self.step = Index(self.last + 1), step
         self._tail.append((self.last, step))
-        kept_after = step.position - self._tail_bytes_max
-        while self._tail_position < kept_after and len(self._tail) > 1 and self._is_stored(self._tail[0][0]):
-            self._tail_position = self._tail.popleft()[1].position
+        self._tail_overhead += _overhead_of(step)
+        while self._tail_bytes > self._tail_bytes_max and len(self._tail) > 1 and self._is_stored(self._tail[0][0]):
+            _, oldest = self._tail.popleft()
+            self._tail_position = oldest.position
+            self._tail_overhead -= _overhead_of(oldest)
         return self.last
+
+    @property
+    def _tail_bytes(self) -> int:
+        return self.step.position - self._tail_position + self._tail_overhead
 
     def _is_stored(self, index: Index) -> bool:
         if index > self._stored and self.step.position >= self._next_check_at:
@@ -198,6 +208,10 @@ class Log:
         end = self.step.position
         place = _find_last(lambda index: end - self.at(index).position > bytes_max, self.start_index, upto)
         return min(upto, Index(place + 1))
+
+
+def _overhead_of(step: LoggedStep) -> int:
+    return ENTRY_OVERHEAD_BYTES + RECORD_OVERHEAD_BYTES * len(step.records)
 
 
 def _find_last(holds: Callable[[Index], bool], low: Index, high: Index) -> Index:
