@@ -17,7 +17,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Protocol, cast
+from typing import Any, Protocol, cast
 
 from aiohappyeyeballs import start_connection
 
@@ -30,6 +30,7 @@ from kvstore.node.effects import Addressed, FrameArrived, LinkLost, MemberListAr
 from kvstore.node.liveness import Liveness
 from kvstore.placement.nodes import is_address
 from kvstore.server.metrics import Metrics
+from kvstore.server.name_resolver import NameResolver
 from kvstore.server.tls.listener import TlsListener
 from kvstore.server.tls.node_tls import NodeTls
 from kvstore.tls.failures import explain
@@ -96,6 +97,7 @@ class OutgoingPeerConnection(asyncio.Protocol):
         self._has_address = asyncio.Event()
         self._peer_runs = asyncio.Event()
         """Whether the peer has greeted since the last attempt to dial it began."""
+        self._resolver = NameResolver()
         self._reader = FrameReader()
         self._queue_bytes_max, self._metrics = queue_bytes_max, metrics
         self._transport: asyncio.WriteTransport | None = None
@@ -144,7 +146,7 @@ class OutgoingPeerConnection(asyncio.Protocol):
             transport.write(frame)
 
     async def _keep_dialling(self) -> None:
-        wait_s = REDIAL_S_MIN
+        wait_s, logged = REDIAL_S_MIN, set[str]()
         while True:
             while not self._addresses:
                 self._has_address.clear()
@@ -157,6 +159,10 @@ class OutgoingPeerConnection(asyncio.Protocol):
                     await self._dial(*split_address(address))
             except OSError as error:  # includes TimeoutError
                 self._report(error)
+                why = f"{address}: {error.strerror or str(error) or 'no response from it, or from the name server'}"
+                if why not in logged and (wait_s == REDIAL_S_MAX or isinstance(error, TimeoutError)):
+                    logged.add(why)
+                    log.warning("cannot connect to %s at %s", self.peer, why)
                 self.abort()  # the connection may have opened at the last moment
                 self._try_next_after(address)
                 await self._pause(wait_s)
@@ -164,6 +170,7 @@ class OutgoingPeerConnection(asyncio.Protocol):
                 continue
             if self._addresses[:1] != [address]:  # they have changed meanwhile
                 self.abort()
+            logged.clear()
             connected_at = time.monotonic()
             await self._disconnected.wait()
             refused = time.monotonic() - connected_at < REDIAL_S_MAX
@@ -182,8 +189,9 @@ class OutgoingPeerConnection(asyncio.Protocol):
     async def _dial(self, host: str, port: int) -> None:
         """Open the connection. Raises OSError."""
         loop, tls = asyncio.get_running_loop(), self._tls
+        addresses = await self._resolver.resolve(host, port)
         if tls is not None and tls.certificates is not None:
-            connection, context = await _connect(host, port), tls.certificates.client_context()
+            connection, context = await _connect(addresses), tls.certificates.client_context()
             try:
                 await loop.create_connection(lambda: self, sock=connection, ssl=context, server_hostname=host)
                 return
@@ -191,7 +199,7 @@ class OutgoingPeerConnection(asyncio.Protocol):
                 if not tls.config.transitional:
                     tls.on_refused(self.peer, "it closed the connection in the handshake; does it have [tls]?")
                     raise
-        await loop.create_connection(lambda: self, sock=await _connect(host, port))
+        await loop.create_connection(lambda: self, sock=await _connect(addresses))
 
     def _report(self, error: Exception | None) -> None:
         if self._tls is not None and isinstance(error, ssl.SSLError):
@@ -233,16 +241,16 @@ class OutgoingPeerConnection(asyncio.Protocol):
     async def close(self) -> None:
         self._task.cancel()
         await asyncio.wait([self._task])
+        self._resolver.close()
         self.abort()
 
 
-async def _connect(host: str, port: int) -> socket.socket:
+async def _connect(addresses: list[Any]) -> socket.socket:
     """Connect to the first address of a name that accepts. Raises OSError.
 
     Addresses are tried in parallel with a short delay, so that one that drops packets hardly delays the next.
     `create_connection` tries one after the other, and uvloop's version has no `happy_eyeballs_delay`.
     """
-    addresses = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     delay_s = min(NEXT_ADDRESS_S, DIAL_S_MAX / (len(addresses) + 1))  # so that the last address is tried, too
     return await start_connection(addresses, happy_eyeballs_delay=delay_s)
 
