@@ -14,7 +14,14 @@ from kvstore.tls.certificates import HTTP2, Certificates
 from kvstore.tls.failures import explain, is_plain_port
 
 PROBE_S_MAX: Final = 2.0
-_NOT_ABOUT_TLS: Final = ("Connection refused", "[Errno 111]", "DNS resolution failed", "timed out", "No route to host")
+_NOT_ABOUT_TLS: Final = (
+    "Connection refused",
+    "[Errno 111]",
+    "DNS resolution failed",
+    "Domain name not found",
+    "timed out",
+    "No route to host",
+)
 _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
 
 

@@ -1,6 +1,7 @@
 """AsyncClient: the asyncio client of a cluster. `Client` runs it on a thread."""
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from os import fspath
@@ -34,10 +35,10 @@ from kvstore.client.options import (
 )
 from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
-from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_route
+from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring, find_route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import NetworkTransport, Transport
-from kvstore.core.errors import InvalidRequest, NotYetAvailable, UnknownKeyspace
+from kvstore.core.errors import InvalidRequest, KvError, NotYetAvailable, UnknownKeyspace
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.placement.keyspaces import LIMITS_NEED_LEVEL
 from kvstore.placement.nodes import NodeInfo
@@ -446,8 +447,16 @@ class AsyncClient(AsyncSpace[bytes]):
         print(status.healthy)
         """
         request = admin_pb2.StatusRequest(whole_cluster=whole_cluster)
-        reply = await self._request(request, timeout, repeatable=True)
-        return ClusterStatus(tuple(msgspec.json.decode(node, type=dict[str, Any]) for node in reply.nodes_json))
+        deadline = self._deadline(timeout)
+        reports = _reports_of(await call_admin(self._runtime, request, deadline, repeatable=True))
+        silent = [report["node"] for report in reports if "groups" not in report]
+        peers = reports[0].get("peers", {})
+        if len(silent) > 1 and (senders := [name for name in silent if peers.get(name, {}).get("up")]):
+            with suppress(KvError):  # the asked node gets their heartbeats, so the fault may be its own
+                others = _reports_of(await call_node(self._runtime, senders[0], request, deadline))
+                if sum("groups" not in report for report in others) < len(silent):
+                    reports = others
+        return ClusterStatus(reports)
 
     async def repair(
         self,
@@ -530,6 +539,10 @@ class AsyncClient(AsyncSpace[bytes]):
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._target}{' (closed)' if self._runtime.closed else ''}>"
+
+
+def _reports_of(reply: admin_pb2.StatusReply) -> tuple[dict[str, Any], ...]:
+    return tuple(msgspec.json.decode(node, type=dict[str, Any]) for node in reply.nodes_json)
 
 
 def _check_names(names: Sequence[str]) -> list[str]:

@@ -113,7 +113,10 @@ class ConnectionPool:
     def find(self, batch: RequestBatch) -> NodeConnection | None:
         """Return the connection for a batch, connecting if necessary; None if no node is worth an attempt now."""
         if batch.only_node:
-            return self._first_usable([self._connection_to(batch.only_node)])
+            direct = self._first_usable([self._connection_to(batch.only_node)])
+            is_good = direct is not None and not direct.is_silent and (direct.state is OPEN or not direct.failures)
+            # another node forwards the poll of a watch: this one may be behind a balancer or a firewall
+            return direct if is_good or not batch.poll_s else self.find_any()
         if not batch.any_replica:
             first = self._by_node.get(self._cluster_map.preferred_node(batch.group))
             if first is not None and first.state is OPEN and not first.is_silent and first.node not in batch.avoid:

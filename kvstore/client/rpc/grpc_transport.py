@@ -67,6 +67,7 @@ REASONS: Final = {
     "reset by peer": "the connection was closed",
     "timed out": "no response",
     "DNS resolution failed": "unknown host name",
+    "Domain name not found": "unknown host name",
 }
 """What users read instead of gRPC's own wording, by a part of it."""
 
@@ -163,6 +164,8 @@ class GrpcTransport:
         self._stream.cancel()
         await channel.close()
         await gather(*{self._writer, self._reader} - {current_task()}, return_exceptions=True)
+        # gRPC keeps connecting, and keeps the socket, until the stream is freed; it is in a cycle with the tasks
+        self._stream = self._writer = self._reader = None
 
     # --- admin calls --------------------------------------------------------------------------------------------------
 
