@@ -112,7 +112,8 @@ class ReplicaCluster(FakeCluster):
     def serve(self, node: FakeNode, call: pb.Call) -> Answer:
         if not call.HasField("feed"):
             return super().serve(node, call)
-        log, history = self.logs[node.name], self.starts[node.name]
+        source = call.feed.node or node.name  # any node forwards it
+        log, history = self.logs[source], self.starts[source]
         at = decode_context(call.feed.after) if call.feed.after else {0: len(log), 1: history}
         if at.get(1) != history:
             return FeedCompacted()
@@ -124,4 +125,4 @@ class ReplicaCluster(FakeCluster):
             self._parked.append((node, call))
             return None
         feed = pb.FeedReply(feed=encode_feed(reported), position=encode_context({0: len(log), 1: history}))
-        return pb.Reply(feed=feed, receipt=pb.Receipt(mode="leaderless", group=call.group, node=node.name))
+        return pb.Reply(feed=feed, receipt=pb.Receipt(mode="leaderless", group=call.group, node=source))

@@ -3,10 +3,17 @@
 import pytest
 
 from kvstore.core.commands import PutBatch, encode
+from kvstore.node.peer_clocks import PeerClocks
 from kvstore.node.requests import Failure, WriteRequest
 from kvstore.sim.faults import ClockJump
 from tests.node.leaderless.moving import Moving
 from tests.node.multileader.test_moves import answer
+
+
+@pytest.fixture(autouse=True)
+def without_a_majority_of_clocks(monkeypatch):
+    """A node whose clock is ahead then refuses writes."""
+    monkeypatch.setattr(PeerClocks, "is_replaced_by_majority", False)
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])

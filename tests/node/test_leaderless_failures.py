@@ -112,15 +112,16 @@ class CartsWithFastClock(Carts):
 
 
 @pytest.mark.parametrize("conflicts", ("siblings", "lww"))
-def test_a_node_whose_clock_is_far_ahead_takes_no_writes_and_the_others_do(conflicts: str) -> None:
+def test_a_node_whose_clock_is_ahead_of_the_only_known_one_takes_no_writes(conflicts: str) -> None:
     carts = CartsWithFastClock(conflicts=conflicts)
-    carts.ahead_ms = 60_000
+    carts.nodes[N1].liveness.clocks._offsets.pop(N3, None)
+    carts.cut, carts.ahead_ms = {N3}, 60_000
     carts.run(500)
     refused = carts.try_to_write(N1, b"k", b"v")
     assert isinstance(refused, Failure) and refused.code == "ClockTooFarAhead" and refused.definite
-    assert isinstance(carts.try_to_write(N2, b"k", b"v", write_quorum=3), Written)
+    assert isinstance(carts.try_to_write(N2, b"k", b"v"), Written)
     assert carts.read(N1, b"k").values == [b"v"]
-    carts.ahead_ms = 0
+    carts.cut = set()  # a majority confirms the time now
     carts.run(500)
     assert isinstance(carts.try_to_write(N1, b"k", b"v"), Written)
 

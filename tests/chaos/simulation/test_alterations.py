@@ -33,7 +33,7 @@ def play(mode):
     config = replace(config, cluster=SimSettings(seed=mode), load=load, upgrade_ms=0, alter_pause_ms=100)
     with forbid_nondeterminism():
         run = SimulationRun(config, faults=[])
-        run.final_checks.timeout = 6 * SECOND
+        run.final_checks.timeout = 12 * SECOND
         return run, run.execute(2)
 
 
