@@ -363,7 +363,7 @@ class LeaderFinalChecks(FinalChecks):
         """
         ahead = 0
         for machine in self._cluster.up():
-            wall = machine.clock.instant(self._cluster.now).wall
+            wall = machine.wall_at(self._cluster.now)
             partitions = machine.node.groups.leader_partitions() if machine.node is not None else ()
             states = [partition.state for partition in partitions]
             ahead = max(ahead, *(state.log_time - wall for state in states if state is not None), 0)

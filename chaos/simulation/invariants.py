@@ -454,7 +454,7 @@ class Invariants:
     @staticmethod
     def _check_not_expired(machine: Machine, request: ReadRequest, answer: Found) -> None:
         """Check that no returned value had expired by the clock of the step that responded."""
-        wall = machine.clock.instant(machine.stepped_at).wall
+        wall = machine.wall_at(machine.stepped_at)
         for key, version in zip(request.keys, _VERSIONS.decode(answer.versions), strict=True):
             if version is not None and len(version) > 2 and int(version[2]) <= wall:
                 raise Violation(

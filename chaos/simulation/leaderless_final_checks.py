@@ -120,7 +120,7 @@ class LeaderlessConvergence(FinalChecks):
                 continue
             records = _all_records(host)
             if isinstance(host, MultileaderPartition):
-                wall = (outside.get(name) or self._cluster.machines[name]).clock.instant(self._cluster.now).wall
+                wall = (outside.get(name) or self._cluster.machines[name]).wall_at(self._cluster.now)
                 records = [each for each in _without_expiring(records) if not _is_future_tombstone(each[1], wall)]
             found[name] = tuple(records)
         return found
@@ -245,6 +245,6 @@ class MergedValueFinalChecks(LeaderlessConvergence):
         assert host is not None, "all are up at the end"
         record = host.state.record(key.encode())
         if record and host.merger is not None:
-            wall = self._cluster.machines[name].clock.instant(self._cluster.now).wall
+            wall = self._cluster.machines[name].wall_at(self._cluster.now)
             record = host.merger.merge_for_reader(record, wall)
         return workload.value_in(decode(record)) if record else None

@@ -78,7 +78,7 @@ class LeaderlessInvariants(Invariants):
     @staticmethod
     def _check_expiry(machine: Machine, group: GroupId, key: bytes, returned: Versions, receipt: Receipt) -> None:
         """Check that no expired value is returned, and that no value is returned as deleted too early."""
-        wall = max(machine.clock.instant(machine.stepped_at).wall, wall_of(Stamp(receipt.stamp)))
+        wall = max(machine.wall_at(machine.stepped_at), wall_of(Stamp(receipt.stamp)))
         host = machine.node.groups.leaderless_partition(group) if machine.node is not None else None
         try:
             known = {each.dot: each for each in host.state.known(key).siblings} if host is not None else {}

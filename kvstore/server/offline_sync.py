@@ -98,7 +98,7 @@ class SyncService(sync_pb2_grpc.SyncServicer):
                 "recreated or restored since. Join it from an empty folder, and write the missing data again"
             )
         _check_keyspace(ring, hello)
-        now = runtime.now().wall
+        now = runtime.wall()
         runtime.node.clock.check(now, Stamp(hello.stamp))
         known = _known_leader(ring, hello)
         if known is not None and known.prefix != hello.prefix:  # the rights were checked for that of the hello

@@ -147,6 +147,10 @@ class NodeRuntime:
         """Read both clocks."""
         return self.clock.now()
 
+    def wall(self) -> Millis:
+        """Return the wall time as a step would have it: that of the peers, if this clock is far ahead."""
+        return self.node.liveness.clocks.corrected(self.clock.now()).wall
+
     def set_clock(self, clock: Clock) -> None:
         """Replace the clock. Its monotonic time must continue from that of the previous one."""
         self.clock = clock

@@ -189,6 +189,11 @@ class Machine:
     def now(self) -> Micros:
         return self._scheduler.now
 
+    def wall_at(self, time: Micros) -> Millis:
+        """Return the wall time of the node: that of the clock, less the correction of its last step."""
+        correction_ms = 0 if self.node is None else self.node.liveness.clocks.correction_ms
+        return Millis(self.clock.instant(time).wall - correction_ms)
+
     @property
     def is_stopping(self) -> bool:
         """Whether the process was asked to end and has not yet."""

@@ -106,7 +106,7 @@ class Authenticator:
         if not method:
             raise Unauthenticated(MISSING)
         login = await self._find_login(access, credentials, host_of(address))
-        if login is not None and self._present_access().is_valid(login, self._runtime.now().wall):
+        if login is not None and self._present_access().is_valid(login, self._runtime.wall()):
             return login
         self._record_failure(access, credentials, address)
         await asyncio.sleep(min(FAILURE_DELAY_S_MAX, FAILURE_DELAY_S * self._failures.of(host_of(address))))

@@ -140,7 +140,7 @@ class AccessChange:
             raise InvalidRequest("a token belongs to a user: name one")
         if wanted.ttl_ms > TTL_MS_MAX or len(wanted.note) > NOTE_CHARACTERS_MAX:
             raise InvalidRequest(f"a token has a ttl of up to 10 years, and a note of {NOTE_CHARACTERS_MAX} characters")
-        now_ms = self._runtime.now().wall
+        now_ms = self._runtime.wall()
         return Token(user, hash_token(token), now_ms, wanted.ttl_ms and now_ms + wanted.ttl_ms, wanted.note)
 
     async def _unconfirmed(self, ring: Ring, left_ms: int) -> list[str]:

@@ -35,6 +35,9 @@ class GatedNode:
     def now(self):
         return self._machine.clock.instant(self._simulator.now)
 
+    def wall(self):
+        return self._machine.wall_at(self._simulator.now)
+
     def submit_request(self, request, deadline_ms, reply):
         def on_answer(answer):
             if answer is not None:

@@ -32,7 +32,7 @@ def expiry_of(call: Call, name: str, unit: bytes, word: bytes, *, may_be_negativ
 
 
 def _now_ms(call: Call) -> int:
-    return call.session.server.runtime.now().wall
+    return call.session.server.runtime.wall()
 
 
 def _add_expire(name: str, unit: bytes) -> None:

@@ -54,7 +54,7 @@ async def info(call: Call, *wanted: bytes) -> Reply:
 
 @command("TIME")
 async def time(call: Call) -> Reply:
-    seconds, millis = divmod(call.session.server.runtime.now().wall, 1000)
+    seconds, millis = divmod(call.session.server.runtime.wall(), 1000)
     return [b"%d" % seconds, b"%d" % (millis * 1000)]
 
 
