@@ -1,11 +1,12 @@
 """Structured logs: one line per event, as text or JSON, always with the node's name.
 
 A node logs to stderr. If stderr is a file, `reopen_logs` opens it again by its name, as logrotate requires. With
-KVSTORE_LOG_BYTES_MAX the node rotates the file itself.
+KVSTORE_LOG_BYTES_MAX the node rotates the file itself. If it is a pipe that is not read, lines are dropped.
 """
 
 import logging
 import os
+import select
 import stat
 import sys
 from contextlib import suppress
@@ -18,6 +19,8 @@ from kvstore.node.config import LogConfig
 BYTES_MAX = "KVSTORE_LOG_BYTES_MAX"
 """Environment variable that `kvstore local` sets for its nodes: the size at which a log file is rotated."""
 STDOUT, STDERR = 1, 2
+READER_WAIT_MS = 50
+"""How long the node waits for the reader of a full pipe before it begins to drop lines."""
 
 log = logging.getLogger("kvstore.server")
 
@@ -53,8 +56,18 @@ class StderrHandler(logging.StreamHandler[TextIO]):
         self._bytes_max = bytes_max
         self._path = _path_of(STDERR)
         self._descriptors = [end for end in (STDOUT, STDERR) if self._path is not None and _path_of(end) == self._path]
+        self._dropped = 0
+        self._room = select.poll()
+        self._room.register(STDERR, select.POLLOUT)
 
     def emit(self, record: logging.LogRecord) -> None:
+        if not self._room.poll(0 if self._dropped else READER_WAIT_MS):  # the write would block the event loop
+            self._dropped += 1
+            return
+        if self._dropped:
+            text = f"{self._dropped} lines were dropped, because stderr was not read"
+            super().emit(log.makeRecord(log.name, logging.WARNING, "", 0, text, (), None))
+            self._dropped = 0
         super().emit(record)
         if self._path is not None and 0 < self._bytes_max <= os.fstat(STDERR).st_size:
             with suppress(OSError):  # continue with the open file

@@ -11,6 +11,7 @@ import signal
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -62,6 +63,8 @@ RESPONSE_GRACE_S = 1.0
 """Seconds for open session requests to be answered and their responses read, when the node stops."""
 DRAIN_S_MAX = 5.0
 """Seconds for running calls to finish when the node stops."""
+FILES_RESERVED = 96
+"""Open files that clients must leave to the node: for its data, its listeners and its peers."""
 
 _SERVICES = (
     kv_pb2.DESCRIPTOR.services_by_name["Kv"].full_name,
@@ -97,6 +100,7 @@ def run(config: NodeConfig, frontend: FrontendFactory | None = None) -> int:
         raise SystemExit("kvstore refuses to run with python -O: its assertions are safety checks")
     set_up_logs(config.log, config.node.id)
     _raise_file_limit()
+    config = _within_file_limit(config)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     gc.freeze()  # objects created by imports are never garbage
     gc.set_threshold(*GC_THRESHOLDS)
@@ -112,6 +116,16 @@ def _raise_file_limit() -> None:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     with suppress(ValueError, OSError):  # the hard limit may exceed that of the kernel
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+
+
+def _within_file_limit(config: NodeConfig) -> NodeConfig:
+    """Lower `limits.connections_max`, so that clients cannot take the files that connections to peers need."""
+    files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    fitting = max(1, (files - FILES_RESERVED) // 2)  # a session has a gRPC and a framed connection
+    if fitting >= config.limits.connections_max:
+        return config
+    log.info("limits.connections_max is lowered to %d, as the node may open only %d files", fitting, files)
+    return replace(config, limits=replace(config.limits, connections_max=fitting))
 
 
 def _run_loop(main: Coroutine[Any, Any, int]) -> int:
@@ -146,7 +160,7 @@ def open_runtime(config: NodeConfig) -> NodeRuntime:
         raise
     try:
         return NodeRuntime(config, directory, engine, journal, admit(config.merge.functions))
-    except KvError:
+    except BaseException:
         if journal is not None:
             journal.close()
         engine.close()

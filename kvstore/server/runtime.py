@@ -384,6 +384,7 @@ class NodeRuntime:
     def _update_warnings(self) -> None:
         """Put the present warnings into the status, and log the new ones."""
         known, self.node.warnings = self.node.warnings, [*self.tls.warnings(), *self.exposure.warnings()]
+        self.node.warnings += self.directory.warnings()
         latest = wall_of(self.node.clock.latest)
         if latest > self.clock.now().wall + STAMPS_AHEAD_MS_MAX:
             self.node.warnings.append(

@@ -1,6 +1,7 @@
 """A node's log goes to stderr, and to the right file if that is one."""
 
 import os
+import select
 import subprocess
 import sys
 from pathlib import Path
@@ -66,3 +67,15 @@ def test_a_log_file_is_bounded_if_configured(tmp_path: Path) -> None:
 def test_a_log_file_that_others_rotate_is_left_alone(tmp_path: Path) -> None:
     run(MANY_LINES, tmp_path / "node.log", KVSTORE_LOG_BYTES_MAX="")
     assert len((tmp_path / "node.log").read_text().splitlines()) == 1000
+
+
+def test_a_pipe_that_is_not_read_does_not_block_and_the_dropped_lines_are_counted() -> None:
+    script = (
+        MANY_LINES.replace("1000", "10_000") + 'print(flush=True); input(); logging.getLogger("kvstore").info("last")'
+    )
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with subprocess.Popen([sys.executable, "-c", script], cwd=ROOT, bufsize=0, **pipes) as process:
+        assert select.select([process.stdout], [], [], 60)[0], "it blocks"
+        kept = process.stderr.read(1 << 20).count(b"\n")
+        _, rest = process.communicate(b"\n", timeout=60)
+    assert b"%d lines were dropped" % (10_000 - kept) in rest and b"last" in rest

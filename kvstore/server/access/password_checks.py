@@ -142,7 +142,7 @@ class PasswordChecks:
             job = self._waiting.pop(0)
             try:
                 job.done.set_result(await asyncio.to_thread(job.work))
-            except (ValueError, MemoryError) as error:
+            except (ValueError, MemoryError, RuntimeError) as error:  # the last: no thread can be started
                 job.done.set_exception(Overloaded(f"the node cannot compute the hash of a password: {error}"))
 
 

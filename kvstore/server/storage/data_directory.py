@@ -179,6 +179,19 @@ class DataDirectory:
         info = (self.path / MANIFEST_FILE).stat()
         return f"{info.st_ino}:{info.st_ctime_ns}"
 
+    def warnings(self) -> list[str]:
+        """Warn if the directory was removed or replaced: the open files still take writes, but no start finds them."""
+        try:
+            if self._lock is None or os.path.samestat(os.fstat(self._lock), (self.path / LOCK_FILE).stat()):
+                return []
+        except OSError as error:
+            if not isinstance(error, FileNotFoundError):
+                return []
+        return [
+            f"{self.path} was removed or replaced while in use: the next start will not find the data. If no other "
+            "node has it, export it before this one stops"
+        ]
+
     def record_founding(
         self, members: Mapping[str, int], timeline: TimelineId = NO_TIMELINE, member_list: MemberList | None = None
     ) -> None:

@@ -84,7 +84,11 @@ class DiskWriter:
         self._data_file = DataFile(engine, journal, self._on_data_file)
         self._appender: Worker[Job, tuple[float, KvError | None]] | None = None
         if journal is not None:
-            self._appender = Worker("journal", self._append, self._on_journal)
+            try:
+                self._appender = Worker("journal", self._append, self._on_journal)
+            except RuntimeError:  # no thread is left; the engine cannot be closed while the other one runs
+                self._data_file.close()
+                raise
 
     # ── submission ──
 

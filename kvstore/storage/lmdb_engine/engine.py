@@ -330,7 +330,7 @@ class LmdbEngine:
 
     def _grow(self) -> bool:
         """Double the map, up to limit and reserve. No write transaction may be open. Return False if it cannot grow."""
-        with self._map_lock, translating("growing the map"):
+        with self._map_lock, translating("growing the map, which needs address space (ulimit -v)"):
             size = self._environment.info()["map_size"]
             goal = min(2 * size, self.map_bytes_max + self.reserve_bytes)
             if goal <= size:

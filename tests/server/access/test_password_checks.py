@@ -63,3 +63,14 @@ async def test_a_client_that_disconnects_does_not_cancel_the_check_of_another(ha
     await asyncio.sleep(0)
     first.cancel()
     assert await second
+
+
+async def test_a_login_works_again_after_no_thread_could_be_started(hashed, monkeypatch):
+    async def no_thread(_):
+        raise RuntimeError("can't start new thread")
+
+    checks = PasswordChecks()
+    with monkeypatch.context() as patch, pytest.raises(Overloaded):
+        patch.setattr(asyncio, "to_thread", no_thread)
+        await asyncio.wait_for(checks.check("ada", "right", STORED, "a"), 10)
+    assert await checks.check("ada", "right", STORED, "a")
