@@ -174,6 +174,12 @@ class Stopping(msgspec.Struct, frozen=True, gc=False):
     """The process is about to end: transfer leaderships and refuse new requests."""
 
 
+class RequestsAbandoned(msgspec.Struct, frozen=True, gc=False):
+    """The connection of these waiting requests has closed."""
+
+    handles: tuple[int, ...]
+
+
 class CpuMeasured(msgspec.Struct, frozen=True, gc=False):
     """The mean number of cores that the process used since the previous such event, and of idle ones beside it."""
 
@@ -196,6 +202,7 @@ Event = (
     | Persisted
     | RowsWritten
     | Stopping
+    | RequestsAbandoned
 )
 
 

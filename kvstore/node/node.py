@@ -3,10 +3,7 @@
 from heapq import heappop, heappush
 from random import Random
 
-from kvstore.core.errors import (
-    Corruption,
-    KvError,
-)
+from kvstore.core.errors import Corruption, KvError, NotConnected
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Instant, Millis, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
@@ -34,6 +31,7 @@ from kvstore.node.effects import (
     PeerMessage,
     PeerRefused,
     Persisted,
+    RequestsAbandoned,
     RowsWritten,
     Stopping,
     TimePassed,
@@ -258,6 +256,9 @@ class Node:
                     self.groups.on_home_refused(out, keyspace)
             case MemberListArrived():
                 self.member_tracker.on_member_list(out, event.sender, event.member_list)
+            case RequestsAbandoned(handles=handles):
+                for handle in handles:
+                    out.reply(handle, Failure.of(NotConnected("the client has disconnected")))
             case Stopping():
                 self.open_requests.stopping = True
                 self.groups.transfer_leaderships(out)

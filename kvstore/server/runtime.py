@@ -254,11 +254,12 @@ class NodeRuntime:
 
     # ── requests ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def submit_request(self, request: Request, deadline_ms: int, reply: Reply) -> None:
-        """Submit a request to the node. `reply` is called once with the answer, on this event loop."""
+    def submit_request(self, request: Request, deadline_ms: int, reply: Reply) -> int:
+        """Submit a request and return its handle. `reply` is called once with the answer, on this event loop."""
         self._next_handle = handle = self._next_handle + 1
         self._handles[handle] = reply
         self.submit(ClientRequest(handle, request, Millis(self.clock.monotonic() + deadline_ms)))
+        return handle
 
     def serve_now(self, request: Request, deadline_ms: int, reply: Reply) -> None:
         """Submit a request, and serve it in this call if the disk is quick. Only for an event loop that has nothing

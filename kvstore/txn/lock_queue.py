@@ -21,11 +21,17 @@ class LockQueue(Generic[T]):
     def __init__(self) -> None:
         self._heaps: dict[tuple[bytes, ...], list[tuple[int, int, int, int, LockRequest, T]]] = {}
         """By the keys that they need. Age and id of the transaction come first, and then the handle."""
+        self._ages: dict[tuple[int, int], int] = {}
 
     def __bool__(self) -> bool:
         return bool(self._heaps)
 
+    def age_of(self, lock: LockRequest) -> int:
+        """Return the age with which the transaction of a request already waits; 0 if it does not."""
+        return self._ages.get((lock.client, lock.sequence), 0)
+
     def add(self, handle: int, lock: LockRequest, keys: Sequence[bytes], request: T) -> None:
+        self._ages[lock.client, lock.sequence] = lock.started
         waiting = (lock.started, lock.client, lock.sequence, handle, lock, request)
         heappush(self._heaps.setdefault(tuple(keys), []), waiting)
 
@@ -33,7 +39,8 @@ class LockQueue(Generic[T]):
         """Give free locks to the next requests. Yield these, and those that will never get theirs."""
         for keys, heap in list(self._heaps.items()):
             while heap and locks.acquire(heap[0][-2], keys, now) is not LockResult.WAIT:
-                *_, handle, _, request = heappop(heap)
+                _, client, sequence, handle, _, request = heappop(heap)
+                self._ages.pop((client, sequence), None)
                 yield handle, request
             if not heap:
                 del self._heaps[keys]
@@ -57,8 +64,9 @@ class LockQueue(Generic[T]):
             heapify(heap)
             if not heap:
                 del self._heaps[keys]
+        self._ages = {waiting[1:3]: waiting[0] for heap in self._heaps.values() for waiting in heap}
 
     def take_handles(self) -> list[int]:
         """Remove all requests, which the caller answers."""
-        heaps, self._heaps = self._heaps, {}
+        heaps, self._heaps, self._ages = self._heaps, {}, {}
         return [waiting[3] for heap in heaps.values() for waiting in heap]

@@ -55,6 +55,17 @@ def test_the_queue_forms_again_at_a_new_leader(cluster):
     assert [last.count(caller) for caller in range(3)] == [4, 4, 4]
 
 
+@pytest.mark.parametrize("after_s", [1.1, 1.4])
+def test_requests_that_are_repeated_at_a_new_leader_keep_one_place(cluster, after_s):
+    (leader,) = {each.leader for each in cluster.client().partitions()}
+
+    async def drain():
+        await asyncio.sleep(after_s)
+        await cluster.async_client().cluster.drain(leader)
+
+    assert len(contend(cluster, 4, 4, 0.2, seconds=5, meanwhile=drain)) >= 24
+
+
 def test_a_client_that_stops_in_the_queue_delays_others_once(cluster, monkeypatch):
     stopped, other = cluster.async_client(), cluster.async_client()
     request = LockTurn._request

@@ -35,7 +35,6 @@ from kvstore.node.requests import Acks, ReadRequest, Receipt, WriteRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import partition_settings
 from kvstore.placement.keyspace_table import Place
-from kvstore.txn.lock_queue import LockQueue
 from kvstore.txn.locks import TransactionId
 
 if TYPE_CHECKING:
@@ -110,7 +109,6 @@ class LeaderPartition(LeaderPartitionReads):
         self._is_dropped = False
         self._reads: list[tuple[int, AnyRead]] = []
         self._blocked_reads: list[tuple[int, AnyRead]] = []
-        self._lock_queue: LockQueue[ReadRequest] = LockQueue()
 
     def follow_settings(self, where: Place) -> None:
         """Use the keyspace's defaults for requests. The settings of the state machine change only by the log."""

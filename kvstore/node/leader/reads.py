@@ -44,6 +44,7 @@ from kvstore.placement.keyspace_table import Place
 from kvstore.replication.raft.effects import Effects, ReadRequested
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.group_metadata import GroupMetadata
+from kvstore.txn.lock_queue import LockQueue
 from kvstore.txn.locks import LockResult as LockAnswer
 
 if TYPE_CHECKING:
@@ -74,6 +75,7 @@ class LeaderPartitionReads:
         self.group, self.carrier = group, carrier
         """The number by which clients address the partition, and the Raft group that replicates it."""
         self._me, self._partition_place, self._clock, self._forward = me, where, clock, forward
+        self._lock_queue: LockQueue[ReadRequest] = LockQueue()
         self._arrival_stamps: dict[int, int] = {}
         """The latest applied stamp at the arrival of each read that needs a snapshot of the present and has to wait
         for one.
@@ -279,10 +281,9 @@ class LeaderPartitionReads:
         lock_request = decode_lock_request(request.lock)
         if lock_request.started:
             return request
-        return replace(
-            request,
-            lock=encode(replace(lock_request, started=self.carrier.closed_timestamps.now(out.now.wall, state.stamp))),
-        )
+        # A repeated request takes the place of its first copy, whose answer the client no longer waits for.
+        started = self._lock_queue.age_of(lock_request) or self.carrier.closed_timestamps.now(out.now.wall, state.stamp)
+        return replace(request, lock=encode(replace(lock_request, started=started)))
 
     def _take_lock(self, out: StepOutput, handle: int, request: ReadRequest) -> bool:
         """Return whether the read has its lock; if not, it waits. Raises TransactionConflict if it must restart."""

@@ -31,11 +31,10 @@ class Guard:
         self._waiting: dict[int, tuple[Caller, DataRequest, Reply]] = {}
         self._numbers = count()
 
-    def submit(self, caller: Caller, request: DataRequest, deadline_ms: int, reply: "Reply") -> None:
+    def submit(self, caller: Caller, request: DataRequest, deadline_ms: int, reply: "Reply") -> int:
         """Like `NodeRuntime.submit_request`. Raises KvError in place of a reply if the request is refused."""
         if caller.rights is ALL_RIGHTS and caller.login is None and type(request) is not FeedRequest:
-            self._runtime.submit_request(request, deadline_ms, reply)  # authentication is off
-            return
+            return self._runtime.submit_request(request, deadline_ms, reply)  # authentication is off
         if not is_in_open_partition(caller, request):  # `rights` has brought the caller up to date
             self.check(caller, request)
         if rate := caller.operations_per_s:
@@ -43,7 +42,7 @@ class Guard:
         if type(request) is not WriteRequest:
             number = next(self._numbers)
             self._waiting[number], reply = (caller, request, reply), partial(self._reply, number)
-        self._runtime.submit_request(with_ids_of(caller.name, request), deadline_ms, reply)
+        return self._runtime.submit_request(with_ids_of(caller.name, request), deadline_ms, reply)
 
     async def request(self, caller: Caller, share: Share, request: DataRequest, deadline_ms: int) -> Answer:
         """Submit a request when its connection has a turn, and wait for the answer. A refusal is a Failure."""

@@ -31,7 +31,8 @@ from kvstore.core.errors import (
 )
 from kvstore.core.rights import NO_RIGHTS
 from kvstore.node.config import NodeConfig
-from kvstore.node.requests import Answer, Failure, FeedFound, Found, PageFound
+from kvstore.node.effects import RequestsAbandoned
+from kvstore.node.requests import Answer, Failure, FeedFound, Found, PageFound, ReadRequest
 from kvstore.placement.ring import Ring
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.fairness import Share
@@ -114,6 +115,8 @@ class ServerSession:
         self._wants_to_move = False
         self._replies: deque[tuple[int, int, Answer]] = deque()
         """Replies that wait to be written: size in bytes, id of the call, and response."""
+        self._lock_requests: dict[int, int] = {}
+        """Handles of the open requests for locks, by call id. Once granted, each would block others for its lease."""
         self._unread_bytes = 0
         """Size of these replies, and of those in the message that is being written."""
         self._writing_bytes = 0
@@ -182,7 +185,9 @@ class ServerSession:
                 if not deadline_ms:
                     raise InvalidRequest("a call needs a deadline (deadline_ms)")
                 reply = share.track(decoded, reply)
-                guard.submit(self._caller, decoded, deadline_ms - int((now - arrived) * 1000), reply)
+                handle = guard.submit(self._caller, decoded, deadline_ms - int((now - arrived) * 1000), reply)
+                if type(decoded) is ReadRequest and decoded.lock:
+                    self._lock_requests[call.id] = handle
             except KvError as error:
                 reply(Failure.of(error))
                 self._runtime.submit()  # replies leave after a step
@@ -249,6 +254,8 @@ class ServerSession:
             latency.observe(perf_counter() - arrived)
         if self._is_closed:
             return
+        if self._lock_requests:
+            self._lock_requests.pop(number, None)
         size = reply_size(answer)
         self._count_unread(size)
         self._replies.append((size, number, answer))
@@ -338,6 +345,8 @@ class ServerSession:
         self._runtime.unwatch_ring(self._on_ring)
         self._runtime.gate.unwatch(self._on_access_change)
         self._calls.clear()
+        if self._lock_requests:
+            self._runtime.submit(RequestsAbandoned(tuple(self._lock_requests.values())))
         if self._offers is not None:
             self._offers.withdraw(self._ticket)
         self._count_unread(-self._unread_bytes)
