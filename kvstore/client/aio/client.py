@@ -6,7 +6,7 @@ from dataclasses import replace
 from functools import partial
 from os import fspath
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Final, Self, TypeVar
 
 import msgspec
 from google.protobuf.message import Message
@@ -47,6 +47,8 @@ from kvstore.tls.credentials import Authorization, ClientCredentials
 from kvstore.v1 import admin_pb2
 
 T = TypeVar("T")
+SECOND_STATUS_S: Final = 2.0
+"""Seconds for the report of a second node, which may have stopped just now."""
 
 
 def create_transport(address: str, tls: ClientCertificates | None = None) -> Transport:
@@ -453,7 +455,8 @@ class AsyncClient(AsyncSpace[bytes]):
         peers = reports[0].get("peers", {})
         if len(silent) > 1 and (senders := [name for name in silent if peers.get(name, {}).get("up")]):
             with suppress(KvError):  # the asked node gets their heartbeats, so the fault may be its own
-                others = _reports_of(await call_node(self._runtime, senders[0], request, deadline))
+                until = min(deadline, self._runtime.clock() + SECOND_STATUS_S)
+                others = _reports_of(await call_node(self._runtime, senders[0], request, until))
                 if sum("groups" not in report for report in others) < len(silent):
                     reports = others
         return ClusterStatus(reports)

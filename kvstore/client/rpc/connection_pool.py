@@ -28,6 +28,7 @@ from kvstore.core.errors import (
     WrongCluster,
     WrongTimeline,
 )
+from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
 
@@ -44,6 +45,8 @@ _CONNECTING_MAX: Final = 3
 """Number of endpoints that are tried at the same time until the ring is known."""
 _REFUSED_WAIT_S: Final = 5.0
 """Seconds before an endpoint is tried again that refused the client permanently, for example one of another cluster."""
+_FORWARD_WAIT_S: Final = 2.0
+"""Seconds before the next poll is forwarded to a node that is down."""
 _BUSY_WAIT_S: Final = (1.0, 16.0)
 """First and last bound of the random wait for a node that is too busy to check a login: each attempt costs it work."""
 _IDLE_RECONNECT_S: Final = (1.0, 30.0)
@@ -60,6 +63,7 @@ class ConnectionPool:
         self._by_node: dict[str, NodeConnection] = {}
         self._former: set[str] = set()
         """Addresses of nodes that were removed, or have moved."""
+        self._down_until: dict[str, float] = {}
         self._reconnect_timer: TimerHandle | None = None
         seeds = list(endpoints)
         self._rng.shuffle(seeds)  # so that clients with the same URL do not all start with the same node
@@ -113,10 +117,7 @@ class ConnectionPool:
     def find(self, batch: RequestBatch) -> NodeConnection | None:
         """Return the connection for a batch, connecting if necessary; None if no node is worth an attempt now."""
         if batch.only_node:
-            direct = self._first_usable([self._connection_to(batch.only_node)])
-            is_good = direct is not None and not direct.is_silent and (direct.state is OPEN or not direct.failures)
-            # another node forwards the poll of a watch: this one may be behind a balancer or a firewall
-            return direct if is_good or not batch.poll_s else self.find_any()
+            return self._find_for_one_node(batch)
         if not batch.any_replica:
             first = self._by_node.get(self._cluster_map.preferred_node(batch.group))
             if first is not None and first.state is OPEN and not first.is_silent and first.node not in batch.avoid:
@@ -128,6 +129,19 @@ class ConnectionPool:
         if isinstance(batch.last_error, NotConnected):  # connected nodes know more about the cause
             candidates.sort(key=lambda one: one is None or one.state is not ConnectionState.OPEN)
         return self._first_usable(candidates)
+
+    def _find_for_one_node(self, batch: RequestBatch) -> NodeConnection | None:
+        """Another node forwards the poll of a watch if necessary: a replica may be behind a balancer or a firewall."""
+        direct = self._first_usable([self._connection_to(batch.only_node)])
+        if direct is not None and not direct.is_silent and (direct.state is OPEN or not direct.failures):
+            return direct
+        may_forward = batch.poll_s and self._cluster_map.level >= GROUPS_LEVEL  # older nodes ignore `Feed.node`
+        is_down = self._clock() < self._down_until.get(batch.only_node, -inf)
+        return self.find_any() if may_forward and not is_down else direct
+
+    def on_forwarding_failed(self, node: str) -> None:
+        """Handle that another node cannot reach this one either. Thousands of polls may be waiting for it."""
+        self._down_until[node] = self._clock() + _FORWARD_WAIT_S
 
     def find_any(
         self, first: str = "", avoid: str = "", refusals: Mapping[str, float] | None = None

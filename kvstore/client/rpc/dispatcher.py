@@ -238,6 +238,8 @@ class RequestDispatcher:
                 self._cluster_map.clear_leader(batch.group, batch.node)
         elif isinstance(error, WrongPartition | UnknownKeyspace):
             self._runtime.rings.refresh()
+        elif isinstance(error, NoLeader) and batch.only_node not in ("", batch.node):
+            self._pool.on_forwarding_failed(batch.only_node)
 
     def _retry(self, batch: RequestBatch) -> None:
         if batch.finished:

@@ -9,6 +9,8 @@ import pytest
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc import grpc_transport
 from kvstore.client.rpc.framed_transport import FramedTransport
+from kvstore.node.forwards import Forwards
+from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
 from tests.client.rpc.test_grpc_transport import RecordingListener
 from tests.server.real_nodes import TIMEOUT_S, running_cluster, until
@@ -69,3 +71,28 @@ async def test_an_abandoned_attempt_to_connect_leaves_no_socket(monkeypatch):
             await until(lambda: not accepted, "the socket stays open")
     finally:
         gc.enable()
+
+
+def test_polls_for_a_replica_that_is_down_do_not_load_the_others(monkeypatch):
+    forward, forwarded = Forwards.forward, []
+    monkeypatch.setattr(Forwards, "forward", lambda *all, **more: forwarded.append(1) or forward(*all, **more))
+    with SimCluster(seed=1, mode="leaderless", partitions=16) as cluster, cluster.client().watch(progress=30) as watch:
+        cluster.kill(3)
+        next(watch)
+    assert 0 < len(forwarded) < 60
+
+
+async def test_the_lock_requests_of_a_lost_connection_leave_the_queue(cluster):
+    url = f"kv://{cluster.members[0].client}"
+    async with AsyncClient(url, timeout=60) as db:
+        lost = [AsyncClient(url, timeout=60) for _ in range(10)]
+        async with db.lock("jobs"):
+            waiters = [asyncio.create_task(each.lock("jobs").acquire()) for each in lost]
+            leader = cluster.runtimes[cluster.leader_of(b"jobs")].node.open_requests
+            await until(lambda: leader.requests_open >= 9, "they do not wait")
+            for each in lost:
+                each._runtime.before_close.clear()  # as if its process were killed
+                await each.close()
+            await asyncio.gather(*waiters, return_exceptions=True)
+        async with asyncio.timeout(5):  # each request would take a second
+            await db.lock("jobs").acquire()
