@@ -164,7 +164,7 @@ class Node:
 
         Most steps have one small event, so a component is called only if it has something to do.
         """
-        out = StepOutput(self.liveness.clocks.corrected(now))
+        out = StepOutput(self.liveness.clocks.begin_step(now))
         if self._initial_batch.operations:
             out.batch, self._initial_batch = self._initial_batch, DiskBatch()
         try:

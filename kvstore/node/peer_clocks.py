@@ -66,10 +66,12 @@ class PeerClocks:
         self._limit_ms = self._ahead_ms_max if recent or self._was_ahead else CUT_OFF_AHEAD_MS_MAX
 
     def corrected(self, now: Instant) -> Instant:
-        """Return the time for a step."""
+        """Return the time with the wall clock of the peers, if this node's is far ahead."""
         ahead_ms = now.wall - now.monotonic - self._reference
-        if ahead_ms <= self._limit_ms:
-            self.correction_ms = 0
-            return now
-        self.correction_ms = int(ahead_ms)
-        return Instant(now.monotonic, Millis(now.wall - self.correction_ms))
+        return now if ahead_ms <= self._limit_ms else Instant(now.monotonic, Millis(now.wall - int(ahead_ms)))
+
+    def begin_step(self, now: Instant) -> Instant:
+        """Return the time for a step, and record its correction."""
+        corrected = self.corrected(now)
+        self.correction_ms = now.wall - corrected.wall
+        return corrected

@@ -42,13 +42,13 @@ def clocks_with(offsets, peers, up=None):
 )
 def test_a_clock_is_replaced_if_it_is_ahead_of_most_peers(offsets, peers, up, wall, by_majority):
     clocks = clocks_with(offsets, peers, up)
-    assert clocks.corrected(Instant(0, HOUR_MS)).wall == wall
+    assert clocks.begin_step(Instant(0, HOUR_MS)).wall == wall
     assert clocks.is_replaced_by_majority == by_majority
 
 
 def test_a_clock_that_was_ahead_stays_replaced_when_the_node_is_cut_off():
     clocks = clocks_with([0, 0], 2)
-    clocks.corrected(Instant(0, HOUR_MS))
+    clocks.begin_step(Instant(0, HOUR_MS))
     clocks.on_heartbeat("n0", 0, 0)
     clocks.choose_reference(["n0", "n1"], [])
     assert clocks.corrected(Instant(0, HOUR_MS)).wall == 0

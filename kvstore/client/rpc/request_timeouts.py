@@ -21,7 +21,6 @@ from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvstore.client.options import Acks
 from kvstore.client.rpc.connection import ConnectionState, NodeConnection
 from kvstore.client.rpc.connection_pool import RING_TIMEOUT_S
 from kvstore.client.rpc.request_batch import RequestBatch
@@ -129,7 +128,7 @@ class TimeoutMonitor:
             why = f"node {connection.node} {'is silent' if connection.is_silent else 'has not responded'}"
             if batch.is_write and batch.route.info.mode == "leader":
                 why += ", or waits for a transaction that has locked the key"
-                if batch.acks == pb.ACKS_ALL or (not batch.acks and batch.route.info.acks == Acks.ALL):
+                if batch.route.effective_acks(batch.acks) == pb.ACKS_ALL:
                     why += ", or for a replica that is down (acks=all)"
             self._dispatcher.on_failure(batch, interrupted_error(batch.is_write, why, connection.node))
             batch.avoid = (connection.node,)

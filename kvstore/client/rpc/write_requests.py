@@ -13,7 +13,7 @@ from operator import attrgetter
 from os import urandom
 from typing import Final, Protocol, Self, TypeVar
 
-from kvstore.client.options import Acks, WriteMode
+from kvstore.client.options import WriteMode
 from kvstore.client.records import Receipt, Record, Written
 from kvstore.client.rpc.request_batch import KeysBatch, RequestBatch, copy_error
 from kvstore.client.rpc.retry_policy import as_unknown_outcome
@@ -121,7 +121,7 @@ def writes_may_span(route: Route, mode: WriteMode) -> bool:
     """Return whether one call may have writes of several partitions. Sessions need a receipt of each partition, and a
     node answers with `acks=leader` only for a single one.
     """
-    is_early = mode.acks == pb.ACKS_LEADER or (not mode.acks and route.info.acks == Acks.LEADER)
+    is_early = route.effective_acks(mode.acks) == pb.ACKS_LEADER
     return len(route.groups) > 1 and not route.is_causal and mode.session is None and not is_early
 
 

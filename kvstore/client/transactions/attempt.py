@@ -14,9 +14,9 @@ from kvstore.client.rpc.scan import Range
 from kvstore.client.transactions.read_write_set import ReadWriteSet, TransactionScan, apply_own_write, conflict_error
 from kvstore.client.transactions.requests import (
     Commits,
-    LockedReads,
     OpenOperation,
     commit_request,
+    lock_key,
     release_locks,
     validate_reads,
 )
@@ -65,7 +65,7 @@ class Isolation(StrEnum):
 STRATEGIES: Final = {each.value: each for each in Strategy}
 LEVELS: Final = {each.value: each for each in Isolation}
 _SERIALIZABLE, _PESSIMISTIC = Isolation.SERIALIZABLE, Strategy.PESSIMISTIC  # members of an enum are slow to look up
-_UPDATE, _WRITTEN, _LEADER, _ALL = Kind.UPDATE, Status.WRITTEN, Acks.LEADER, Acks.ALL
+_UPDATE, _WRITTEN, _LEADER, _ALL = Kind.UPDATE, Status.WRITTEN, Acks.LEADER, pb.ACKS_ALL
 _MAJORITY_WRITE, _DEFAULT_WRITE = WriteMode(pb.ACKS_MAJORITY), WriteMode(pb.ACKS_UNSPECIFIED)
 _ALL_WRITE = WriteMode(pb.ACKS_ALL)
 
@@ -270,18 +270,13 @@ class Attempt:
         self, route: Route, key: bytes, deadline: float, weight: int, exclusive: bool
     ) -> "Future[tuple[Sequence[StoredValue | None], int]]":
         """Send a read that locks its key."""
-        group = route.group_of(key)
         left_s = max(0.001, self.expires_at - self.runtime.clock())
         lease_ms = int(min(left_s, self.lease_s) * 1000)
         lock = LockRequest(
             self.runtime.operation_ids.client, self._id_for_locks().first, self.started, exclusive, lease_ms
         )
-        self._locked[group] = route
-        batch = LockedReads(route, group, deadline, lock, left_s)
-        batch.keys, batch.size = [key], weight
-        future = batch.create_future(self.runtime.loop)
-        self.runtime.dispatcher.enqueue(batch)
-        return future
+        self._locked[route.group_of(key)] = route
+        return lock_key(self.runtime, route, key, lock, weight, deadline, left_s)
 
     async def scan(self, route: Route, what: Range, until: Callable[[], float]) -> TransactionScan:
         """Scan a range as the transaction sees it now, including its own writes."""
@@ -374,8 +369,8 @@ class Attempt:
 
     def _send_commit(self, route: Route, shares: Shares, size: int, deadline: float) -> "Future[Result]":
         """Add the commit to the batch of its Raft group, or send it in a call of its own."""
-        runtime = self.runtime
-        is_alone = self._locked or size >= CALL_BYTES_MAX or self.waits_for_all_replicas or route.info.acks == _ALL
+        runtime, acks = self.runtime, self._mode_of(route).acks
+        is_alone = self._locked or size >= CALL_BYTES_MAX or route.effective_acks(acks) == _ALL
         target = None if is_alone else route.common_target(shares)
         if target is not None:
             batch: Commits | None = runtime.batchers.open_commits.get(target)
@@ -383,9 +378,9 @@ class Attempt:
                 batch.seal()
                 batch = None
             if batch is None:
-                batch = Commits(runtime, route, target, deadline, self._mode_of(route).acks)
+                batch = Commits(runtime, route, target, deadline, acks)
             return batch.add(shares, size, deadline)
-        request = commit_request(route, shares, deadline, self._mode_of(route).acks)
+        request = commit_request(route, shares, deadline, acks)
         request.size = size
         future = request.create_future(runtime.loop)
         runtime.dispatcher.enqueue(request)

@@ -20,7 +20,7 @@ from kvstore.client.rpc.bulk import acquire_capacity
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.client.transactions.requests import LockedReads, release_locks
+from kvstore.client.transactions.requests import lock_key, release_locks
 from kvstore.core.errors import ClientClosed, KvError, TransactionConflict
 from kvstore.core.ids import OperationId
 from kvstore.core.limits import KEY_BYTES_MAX
@@ -74,10 +74,7 @@ class LockTurn:
         if self._operation is None:
             self._operation = OperationId(runtime.operation_ids.client, runtime.operation_ids.allocate(1))
         lock = LockRequest(*self._operation, self._started, True, max(1, int(self._lease_s * 1000)))
-        batch = LockedReads(route, route.group_of(self._key), deadline, lock, deadline - runtime.clock())
-        batch.keys, batch.size = [self._key], size
-        granted = batch.create_future(runtime.loop)
-        runtime.dispatcher.enqueue(batch)
+        granted = lock_key(runtime, route, self._key, lock, size, deadline, deadline - runtime.clock())
         runtime.before_close[self.close] = None
         try:
             _, self._started = await granted

@@ -111,6 +111,17 @@ def _error_of(operation: OperationId, anchor: GroupId, error: KvError) -> KvErro
     return copy_error(error, **facts)
 
 
+def lock_key(
+    runtime: ClientRuntime, route: Route, key: bytes, lock: LockRequest, size: int, deadline: float, wait_s: float
+) -> "Future[tuple[Sequence[StoredValue | None], int]]":
+    """Send a read that locks its key. The caller has acquired its size from the in-flight limit."""
+    batch = LockedReads(route, route.group_of(key), deadline, lock, wait_s)
+    batch.keys, batch.size = [key], size
+    future = batch.create_future(runtime.loop)
+    runtime.dispatcher.enqueue(batch)
+    return future
+
+
 def release_locks(runtime: ClientRuntime, route: Route, group: GroupId, operation: OperationId) -> None:
     """Release a transaction's locks in one partition, without waiting for the response. If that fails, they expire."""
     batch = TransactionEnd(route, group, runtime.clock() + RELEASE_S_MAX, operation, encode(Release(*operation)))

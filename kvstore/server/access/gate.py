@@ -60,7 +60,7 @@ class Gate:
         self._watchers.pop(watcher, None)
 
     def _new_caller(self, login: Login | None) -> Caller:
-        return Caller(login, self.authenticator, lambda: self._runtime.wall(), self._refusals.permission)
+        return Caller(login, self.authenticator, self._runtime.wall, self._refusals.permission)
 
     def follow_metadata(self) -> None:
         """Notify the watchers if users, roles or tokens have changed. The runtime calls this with each new ring."""
