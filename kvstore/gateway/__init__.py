@@ -12,7 +12,10 @@ retries, transactions and watches from the client, and the node checks its right
     page/           the page for browsers
 """
 
+import signal
 from typing import TYPE_CHECKING
+
+from kvstore.server import NODE_SIGNALS
 
 if TYPE_CHECKING:
     from kvstore.node.config import NodeConfig
@@ -22,8 +25,12 @@ def run_node(config: "NodeConfig") -> int:
     """Run a node with its gateways; see `kvstore.server.main.run`. Imports gRPC, so call it after any fork."""
     from kvstore.server.annotations import load_without_annotations
 
-    load_without_annotations()
-    from kvstore.gateway.gateways import Gateways
-    from kvstore.server.main import run
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, NODE_SIGNALS)  # the node unblocks them when it can handle them
+    try:
+        load_without_annotations()
+        from kvstore.gateway.gateways import Gateways
+        from kvstore.server.main import run
 
-    return run(config, Gateways)
+        return run(config, Gateways)
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)

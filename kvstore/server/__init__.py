@@ -30,5 +30,9 @@ Start reading at `main.py`, which opens a node's data directory and listeners, a
     fault_injection/     faults for tests; imported only if `testing.faults` is set
 """
 
+import signal
+
+NODE_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1)
+"""The signals that the event loop of a node handles."""
 REMOVED = 9
 """The exit status of a node that was removed from its cluster. A restart ends in the same way."""

@@ -1,7 +1,7 @@
 """Frees the annotations of a node's functions.
 
 Since Python 3.14 each annotated function keeps another function that computes its annotations: 5 MB in a node, which
-never reads them. The interpreter reuses freed memory but does not return it, so the code is loaded in two stages.
+never reads them. The interpreter reuses freed memory but does not return it, so the code is loaded in stages.
 """
 
 import gc
@@ -9,8 +9,8 @@ import sys
 from importlib import import_module
 from types import FunctionType
 
-STAGES = ("kvstore.node.node", "kvstore.server.main")
-"""The second one is loaded into the memory that the first one has freed."""
+STAGES = ("kvstore.node.node", "kvstore.server.runtime", "kvstore.server.main")
+"""Each one is loaded into the memory that the previous one has freed."""
 
 
 def load_without_annotations() -> None:

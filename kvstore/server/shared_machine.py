@@ -17,9 +17,7 @@ from multiprocessing.process import BaseProcess
 from kvstore.core.errors import ConfigError
 from kvstore.node.config import MEMBERS_MAX, ListenConfig, MemberConfig, NodeConfig
 from kvstore.node.config_schema import split_address
-from kvstore.server import REMOVED
-
-FORWARDED_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1)
+from kvstore.server import NODE_SIGNALS, REMOVED
 
 
 def configs_on_machine(config: NodeConfig, count: int) -> list[NodeConfig]:
@@ -75,7 +73,7 @@ def run_all(configs: list[NodeConfig], run: Callable[[NodeConfig], int]) -> int:
 
     A node that was removed from the cluster ends alone. Must be called before gRPC is imported, because it forks.
     """
-    signal.pthread_sigmask(signal.SIG_BLOCK, FORWARDED_SIGNALS)  # each node unblocks them when it can handle them
+    signal.pthread_sigmask(signal.SIG_BLOCK, NODE_SIGNALS)  # each node unblocks them when it can handle them
     context = multiprocessing.get_context("fork")
     running: list[BaseProcess] = [
         context.Process(target=_run_one, name=config.node.id, args=(config, run)) for config in configs
@@ -88,9 +86,9 @@ def run_all(configs: list[NodeConfig], run: Callable[[NodeConfig], int]) -> int:
             assert process.pid is not None, "it was started"
             os.kill(process.pid, number)  # it is not reaped while it is in the list
 
-    for number in FORWARDED_SIGNALS:
+    for number in NODE_SIGNALS:
         signal.signal(number, forward)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, FORWARDED_SIGNALS)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, NODE_SIGNALS)
     statuses: list[int] = []
     while running:
         ended = wait([process.sentinel for process in running])

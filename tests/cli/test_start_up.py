@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.verbs.nodes import GRPC_EXPERIMENTS
+from kvstore.cli.node_process import GRPC_EXPERIMENTS
 
 ROOT = Path(__file__).parents[2]
 HEAVY = {"rich", "prompt_toolkit", "aiohttp"}
@@ -99,3 +99,35 @@ print(*Witness.seen)
             env=environment | given,
         )  # fmt: skip
         assert run.stdout.split() == [expected], run.stderr
+
+
+def test_a_node_loads_no_parser_and_survives_a_signal_during_its_imports(tmp_path) -> None:
+    (config := tmp_path / "n1.toml").write_text(
+        '[node]\nid = "n1"\ndata = "n1"\n[cluster]\nid = "c"\n'
+        '[[cluster.nodes]]\nid = "n1"\nclient = "127.0.0.1:1"\npeer = "127.0.0.1:2"\nhttp = "127.0.0.1:3"\n'
+    )
+    script = f"""
+import os, signal, sys
+from kvstore.cli import main
+from kvstore.server import main as server
+
+def run(config, frontend):  # opens no port
+    os.kill(os.getpid(), signal.SIGHUP)
+    return signal.sigwait([signal.SIGHUP])
+
+server.run = run
+assert main(["node", "run", "--config", {str(config)!r}]) == signal.SIGHUP
+print(*sys.modules)
+"""
+    assert "click" not in loaded(script)
+
+
+def test_the_parser_reports_a_wrong_configuration(tmp_path) -> None:
+    (config := tmp_path / "n1.toml").write_text("[node")
+    run = subprocess.run(
+        [sys.executable, "-m", "kvstore", "node", "run", "--config", config],
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert run.returncode == 2 and "kvstore node check-config" in run.stderr

@@ -1,8 +1,7 @@
 """kvstore node and kvstore merge: run a node in this process, and check its configuration, functions and data."""
 
-import os
 from collections.abc import Iterator, Mapping
-from dataclasses import fields, is_dataclass, replace
+from dataclasses import fields, is_dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -11,60 +10,35 @@ import msgspec
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.error_messages import with_plain_keys
 from kvstore.cli.formats import format_count, size
+from kvstore.cli.node_process import read_node_config, run_nodes
 from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, StyledLine, TableResult
-from kvstore.gateway import run_node
 
 if TYPE_CHECKING:
-    from kvstore.node.config import NodeConfig
+    pass
 
 DAMAGED = 1
 INLINE_COLUMNS_MAX = 100
 """Maximum length in columns of a TOML array on one line."""
-GRPC_EXPERIMENTS = {"1.85": "-event_engine_client,-event_engine_listener", "1.86": "-event_engine_client"}
-"""Experiments to switch off, by release of gRPC. gRPC logs an error for an experiment that it does not know.
-
-The event loop that these experiments replace takes a tenth less CPU for batches of 64 or 512 puts and the same for all
-else (grpcio 1.85, 3 nodes on 2 cores).
-"""
 ADVICE = {"ConfigError": "correct the file, then: kvstore node check-config FILE", "Unavailable": ""}
 
 
 def run(context: Context, parsed: Parsed) -> CliResult:
-    from importlib.metadata import version
-
-    if poller := GRPC_EXPERIMENTS.get(version("grpcio").rpartition(".")[0]):
-        # gRPC reads the variable when it is imported, which happens below for the first time
-        os.environ.setdefault("GRPC_EXPERIMENTS", poller)
-    from kvstore.server.config_file import read_config
-
     if not __debug__:
         raise CommandRefused("a node cannot run with python -O: its assertions protect the data", "run it without -O")
     file = parsed.text("config")
     if file is None:
         raise CommandRefused("node run needs --config FILE", "kvstore node show-config prints an example")
-    config, join, count = _with_environment(read_config(file)), parsed.text("join"), parsed.number("nodes")
-    if join is not None:
-        config = replace(config, cluster=replace(config.cluster, join=tuple(join.rpartition("://")[2].split(","))))
-    if count is not None:
-        from kvstore.server.shared_machine import configs_on_machine, run_all
-
-        return CliResult(exit_code=run_all(configs_on_machine(config, count), run_node))
-    return CliResult(exit_code=run_node(config))
-
-
-def _with_environment(config: "NodeConfig") -> "NodeConfig":
-    return replace(config, insecure=True) if os.environ.get("KVSTORE_NODE_INSECURE") == "true" else config
+    return CliResult(exit_code=run_nodes(file, parsed.text("join"), parsed.number("nodes")))
 
 
 def check_config(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.server.config_file import read_config
     from kvstore.server.exposure import check_new_node
     from kvstore.server.storage.data_directory import is_unused
     from kvstore.server.tls.node_certificates import NodeCertificates
 
     file = str(parsed.word("file"))
-    config = _with_environment(read_config(file))
+    config = read_node_config(file)
     if is_unused(Path(config.node.data)):
         check_new_node(config)
     if config.tls.is_enabled:
