@@ -268,6 +268,9 @@ class IncomingPeerConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         if not self._links.tls.admits_peer(transport):
             return
+        if self._links.is_closed:  # the peer must dial again: this process may start the node anew
+            cast(asyncio.Transport, transport).abort()
+            return
         self._transport = cast(asyncio.Transport, transport)
         self._links.incoming.add(self)
         _enable_keepalive(transport)
@@ -324,6 +327,7 @@ class PeerConnections:
         self._members = sorted({self._identity.me, *(NodeId(member.id) for member in config.peers)})
         self._server: asyncio.Server | TlsListener | None = None
         self.incoming: set[IncomingPeerConnection] = set()
+        self.is_closed = False
         self._last_messages: list[Addressed] = []
         """The messages that were sent last; `_last_frames` has their encoding."""
         self._last_frames: list[bytes] = []
@@ -437,7 +441,11 @@ class PeerConnections:
         log.warning("closed the connection from %s: %s", sender[0] if sender else "an unknown peer", error)
 
     async def close(self) -> None:
+        self.is_closed = True
         if self._server is not None:
+            # asyncio leaves a socket open if the server closes between its accept and the creation of its transport.
+            # A task that a timer has woken never runs between the two.
+            await asyncio.sleep(0.001)
             self._server.close()
         for link in self._links.values():
             await link.close()

@@ -137,6 +137,19 @@ async def test_a_connection_that_is_cut_in_the_middle_of_a_frame_is_dropped(clus
     assert malformed(cluster) == 0
 
 
+@pytest.mark.parametrize("turns", range(5))
+async def test_a_connection_that_arrives_while_the_node_stops_is_closed(cluster: InProcessCluster, turns) -> None:
+    """Otherwise the peer keeps it, and never reaches the node's next start in this process."""
+    connections = cluster.one.peer_connections
+    with socket.create_connection(split_address(cluster.members[0].peer)) as dialling:
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        await connections.close()
+        dialling.setblocking(False)
+        with contextlib.suppress(ConnectionResetError):
+            assert not await asyncio.wait_for(asyncio.get_running_loop().sock_recv(dialling, 1), 5)
+
+
 async def test_a_cluster_works_while_unknown_peers_flood_it(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 3) as cluster:
         vote = encode_frame([(cluster.group_of(b"key"), VoteRequest(Term(10**9), (0, 0)))])  # type: ignore[arg-type]
