@@ -37,12 +37,8 @@ TCP_OPTIONS: Final = {
 """Set where the platform has them. If the network drops only this connection, it ends after 12 s, as one of gRPC."""
 TRANSFER_BYTES_MIN: Final = 8 << 10
 """With this many unacknowledged bytes, a connection is still sending."""
-SIOCOUTQNSD: Final = 0x894B
-"""Linux: the bytes in a socket that were not sent yet."""
 STALLED_S: Final = 1.0
 """A transfer has stalled if it has not advanced for this many seconds."""
-NOT_READ_S: Final = 0.25
-"""The same, if the other side has closed its window."""
 
 log = logging.getLogger("kvstore.client")
 
@@ -236,19 +232,14 @@ class _FramedConnection(asyncio.Protocol):
     def is_transferring(self) -> bool:
         """Return whether a message is partly received or partly sent, and has not stalled."""
         received, unsent = len(self._reader.buffer), self.transport.get_write_buffer_size()
-        is_window_open = True
         with suppress(OSError, ValueError, AttributeError):  # it is closed, or the platform does not tell
             descriptor = self.transport.get_extra_info("socket").fileno()
-            queued = int.from_bytes(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
-            unsent += queued
-            # A stopped process does not read: all that was sent is acknowledged, and the rest waits.
-            is_window_open = queued > int.from_bytes(fcntl.ioctl(descriptor, SIOCOUTQNSD, bytes(4)), sys.byteorder)
+            unsent += int.from_bytes(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
         now, (was_received, was_unsent) = asyncio.get_running_loop().time(), self._unfinished
         if received != was_received or unsent < was_unsent or was_unsent < TRANSFER_BYTES_MIN <= unsent:
             self._advanced_at = now
         self._unfinished = received, unsent
-        stalled_s = STALLED_S if received or is_window_open else NOT_READ_S
-        return (received > 0 or unsent >= TRANSFER_BYTES_MIN) and now - self._advanced_at < stalled_s
+        return (received > 0 or unsent >= TRANSFER_BYTES_MIN) and now - self._advanced_at < STALLED_S
 
     def pause_writing(self) -> None:
         self.is_blocked = True
