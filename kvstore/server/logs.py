@@ -61,19 +61,33 @@ class StderrHandler(logging.StreamHandler[TextIO]):
         self._room.register(STDERR, select.POLLOUT)
 
     def emit(self, record: logging.LogRecord) -> None:
-        if not self._room.poll(0 if self._dropped else READER_WAIT_MS):  # the write would block the event loop
+        if not self._room.poll(0 if self._dropped else READER_WAIT_MS):  # a write would block the event loop
             self._dropped += 1
             return
         if self._dropped:
             text = f"{self._dropped} lines were dropped, because stderr was not read"
             super().emit(log.makeRecord(log.name, logging.WARNING, "", 0, text, (), None))
             self._dropped = 0
-        super().emit(record)
+        if self._path is None:
+            self._write_in_parts(record)
+        else:
+            super().emit(record)
         if self._path is not None and 0 < self._bytes_max <= os.fstat(STDERR).st_size:
             with suppress(OSError):  # continue with the open file
                 with suppress(FileNotFoundError):  # it was renamed last time, and the new file could not be opened
                     os.replace(self._path, f"{self._path}.1")
                 self.reopen()
+
+    def _write_in_parts(self, record: logging.LogRecord) -> None:
+        """Write a line, or as much as the reader takes: a pipe that has room may have it for only PIPE_BUF bytes."""
+        try:
+            rest = (self.format(record) + "\n").encode(errors="backslashreplace")
+            while rest := rest[os.write(STDERR, rest[: select.PIPE_BUF]) :]:
+                if not self._room.poll(READER_WAIT_MS):
+                    self._dropped += 1
+                    return
+        except Exception:  # as in the base class
+            self.handleError(record)
 
     def reopen(self) -> bool:
         """Open the log file again by its name. Return False if stderr is not a file.
@@ -112,6 +126,7 @@ def set_up_logs(config: LogConfig, node: str) -> None:
     root.handlers[:] = [handler]
     root.setLevel(config.level.upper())
     root.propagate = False
+    logging.lastResort = handler  # for asyncio and other libraries
 
 
 def reopen_logs() -> None:

@@ -121,7 +121,8 @@ def _raise_file_limit() -> None:
 def _within_file_limit(config: NodeConfig) -> NodeConfig:
     """Lower `limits.connections_max`, so that clients cannot take the files that connections to peers need."""
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    fitting = max(1, (files - FILES_RESERVED) // 2)  # a session has a gRPC and a framed connection
+    per_session = 4 if config.tls.is_enabled else 2  # a gRPC and a framed connection, and both ends of the relay
+    fitting = max(1, (files - FILES_RESERVED) // per_session)
     if fitting >= config.limits.connections_max:
         return config
     log.info("limits.connections_max is lowered to %d, as the node may open only %d files", fitting, files)

@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 ROTATED_FROM_OUTSIDE = """
 import logging, os, sys
@@ -79,3 +81,13 @@ def test_a_pipe_that_is_not_read_does_not_block_and_the_dropped_lines_are_counte
         kept = process.stderr.read(1 << 20).count(b"\n")
         _, rest = process.communicate(b"\n", timeout=60)
     assert b"%d lines were dropped" % (10_000 - kept) in rest and b"last" in rest
+
+
+@pytest.mark.parametrize("logger", ["kvstore", "asyncio"])
+def test_long_lines_do_not_block_either(logger) -> None:
+    script = MANY_LINES + f'for _ in range(50): logging.getLogger("{logger}").error("x" * 9_000)'
+    with subprocess.Popen(
+        [sys.executable, "-c", script.replace("1000", "0")], cwd=ROOT, stderr=subprocess.PIPE
+    ) as process:
+        assert process.wait(60) == 0
+        assert process.stderr.readline().endswith(b" " + b"x" * 9_000 + b"\n")

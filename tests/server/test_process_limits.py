@@ -3,11 +3,12 @@
 import resource
 import shutil
 import threading
+from dataclasses import replace
 
 import pytest
 
 import kvstore
-from kvstore.node.config import NodeConfig
+from kvstore.node.config import NodeConfig, TlsConfig
 from kvstore.server import main
 from tests.server.real_nodes import running_cluster, until
 
@@ -16,6 +17,12 @@ from tests.server.real_nodes import running_cluster, until
 def test_clients_cannot_take_the_files_of_the_node(monkeypatch, files, connections):
     monkeypatch.setattr(resource, "getrlimit", lambda _: (files, files))
     assert main._within_file_limit(NodeConfig.single("data")).limits.connections_max == connections
+
+
+def test_a_session_with_tls_counts_as_four_files(monkeypatch):
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (1_024, 1_024))
+    config = replace(NodeConfig.single("data"), tls=TlsConfig(ca="ca", cert="cert", key="key"))
+    assert main._within_file_limit(config).limits.connections_max == 232
 
 
 @pytest.mark.parametrize("started", [1, 2])

@@ -33,6 +33,7 @@ def play(mode):
     config = replace(config, cluster=SimSettings(seed=mode), load=load, upgrade_ms=0, alter_pause_ms=100)
     with forbid_nondeterminism():
         run = SimulationRun(config, faults=[])
+        # The preferred leader takes over after 10 s, and its first entry is flushed 5 s later.
         run.final_checks.timeout = 12 * SECOND
         return run, run.execute(2)
 
