@@ -91,7 +91,8 @@ class FlushScheduler:
 
     def on_capacity(self, waiting_bytes: int, free_bytes: int) -> None:
         """Handle a new measurement of the rows that are in no flush yet, and of the free space on disk."""
-        excess_bytes = waiting_bytes - max(BACKLOG_BYTES_MIN, self._config.unflushed_bytes_max // 4)
+        limit = self._config.unflushed_bytes_max  # above half of it, writes may be refused: a flush must have begun
+        excess_bytes = waiting_bytes - max(min(BACKLOG_BYTES_MIN, limit // 2), limit // 4)
         self._excess_share = excess_bytes / waiting_bytes if excess_bytes > 0 else 0.0
         self._is_short_of_space = self._is_closing or excess_bytes > 0 or 4 * waiting_bytes > free_bytes
         self._is_active |= self._is_short_of_space

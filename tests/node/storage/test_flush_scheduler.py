@@ -176,6 +176,7 @@ def test_a_disk_that_falls_behind_makes_writers_wait_and_then_catches_up() -> No
     nodes = SlowDisks(3, storage=StorageConfig(unflushed_bytes_max=64 << 10))
     nodes.run(FOUNDED_MS)
     leader = nodes.leader_of(b"key")
+    nodes.slow.add(leader)
     refused: list[str] = []
     for _ in range(20):
         answer = nodes.answer(leader, nodes.put(b"key", b"v" * 10_000))
@@ -183,6 +184,7 @@ def test_a_disk_that_falls_behind_makes_writers_wait_and_then_catches_up() -> No
             refused.append(answer.code)
         nodes.run(100)
     assert set(refused) == {"Overloaded"}
+    nodes.release()
     nodes.run(5_000)
     assert isinstance(nodes.answer(leader, nodes.put(b"key", b"v")), Written)
 
@@ -361,3 +363,12 @@ def test_a_slice_copies_a_limited_size_of_replaced_values(monkeypatch):
         cluster.sleep(20)
         assert sum(sizes) > 500_000 and max(sizes) < 30_000
         assert not list(db.scan("key:"))
+
+
+def test_a_small_limit_of_unflushed_rows_refuses_no_write_while_the_disk_is_idle() -> None:
+    nodes = SlowDisks(3, storage=StorageConfig(unflushed_bytes_max=64 << 10))
+    nodes.run(FOUNDED_MS)
+    leader = nodes.leader_of(b"key")
+    for _ in range(20):
+        assert isinstance(nodes.answer(leader, nodes.put(b"key", b"v" * 10_000)), Written)
+        nodes.run(200)
