@@ -47,6 +47,13 @@ def _extend_lease_from_reply(on_heartbeat_reply: Callable[..., None]) -> Callabl
     return broken
 
 
+def _ignore_followers_lease(on_heartbeat_reply: Callable[..., None]) -> Callable[..., None]:
+    def broken(replica: RaftReplica, now: Millis, sender: Any, reply: Any, out: Effects) -> None:
+        on_heartbeat_reply(replica, now, sender, msgspec.structs.replace(reply, lease_ms=0), out)
+
+    return broken
+
+
 def _lease_never_ends(replica: RaftReplica, now: Millis) -> bool:
     leadership = replica.leader_state
     return leadership is not None and leadership.lease_until > 0 and replica.commit >= leadership.first_index
@@ -153,6 +160,11 @@ RULES = (
         "lease-from-speaking",
         "A lease counts from when the leader sent its heartbeats, not from when they were answered.",
         wrap_with(append, "on_heartbeat_reply", _extend_lease_from_reply),
+    ),
+    Rule(
+        "lease-within-followers-timeout",
+        "A lease is shorter than the election timeout of the followers, too.",
+        wrap_with(append, "on_heartbeat_reply", _ignore_followers_lease),
     ),
     Rule(
         "lease-less-drift",

@@ -232,7 +232,7 @@ class Heartbeat(_message.Message):
     def __init__(self, term: _Optional[int] = ..., commit: _Optional[int] = ..., sent: _Optional[int] = ..., sent_at: _Optional[int] = ..., context: _Optional[int] = ..., quiesce: _Optional[bool] = ..., echo: _Optional[int] = ...) -> None: ...
 
 class HeartbeatReply(_message.Message):
-    __slots__ = ("term", "sent_at", "at", "context", "received", "persisted", "commit", "missing", "quiesced", "recovering", "needs_snapshot")
+    __slots__ = ("term", "sent_at", "at", "context", "received", "persisted", "commit", "missing", "quiesced", "recovering", "needs_snapshot", "lease_ms")
     TERM_FIELD_NUMBER: _ClassVar[int]
     SENT_AT_FIELD_NUMBER: _ClassVar[int]
     AT_FIELD_NUMBER: _ClassVar[int]
@@ -244,6 +244,7 @@ class HeartbeatReply(_message.Message):
     QUIESCED_FIELD_NUMBER: _ClassVar[int]
     RECOVERING_FIELD_NUMBER: _ClassVar[int]
     NEEDS_SNAPSHOT_FIELD_NUMBER: _ClassVar[int]
+    LEASE_MS_FIELD_NUMBER: _ClassVar[int]
     term: int
     sent_at: int
     at: int
@@ -255,7 +256,8 @@ class HeartbeatReply(_message.Message):
     quiesced: bool
     recovering: bool
     needs_snapshot: int
-    def __init__(self, term: _Optional[int] = ..., sent_at: _Optional[int] = ..., at: _Optional[int] = ..., context: _Optional[int] = ..., received: _Optional[int] = ..., persisted: _Optional[int] = ..., commit: _Optional[int] = ..., missing: _Optional[bool] = ..., quiesced: _Optional[bool] = ..., recovering: _Optional[bool] = ..., needs_snapshot: _Optional[int] = ...) -> None: ...
+    lease_ms: int
+    def __init__(self, term: _Optional[int] = ..., sent_at: _Optional[int] = ..., at: _Optional[int] = ..., context: _Optional[int] = ..., received: _Optional[int] = ..., persisted: _Optional[int] = ..., commit: _Optional[int] = ..., missing: _Optional[bool] = ..., quiesced: _Optional[bool] = ..., recovering: _Optional[bool] = ..., needs_snapshot: _Optional[int] = ..., lease_ms: _Optional[int] = ...) -> None: ...
 
 class TimeoutNow(_message.Message):
     __slots__ = ("term",)

@@ -124,6 +124,7 @@ def _put_heartbeat_reply(addressed: pb.Addressed, message: raft.HeartbeatReply) 
     to.term, to.sent_at, to.at, to.context = message.term, message.sent_at, message.at, message.context
     to.received, to.persisted, to.commit = message.received, message.persisted, message.commit
     to.missing, to.quiesced, to.recovering = message.missing, message.quiesced, message.recovering
+    to.lease_ms = message.lease_ms
     if message.needs_snapshot is not None:
         to.needs_snapshot = message.needs_snapshot
 
@@ -141,6 +142,7 @@ def _heartbeat_reply_of(it: pb.HeartbeatReply) -> raft.HeartbeatReply:
         it.quiesced,
         it.recovering,
         Index(it.needs_snapshot) if it.HasField("needs_snapshot") else None,
+        it.lease_ms,
     )
 
 

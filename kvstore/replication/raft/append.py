@@ -309,6 +309,7 @@ def on_heartbeat(replica: "RaftReplica", now: Millis, sender: NodeId, heartbeat:
         quiesced=replica.quiesced,
         recovering=replica.voter_status is VoterStatus.RECOVERING,
         needs_snapshot=snapshot.snapshot_needed(replica),
+        lease_ms=replica.settings.lease_ms,
     )
     out.send.append((sender, reply))
     if replica.recovery is not None:
@@ -330,6 +331,7 @@ def on_heartbeat_reply(
     if not progress.recovering:
         if reply.sent_at > progress.heartbeat_sent_at and not replica.quiesced:
             progress.heartbeat_sent_at, progress.round_trip_ms = reply.sent_at, now - reply.sent_at
+            progress.lease_ms = reply.lease_ms
             lease.renew_lease(replica, now, leadership)
         if reply.context > progress.context:
             progress.context = reply.context

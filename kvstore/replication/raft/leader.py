@@ -204,6 +204,7 @@ class Progress:
         "follower_clock_sent_at",
         "heartbeat_sent_at",
         "is_spare",
+        "lease_ms",
         "lost_at",
         "match",
         "moved_at",
@@ -239,6 +240,7 @@ class Progress:
         self.replied_at = now  # for check-quorum: when any reply arrived
         self.heartbeat_sent_at = Millis(0)  # for the lease: when the latest answered heartbeat was sent
         self.round_trip_ms = 0  # of that heartbeat
+        self.lease_ms = 0  # the longest lease that its reply allowed; 0: unknown
         self.context = 0  # for reads: the latest round that it confirmed
         self.follower_clock: Millis | None = None  # for follower reads: its clock in the reply to the latest message
         self.follower_clock_sent_at = Millis(0)  # … and when that message was sent

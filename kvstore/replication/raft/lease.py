@@ -64,14 +64,17 @@ def renew_lease(replica: "RaftReplica", now: Millis, leadership: LeaderState) ->
 
     No voter of that majority votes within `election_timeout_ms_min` of receiving it (`follower.has_live_leader`), so
     no other leader is elected before that is over; `lease_ms` is shorter by the permitted clock drift. The send time is
-    used because it is an instant of this leader's clock and certainly earlier than the receipt.
+    used because it is an instant of this leader's clock and certainly earlier than the receipt. Each voter's own
+    setting counts, because it may be changed node by node.
     """
     if not leadership.voters:
         leadership.lease_until = FOREVER
         return
-    sent_at: list[int] = [p.heartbeat_sent_at for p in leadership.voters]  # 0 after a lost disk, see `Progress.reset`
-    sent_at.append(now)
-    leadership.lease_until = Millis(leadership.reached_by_quorum(sent_at) + replica.settings.lease_ms)
+    own_ms = replica.settings.lease_ms
+    # `heartbeat_sent_at` is 0 after a lost disk, see `Progress.reset`
+    ends: list[int] = [p.heartbeat_sent_at + min(own_ms, p.lease_ms or own_ms) for p in leadership.voters]
+    ends.append(now + own_ms)
+    leadership.lease_until = Millis(leadership.reached_by_quorum(ends))
 
 
 def drop_lease(leadership: LeaderState) -> None:

@@ -108,6 +108,8 @@ class HeartbeatReply(msgspec.Struct, frozen=True, gc=False):
     quiesced: bool = False
     recovering: bool = False
     needs_snapshot: Index | None = None
+    lease_ms: int = 0
+    """The longest lease that the follower's settings allow; 0 from earlier versions."""
 
 
 class TimeoutNow(msgspec.Struct, frozen=True, gc=False):

@@ -1,5 +1,7 @@
 """Which followers count for the leader: leases, check-quorum, and replicas that lost their disks."""
 
+from msgspec.structs import replace
+
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Received, TimePassed
 from kvstore.replication.raft.messages import AppendReply, HeartbeatReply
@@ -117,6 +119,19 @@ def test_a_lease_ends_before_any_voter_can_vote_for_another() -> None:
     assert spoke is not None
     voter_ms = cluster.settings.election_timeout_ms_min / 1.1
     assert spoke - cluster.settings.lease_ms + voter_ms > spoke
+
+
+def test_a_leader_with_a_longer_election_timeout_has_no_lease_when_another_is_elected() -> None:
+    """The setting is changed node by node."""
+    cluster = led_by_n1()
+    leader = cluster["n1"]
+    leader.settings = replace(leader.settings, election_timeout_ms_min=5_000, election_timeout_ms_max=9_000)
+    cluster.run(200)
+    assert leader.has_lease(cluster.clock(cluster.nodes[N1]))
+    cluster.cut(["n1"], ["n2", "n3"])
+    while not (cluster["n2"].is_leader or cluster["n3"].is_leader):
+        cluster.run(10)
+    assert leader.is_leader and not leader.has_lease(cluster.clock(cluster.nodes[N1]))
 
 
 def test_a_pause_ends_the_lease() -> None:
