@@ -16,7 +16,7 @@ from kvstore.node.requests import (
     ScrubRequest,
     TransferRequest,
 )
-from kvstore.node.storage import snapshot_transfer
+from kvstore.node.storage import rolling_snapshot
 from kvstore.placement.hand_over import Stage
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.group_metadata import load_partitions
@@ -72,7 +72,7 @@ def test_the_work_for_a_change_and_for_idling_does_not_grow_with_the_keyspaces()
 
 
 def test_a_node_without_its_disk_gets_all_keyspaces_in_several_parts(monkeypatch):
-    monkeypatch.setattr(snapshot_transfer, "PARTITIONS_PER_PART", 7)
+    monkeypatch.setattr(rolling_snapshot, "PARTITION_BYTES", 1 << 17)
     stepped = cluster(60)
     stepped.wipe("n3")
     stepped.start("n3")

@@ -1,6 +1,7 @@
 """Groups that carry many partitions, in whole nodes."""
 
 from collections import Counter
+from itertools import count, islice
 
 import msgspec
 import pytest
@@ -24,14 +25,11 @@ from kvstore.node.requests import (
     ScrubRequest,
     Written,
 )
-from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.keyspaces import Settings
-from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import load_partitions
 from kvstore.storage.keys import DELETING, STATE_TABLES, meta_key, value_prefix
-from tests.node import three_nodes
 from tests.node.three_nodes import SteppedCluster
 
 KEYS = [b"key:%d" % i for i in range(40)]
@@ -161,6 +159,9 @@ def test_a_snapshot_ends_though_the_engine_closes_its_views_and_clients_write(cl
     cluster.run(2_000)
     for _ in range(3):
         put_all(cluster, b"old" * 10)
+    same_partition = (key for n in count() if cluster.group_of(key := b"large%d" % n) == cluster.group_of(KEYS[0]))
+    for key in islice(same_partition, 10):  # it takes longer than any view lasts
+        cluster.answer(leader, cluster.put(key, bytes(1_000)))
     cluster.run(1_000)
     engine, views = cluster.engines[leader], []
     take_view = engine.snapshot
@@ -175,12 +176,13 @@ def test_a_snapshot_ends_though_the_engine_closes_its_views_and_clients_write(cl
 
     cluster._send = slowly
     cluster.start(away)
-    for turn in range(200):
+    for turn in range(1_000):
         cluster.run(20)
         if held:
             chunks += [message for _, message in held[0][2] if isinstance(message, SnapshotChunk)]
             if len(chunks) % 4 == 0:
                 views[-1].close()
+            if len(chunks) % 4 == 0 and turn < 60:
                 put_all(cluster, b"%30d" % turn)
                 cluster.run(110)
                 last = b"%30d" % turn
@@ -188,32 +190,12 @@ def test_a_snapshot_ends_though_the_engine_closes_its_views_and_clients_write(cl
         if chunks and chunks[-1].done:
             break
     cluster.run(1_000)
-    assert len(views) > 2 and len({chunk.mark for chunk in chunks}) == 1 and not held
+    assert len(views) > 2 and sum(not chunk.cursor for chunk in chunks) == 1 and not held
     assert [read(cluster, away, key) for key in KEYS] == [last] * len(KEYS)
     assert (
         cluster.nodes[away].groups.raft_group(cluster.group_of(KEYS[0])).state.applied
         == group_of(cluster).state.applied
     )
-
-
-def test_a_snapshot_begins_again_when_outcomes_after_its_mark_may_be_gone(cluster: SteppedCluster, monkeypatch) -> None:
-    """The receiver would not know whether a transaction over an earlier and a later partition was committed."""
-    put_all(cluster, b"old" * 10)
-    cluster.run(1_000)
-    group, engine = group_of(cluster), cluster.engines[cluster.leader_of(KEYS[0])]
-    store, views, take_view = SnapshotStore(engine, 1_024, 1_000), [], engine.snapshot
-    engine.snapshot = lambda: views.append(take_view()) or views[-1]
-    part = store.read(
-        group.group, SnapshotChunkRequest("n9", None, b"", 0), group.group_metadata.data, with_partitions=True
-    )
-    for minutes, continues in ((1, True), (16, False)):
-        monkeypatch.setattr(three_nodes, "WALL", three_nodes.WALL + minutes * 60_000)
-        put_all(cluster, b"new" * 10)
-        cluster.run(1_000)
-        views[-1].close()
-        wanted = SnapshotChunkRequest("n9", part.mark, part.next_cursor, 0)
-        part = store.read(group.group, wanted, group.group_metadata.data, with_partitions=True)
-        assert (part.mark == wanted.mark and bool(part.cursor)) == continues
 
 
 def flip_bit(cluster: SteppedCluster, name: NodeId, key: bytes) -> None:
@@ -322,16 +304,16 @@ def test_the_rows_of_an_abandoned_snapshot_are_deleted(cluster: SteppedCluster) 
     cluster.run(1_000)
     send, chunks = cluster._send, []
 
-    def only_three_chunks(name, peer, messages):
+    def only_a_few_chunks(name, peer, messages):
         found = [message for each, message in messages if each == group and isinstance(message, SnapshotChunk)]
         chunks.extend(found)
-        if not found or len(chunks) <= 3:
+        if not found or len(chunks) <= 6:
             send(name, peer, messages)
 
     def data_ids():
         return {key[1:5] for key, _ in cluster.engines[away].scan(b"v", b"w")}
 
-    cluster._send, before = only_three_chunks, data_ids()
+    cluster._send, before = only_a_few_chunks, data_ids()
     cluster.start(away)
     cluster.run(2_000)
     assert data_ids() - before and cluster.nodes[away].groups.get(group).group_metadata.staging

@@ -28,7 +28,7 @@ class HistorySender:
         self._histories: dict[NodeId, _History] = {}
         self._readers = 0
 
-    def follow(self, peer: NodeId, part: Part, state_bytes: int = STATE_PER_HISTORY * GROUP_BYTES_MAX) -> Part:
+    def follow(self, peer: NodeId, part: Part, state_bytes: int | None) -> Part:
         """Let the history follow the last part of the state; without `state_bytes`, as much as the limits allow."""
         group, log, history = self._group, self._group.raft.log, self._histories.get(peer)
         if not part.done or part.mark.index < log.start.index:
@@ -40,7 +40,7 @@ class HistorySender:
                 group.log_spans(),
                 group.archive,
                 self._part_bytes,
-                state_bytes=state_bytes,
+                state_bytes=STATE_PER_HISTORY * GROUP_BYTES_MAX if state_bytes is None else state_bytes,
                 cursors=self._oldest_cursors(group.group),
             )
             self._readers += 1

@@ -1,4 +1,4 @@
-"""What the leader of a group sends to its new replicas (`storage/move_snapshots.py`): when, and how much so far."""
+"""The rolling snapshots that the leader of a group sends (`storage/move_snapshots.py`), and the progress of moves."""
 
 from typing import TYPE_CHECKING, Final
 
@@ -18,7 +18,7 @@ REPLAYED_BYTES_MAX: Final = 1 << 20
 
 
 class MoveSender:
-    """Reads the snapshots for learners as fast as the throttle allows."""
+    """Reads the snapshots for learners as fast as the throttle allows, and those for voters at once."""
 
     def __init__(self, group: "PartitionGroup", context: "GroupContext") -> None:
         self._group, self._raft, self._throttle = group, group.raft, context.move_throttle
@@ -55,14 +55,19 @@ class MoveSender:
             self._group.compaction.cut(out, Index(1))
         return bool(log.start.index)
 
-    def is_for_move(self, wanted: SnapshotChunkRequest) -> bool:
-        return wanted.peer in self._raft.configuration.learners or wanted.cursor.startswith(ROLLING_CURSOR)
+    def is_rolling(self, wanted: SnapshotChunkRequest) -> bool:
+        """Voters of a group with a single partition may be at format level 1, which has no rolling snapshots."""
+        is_begun = wanted.cursor.startswith(ROLLING_CURSOR)
+        return is_begun or self._group.carries_partitions or self._is_learner(wanted.peer)
+
+    def _is_learner(self, peer: NodeId) -> bool:
+        return peer in self._raft.configuration.learners
 
     def read(self, now: Millis, wanted: SnapshotChunkRequest) -> Part | None:
         """Return the requested part; None if it has to wait. Raises Corruption."""
-        peer, free_bytes = wanted.peer, 0
+        peer, free_bytes, is_learner = wanted.peer, 0, self._is_learner(wanted.peer)
         self.delayed.pop(peer, None)
-        if now < self._next_chunk_at.get(peer, 0):
+        if is_learner and now < self._next_chunk_at.get(peer, 0):
             self.delayed[peer] = wanted
             return None
         part = self._group.history.read(wanted)
@@ -72,7 +77,10 @@ class MoveSender:
             if found is None:
                 return None
             # The copy would never end if the throttle were slower than the writes of clients.
-            part, free_bytes = self._group.history.follow(peer, found, rolling.copied_bytes), rolling.changed_bytes
+            free_bytes = rolling.changed_bytes
+            part = self._group.history.follow(peer, found, rolling.copied_bytes if is_learner else None)
+        if not is_learner:
+            return part
         self._next_chunk_at[peer] = self._throttle.charge(now, len(part.data), free_bytes)
         self._copied_bytes += len(part.data)
         self._copied_upto[peer], self._installed[peer] = part.mark.index, Index(part.mark.index * part.done)
@@ -105,7 +113,7 @@ class MoveSender:
             group.group_metadata.data,
             prefix=b"%b%d.%d" % (ROLLING_CURSOR, self._raft.term, self._readers),
             with_partitions=group.carries_partitions,
-            part_bytes=self.chunk_bytes,
+            part_bytes=self.chunk_bytes if self._is_learner(peer) else self._store.chunk_bytes,
         )
         return rolling, b""
 

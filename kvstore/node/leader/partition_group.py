@@ -8,7 +8,7 @@ The group has the state and decides the order of the work in a step. Its compone
     reads        the lease, and rounds of ReadIndex         `reads.py`
     changes      entries that the metadata requires         `partition_changes.py`
     compaction   where the log is cut                       `log_retention.py`
-    moves        snapshots for new replicas                 `move_sender.py`
+    moves        rolling snapshots                          `move_sender.py`
     history      recent writes that follow a snapshot       `history_sender.py`
     receiver     snapshots from the leader                  `storage/snapshot_transfer.py`
 """
@@ -322,13 +322,9 @@ class PartitionGroup(RaftGroup):
             self._read_chunk(out, wanted)
 
     def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
-        if self.moves.is_for_move(wanted):
+        if self.moves.is_rolling(wanted):
             return self.moves.read(out.now.monotonic, wanted)
-        if part := self.history.read(wanted):
-            return part
-        part = super()._read_part(out, wanted)
-        # A group with a single partition may have replicas at format level 1, which cannot read the history.
-        return self.history.follow(wanted.peer, part) if part is not None and self.carries_partitions else part
+        return self.history.read(wanted) or super()._read_part(out, wanted)
 
     def _close_snapshot(self, peer: NodeId) -> None:
         super()._close_snapshot(peer)

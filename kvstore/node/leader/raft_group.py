@@ -312,9 +312,7 @@ class RaftGroup:
 
     def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
         """Raises Corruption."""
-        return self._snapshots.read(
-            self.group, wanted, self.group_metadata.data, with_partitions=self.carries_partitions
-        )
+        return self._snapshots.read(self.group, wanted, self.group_metadata.data)
 
     def _close_snapshot(self, peer: NodeId) -> None:
         self._snapshots.close(self.group, peer)

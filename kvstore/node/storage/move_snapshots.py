@@ -1,12 +1,12 @@
-"""Snapshots for the new replicas of a move: their parts, the throttle, and the recent writes of each partition.
+"""Rolling snapshots: their parts, the throttle of moves, and the recent writes of each partition.
 
 `rolling_snapshot.py` reads the state. Its parts are instructions for the receiver, which may be executed twice:
 
     part := 0xC1 msgpack [[action, partition, [[bytes, bytes] ...]] ...]
 
-A snapshot has only the state. Cursors of watches are older than that, so the new replica also gets what the log and the
-feed archive (`storage/feed_archive.py`) have before the snapshot's mark, and puts it into its own archive. So does a
-voter of a shared group that needs a snapshot. These parts have cursors that begin with `HISTORY_CURSOR`:
+A snapshot has only the state. Cursors of watches are older than that, so the receiver also gets what the log and the
+feed archive (`storage/feed_archive.py`) have before the snapshot's mark, and puts it into its own archive. These parts
+have cursors that begin with `HISTORY_CURSOR`:
 
     part := msgpack [[partition, after, [LoggedWrites ...]] ...]
 

@@ -1,8 +1,8 @@
-"""The snapshot for a new replica. It follows the leader's disk, so it may take any time while clients write.
+"""The snapshot for a new replica, or for a voter of a shared group.
 
-Rows are read in rounds, each from its own snapshot of the engine. A round first sends again the rows that were copied
-and have been written since, and then continues the copy. So neither a reader of the engine nor the log is kept for
-longer than a round. The invariant:
+It follows the leader's disk, so it may take any time while clients write. Rows are read in rounds, each from its own
+snapshot of the engine. A round first sends again the rows that were copied and have been written since, and then
+continues the copy. So neither a reader of the engine nor the log is kept for longer than a round. The invariant:
 
     every row before `_State.uncopied` is equal at the receiver and in the round's snapshot, or it is due
 
@@ -33,6 +33,8 @@ DUE_ROWS_MAX: Final = 2_000_000
 """Limit for the keys in memory. It is reached only if rows are written faster than they can be sent."""
 CHANGES_SPEED: Final = 4
 """A part has this many times more bytes of changed rows than of others."""
+CHANGED_BYTES_MAX: Final = 1 << 20
+"""A node serves no client while it reads a part."""
 PARTITION_BYTES: Final = 256
 ITEM_BYTES: Final = 5
 """Counted for the beginning of a partition, and for each item in addition to its content."""
@@ -171,7 +173,7 @@ class RollingSnapshot:
         for item in self._changes(self._snapshot):
             items.append(item)
             self.changed_bytes += _size_of(item)
-            if self.changed_bytes >= CHANGES_SPEED * self._part_bytes:
+            if self.changed_bytes >= min(CHANGES_SPEED * self._part_bytes, CHANGED_BYTES_MAX):
                 return False
         enough = self.copied_bytes + self._part_bytes
         for item in self._new_rows(self._snapshot):

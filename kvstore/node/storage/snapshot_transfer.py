@@ -5,13 +5,8 @@ tables `STATE_TABLES`; the cursor is the last row sent. A snapshot is read from 
 the transfer is over, so that all its parts are of the same time: that of the applied index among its rows. Every row is
 verified before it is sent: damage has to be repaired at the sender, and must not be copied to other replicas.
 
-A group that carries many partitions sends its own rows first, then those of each partition. Before these come `s` and
-the partition's number: alone with its row (`storage/group_metadata.py`), then with each row of its state. These
-states may be newer than the group's applied index, as after a crash (`node/leader/shared_state.py`). So if the
-engine closes its snapshot during a long transfer, only the present partition is sent again, from a new one. The cursor
-begins with the number of the engine's snapshot, so that rows of two of them are never mixed in one partition.
-
-The new replicas of a move get another kind of snapshot (`rolling_snapshot.py`), which also survives their restart.
+Only the metadata group and the voters of a group with a single partition get this kind. All other replicas get a
+*rolling* snapshot (`rolling_snapshot.py`), which may take any time and survives their restart.
 """
 
 from collections import deque
@@ -24,8 +19,7 @@ from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption, MalformedFrame, Unavailable
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.log_entries import LogPosition
-from kvstore.node.leader.client_table import WINDOW_STAMPS
-from kvstore.node.leader.flush import load_applied, load_meta
+from kvstore.node.leader.flush import load_applied
 from kvstore.node.leader.row_format import unpack_superseded
 from kvstore.node.storage.move_snapshots import (
     HISTORY_CURSOR,
@@ -46,9 +40,7 @@ from kvstore.storage.group_metadata import (
     PartitionRow,
     decode_partition,
     delete_partition,
-    encode_partition,
     load_all_metadata,
-    load_partitions,
     put_metadata,
     put_partition,
 )
@@ -60,7 +52,6 @@ from kvstore.storage.keys import (
     META,
     OUTCOME,
     OUTCOME_RUNS,
-    PARTITION,
     STATE_TABLES,
     TRANSACTION,
     VALUE,
@@ -72,9 +63,6 @@ if TYPE_CHECKING:
     from kvstore.node.storage.rolling_snapshot import RollingSnapshot
 
 DATA_ID_BYTES = 4
-PARTITION_KEY_BYTES = 5
-PARTITIONS_PER_PART = 500
-"""Even an empty partition takes some 20 µs to read, and a group may have tens of thousands."""
 DELETED_ROWS_PER_BATCH = 1_000
 DELETED_STATES_PER_BATCH = 64
 _ROWS = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
@@ -103,11 +91,6 @@ class _OutgoingSnapshot(NamedTuple):
     mark: LogPosition
     snapshot: Snapshot
     data: int
-    partitions: list[tuple[GroupId, PartitionRow]]
-    stamp: int
-    """The time of the log at the mark, in a group that carries many partitions."""
-    number: bytes
-    """Identifies the engine's snapshot; empty for a group with a single partition."""
 
 
 class SnapshotStore:
@@ -116,7 +99,6 @@ class SnapshotStore:
     def __init__(self, engine: Engine, chunk_bytes: int, next_data_id: int) -> None:
         self.engine, self.chunk_bytes = engine, chunk_bytes
         self._next_data_id = next_data_id
-        self._snapshots_taken = 0
         self._open: dict[tuple[GroupId, NodeId], _OutgoingSnapshot] = {}
         self.rolling: dict[tuple[GroupId, NodeId], RollingSnapshot] = {}
         self.unfinished_writes: Callable[[], Iterable[list[Operation]]] = tuple
@@ -143,61 +125,28 @@ class SnapshotStore:
 
     # ── sending ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def read(
-        self, group: GroupId, wanted: SnapshotChunkRequest, data: int, *, with_partitions: bool = False
-    ) -> Part | None:
+    def read(self, group: GroupId, wanted: SnapshotChunkRequest, data: int) -> Part | None:
         """Return the part after the cursor, from a new snapshot if the requested one is closed; None if it is too old
-        yet. `with_partitions`: the group carries many.
+        yet.
 
         Raises Corruption if a row of it is damaged: nothing of this part may be sent, and the snapshot is closed.
         """
         outgoing = self._open.get((group, wanted.peer))
         if outgoing is not None and outgoing.mark == wanted.mark:
             try:
-                return self._next_part(group, wanted, outgoing)
+                return self._part(outgoing, wanted.cursor)
             except Unavailable:  # the engine closed its snapshot: begin again
                 pass
             except Corruption:
                 self.close(group, wanted.peer)
                 raise
         self.close(group, wanted.peer)
-        return self._first_part(group, wanted, data, with_partitions)
+        return self._first_part(group, wanted, data)
 
-    def _next_part(self, group: GroupId, wanted: SnapshotChunkRequest, outgoing: _OutgoingSnapshot) -> Part:
-        """Raises Unavailable if the transfer cannot continue."""
-        try:
-            return self._part(outgoing, wanted.cursor)
-        except Unavailable:
-            cursor = wanted.cursor[len(outgoing.number) :]
-            if cursor[:1] != PARTITION:
-                raise
-        outgoing = self._open[group, wanted.peer] = outgoing._replace(
-            snapshot=self.engine.snapshot(), number=self._number()
-        )
-        if not set(load_partitions(outgoing.snapshot, group)).issuperset(outgoing.partitions):
-            raise Unavailable("a partition has left the group")
-        if load_meta(outgoing.snapshot, outgoing.data).stamp - outgoing.stamp > WINDOW_STAMPS // 2:
-            # The receiver repeats transactions over several partitions by the outcomes that the newer ones recorded.
-            raise Unavailable("the remaining partitions may have removed outcomes of entries after the mark")
-        return self._part(outgoing, wanted.cursor)
-
-    def _number(self) -> bytes:
-        self._snapshots_taken += 1
-        return self._snapshots_taken.to_bytes(4, "big")
-
-    def _first_part(
-        self, group: GroupId, wanted: SnapshotChunkRequest, data: int, with_partitions: bool
-    ) -> Part | None:
+    def _first_part(self, group: GroupId, wanted: SnapshotChunkRequest, data: int) -> Part | None:
         snapshot = self.engine.snapshot()
         try:
-            mark, found = load_applied(snapshot, data), load_partitions(snapshot, group) if with_partitions else ()
-            partitions = [
-                (number, row)
-                for number, row in found
-                if not 0 < row.dropped_at <= mark.index  # later entries may need those
-            ]
-            stamp, number = (load_meta(snapshot, data).stamp, self._number()) if with_partitions else (0, b"")
-            outgoing = _OutgoingSnapshot(mark, snapshot, data, partitions, stamp, number)
+            outgoing = _OutgoingSnapshot(load_applied(snapshot, data), snapshot, data)
             part = self._part(outgoing, b"") if outgoing.mark.index >= max(1, wanted.mark_min) else None
         except Corruption:
             snapshot.close()
@@ -210,36 +159,14 @@ class SnapshotStore:
 
     def _part(self, outgoing: _OutgoingSnapshot, cursor: bytes) -> Part:
         rows: list[tuple[bytes, bytes]] = []
-        size = partitions = 0
-        after = cursor[len(outgoing.number) :]
-        is_new = not cursor.startswith(outgoing.number)
-        for row, value in self._rows_after(outgoing, after, repeat_partition=is_new):
-            if size >= self.chunk_bytes or partitions >= PARTITIONS_PER_PART:
-                return Part(
-                    outgoing.mark, cursor, msgspec.msgpack.encode(rows), outgoing.number + rows[-1][0], done=False
-                )
+        size, is_done = 0, True
+        for row, value in _rows_of(outgoing.snapshot, outgoing.data, cursor):
+            if size >= self.chunk_bytes:
+                is_done = False
+                break
             rows.append((row, value))
             size += len(row) + len(value)
-            partitions += len(row) == PARTITION_KEY_BYTES and row[:1] == PARTITION
-        end = outgoing.number + rows[-1][0] if rows else cursor
-        return Part(outgoing.mark, cursor, msgspec.msgpack.encode(rows), end, done=True)
-
-    def _rows_after(
-        self, outgoing: _OutgoingSnapshot, cursor: bytes, *, repeat_partition: bool
-    ) -> Iterator[tuple[bytes, bytes]]:
-        if cursor[:1] != PARTITION:
-            yield from _rows_of(outgoing.snapshot, outgoing.data, cursor)
-        for number, row in outgoing.partitions:
-            key = PARTITION + number.to_bytes(PARTITION_KEY_BYTES - 1, "big")
-            if cursor[:1] == PARTITION and cursor[: len(key)] > key:
-                continue
-            if cursor.startswith(key) and not repeat_partition:
-                after = cursor[len(key) :]
-            else:
-                yield key, encode_partition(row)
-                after = b""
-            for name, value in _rows_of(outgoing.snapshot, row.data, after):
-                yield key + name, value
+        return Part(outgoing.mark, cursor, msgspec.msgpack.encode(rows), rows[-1][0] if rows else cursor, is_done)
 
     def marks(self, group: GroupId) -> list[LogPosition]:
         """Return the log positions of the snapshots of a group that are being sent."""
@@ -362,7 +289,7 @@ class SnapshotReceiver:
             metadata = metadata.with_staging(metadata.staging, chunk.mark, cursor)
             put_metadata(batch, self._group, metadata)
         else:
-            self._store_rows(batch, metadata.staging, decode_part(chunk.data))
+            self._snapshots.store(batch, metadata.staging, decode_part(chunk.data))
         return metadata
 
     def _store_items(self, batch: DiskBatch, staging: int, part: bytes) -> None:
@@ -378,9 +305,6 @@ class SnapshotReceiver:
                     snapshots.stage_partition(batch, staging, partition, decode_partition(partition, items[-1][1]))
                 case Action.REMOVE:
                     snapshots.unstage_partition(batch, staging, partition)
-
-    def _store_rows(self, batch: DiskBatch, data: int, rows: list[tuple[bytes, bytes]]) -> None:
-        self._snapshots.store(batch, data, rows)
 
     def discard(self, batch: DiskBatch, metadata: GroupMetadata) -> GroupMetadata:
         """Delete the rows of a snapshot that was received in part. The caller has to store the metadata."""
@@ -413,16 +337,6 @@ class SharedSnapshotReceiver(SnapshotReceiver):
         """`rows` are those of the group's partitions. `install` replaces them."""
         super().__init__(group, snapshots)
         self._rows, self._archive = rows, archive
-
-    def _store_rows(self, batch: DiskBatch, data: int, rows: list[tuple[bytes, bytes]]) -> None:
-        own = [row for row in rows if row[0][:1] != PARTITION]
-        super()._store_rows(batch, data, own)
-        for key, value in rows[len(own) :]:
-            partition, name = GroupId(int.from_bytes(key[1:PARTITION_KEY_BYTES], "big")), key[PARTITION_KEY_BYTES:]
-            if name:
-                self._snapshots.store(batch, self._snapshots.staged_data(data, partition), [(name, value)])
-            else:
-                self._snapshots.stage_partition(batch, data, partition, decode_partition(partition, value))
 
     def install(self, batch: DiskBatch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
         for partition, row in self._rows.items():
