@@ -73,6 +73,8 @@ from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1 import admin_pb2_grpc, ring_pb2
 from kvstore.wire.rings import encode_compact, encode_keyspace, encode_ring
 
+CALL_MS_MAX = 24 * 3_600_000
+"""A scrub or a repair of a large node takes hours."""
 ELECTION_MS_MAX = 3_000
 """Milliseconds to wait for the leaders of a new keyspace before `create_keyspace` returns."""
 PROPAGATION_MS_MAX = 3_000
@@ -372,4 +374,4 @@ class AdminService(admin_pb2_grpc.AdminServicer):
 
     async def _serve(self, request: Message, context: Context) -> Any:
         async with handle_errors(context):
-            return await self._api_of_call().call(request, remaining_ms(context))
+            return await self._api_of_call().call(request, remaining_ms(context, CALL_MS_MAX))

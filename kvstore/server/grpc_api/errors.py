@@ -235,10 +235,10 @@ def begin_call() -> None:
     _CALL_STARTED.set(time.monotonic())
 
 
-def remaining_ms(context: Context) -> int:
+def remaining_ms(context: Context, ms_max: int = _DEADLINE_MS_MAX) -> int:
     """Return the milliseconds until the caller's deadline, or until DEADLINE_MS_DEFAULT if it set none."""
     left_s = context.time_remaining()
     if left_s is not None:
-        return int(min(left_s * 1000, _DEADLINE_MS_MAX))
+        return int(min(left_s * 1000, ms_max))
     now = time.monotonic()
     return max(0, DEADLINE_MS_DEFAULT - int((now - _CALL_STARTED.get(now)) * 1000))

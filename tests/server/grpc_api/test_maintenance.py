@@ -15,6 +15,7 @@ from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.conflict_ledger import LedgerEntry, LedgerPage
 from kvstore.replication.leaderless.settings import SIBLINGS_MAX
+from kvstore.server.grpc_api import admin
 from kvstore.server.grpc_api.maintenance import merge_pages
 from kvstore.storage.keys import value_prefix
 from kvstore.v1 import admin_pb2 as pb
@@ -156,3 +157,16 @@ async def test_refused_values_are_listed_from_any_node_and_after_a_restart(tmp_p
             await cluster.admin("n2").ListConflicts(pb.ListConflictsRequest(keyspace="nothing"))
         async with refused(errors.InvalidRequest, grpc.StatusCode.INVALID_ARGUMENT):
             await cluster.admin("n2").ListConflicts(pb.ListConflictsRequest(keyspace="carts", operation="nonsense"))
+
+
+async def test_a_scrub_gets_a_deadline_of_hours(tmp_path, monkeypatch):
+    deadlines = []
+
+    async def scrub(host, ring, request, deadline_ms):
+        deadlines.append(deadline_ms)
+        return pb.ScrubReply()
+
+    monkeypatch.setattr(admin, "scrub", scrub)
+    async with running_cluster(tmp_path, 1) as cluster:
+        await cluster.admin("n1").Scrub(pb.ScrubRequest(), timeout=7_200)
+    assert deadlines[0] > 7_000_000
