@@ -30,6 +30,7 @@ from kvstore.replication.leaderless.hedging import HedgingCounts
 from kvstore.replication.leaderless.staleness import StalenessCounts
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.replica import MultileaderReplica
+from kvstore.replication.raft.leader import ProgressState
 from kvstore.storage.group_metadata import BEHIND
 
 if TYPE_CHECKING:
@@ -500,6 +501,18 @@ def recovers_from_older_disk(node: "Node") -> bool:
     return any(host.group_metadata.disk == BEHIND and host.group_metadata.voter_status for host in node.groups.all())
 
 
+def _far_behind(node: "Node") -> Iterator[str]:
+    """Describe the replicas that have kept their disk, but need a copy of the state. No other node may stop yet."""
+    for host in node.groups.raft_groups():
+        for each in host.raft.followers():
+            is_voter = each.peer not in host.raft.configuration.learners
+            if each.pace == ProgressState.SNAPSHOT.value and is_voter and not (each.down or each.recovering):
+                yield f"{each.peer} is far behind in group {host.group}, and gets a snapshot"
+    replicas = (host.replica for host in node.groups.multileader_partitions())
+    if copying := sum(each.state_transfer is not None and not each.is_recovering for each in replicas):
+        yield f"{copying} multileader replicas are far behind, and copy the state of another leader"
+
+
 def problems_of(node: "Node") -> list[str]:
     """Return what keeps a node from being healthy."""
     problems = [*node.damage, *node.refused_peers.values()]
@@ -510,6 +523,7 @@ def problems_of(node: "Node") -> list[str]:
         for host in node.groups.raft_groups()
         if host.has_discarded_rows
     ]
+    problems += _far_behind(node)
     if not node.identity.founded and node.member_tracker.must_ask:
         problems.append(f"waiting to join the cluster at {', '.join(node.config.cluster.join)}")
     elif not node.identity.founded:

@@ -25,6 +25,7 @@ from kvstore.node.requests import (
     ScrubRequest,
     Written,
 )
+from kvstore.node.status import problems_of
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage.engine import DiskBatch
@@ -320,3 +321,25 @@ def test_the_rows_of_an_abandoned_snapshot_are_deleted(cluster: SteppedCluster) 
     cluster.crash(leader)
     cluster.run(8_000)
     assert data_ids() <= before and not cluster.nodes[away].groups.get(group).group_metadata.staging
+
+
+def test_the_leader_reports_a_voter_that_gets_a_snapshot(cluster: SteppedCluster) -> None:
+    """An operator who stopped the next node now would stop the writes."""
+    leader = cluster.leader_of(KEYS[0])
+    away = next(name for name in cluster.names if name != leader)
+    cluster.crash(away)
+    cluster.run(2_000)
+    for _ in range(3):
+        put_all(cluster, b"value")
+    cluster.run(1_000)
+    send = cluster._send
+    cluster._send = lambda name, peer, messages: send(
+        name, peer, [each for each in messages if not isinstance(each[1], SnapshotChunk)]
+    )
+    cluster.start(away)
+    cluster.run(2_000)
+    expected = f"{away} is far behind in group {group_of(cluster).group}, and gets a snapshot"
+    assert expected in problems_of(cluster.nodes[leader])
+    cluster._send = send
+    cluster.run(5_000)
+    assert not problems_of(cluster.nodes[leader])
