@@ -49,6 +49,8 @@ _STEPS_PER_READ = 64
 """Log entries that are read together."""
 _STEPS_PER_TURN = 1_024
 """Log entries that are scanned before other work gets a turn: most may contain nothing that the other leader lacks."""
+_FETCH_KEPT_MS = 60_000
+"""The log for a leader that fetches the state is kept for this long after it became unreachable."""
 _COPY_PATIENCE = 30
 """A leader that copies its first state counts as stuck after this many times `stuck_ms`."""
 
@@ -137,6 +139,7 @@ class Link:
         """Set while it fetches the state: it needs the log from this entry on, until it has applied this vector and
         serves again.
         """
+        self._down_since = Millis(0)
         self._sent: Context = {}
         """What it has, or what was sent to it."""
         self._position = Index(0)
@@ -168,9 +171,9 @@ class Link:
         """Return the number of writes that the peer has applied and this leader has not."""
         return sum(max(0, count - replica.vector.get(actor, 0)) for actor, count in self.vector.items())
 
-    def is_behind(self, replica: "MultileaderReplica") -> bool:
-        """Return whether it is up and, as far as known, lacks something."""
-        return self.peer not in replica.down and self._is_behind(replica)
+    def needs_ticks(self, replica: "MultileaderReplica") -> bool:
+        """Return whether it is up and, as far as known, lacks something; or is down, and the log is kept for it."""
+        return self._state_fetch is not None if self.peer in replica.down else self._is_behind(replica)
 
     def _is_behind(self, replica: "MultileaderReplica") -> bool:
         """Return whether it lacks commits, or needs this leader's vector to find a source while it is catching up."""
@@ -244,9 +247,9 @@ class Link:
         """
         return self._state_fetch[0] if self._state_fetch is not None else default
 
-    def on_down(self) -> None:
+    def on_down(self, now: Millis) -> None:
         """Handle that it is unreachable."""
-        self._state_fetch = None
+        self._down_since = now
 
     # ── sending ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -356,6 +359,8 @@ class Link:
     def tick(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
         """Exchange vectors while it lacks something, and send again what has not arrived."""
         if self.peer in replica.down:
+            if now.monotonic - self._down_since >= _FETCH_KEPT_MS:
+                self._state_fetch = None
             return
         if self._is_behind(replica):
             self.request_vector(replica, out)

@@ -288,7 +288,7 @@ class MultileaderReplica:
             case PeerDown(peer=peer):
                 if peer in self.links:
                     self.down.add(peer)
-                    self.links[peer].on_down()
+                    self.links[peer].on_down(now.monotonic)
                 self.writes.on_replicated(self, out)
             case HomeRefused():
                 self._is_refused = True
@@ -310,6 +310,8 @@ class MultileaderReplica:
         self.log_shipper.update_shares(self, out)
         self.step_log.end_step(self, out)
         out.damaged, self._damage = self._damage, []
+        if self.state_transfer is not None:
+            self.state_transfer.keep_tree(self)
         self._set_alarm(now)
         out.wake_at = self.wake_at
         return out
@@ -429,7 +431,7 @@ class MultileaderReplica:
             self.wake_at = now.monotonic
             return
         busy = self.writes.has_timeouts or len(self.row_repair) or self.state_transfer is not None
-        if busy or any(link.is_behind(self) for link in self.links.values()):
+        if busy or any(link.needs_ticks(self) for link in self.links.values()):
             retry_at = Millis(now.monotonic + self.settings.retry_ms)
             if self.wake_at is None or self.wake_at > retry_at:
                 self.wake_at = retry_at

@@ -90,6 +90,11 @@ class StateTransfer:
         """Whether it has work for the next step, and does not wait for a message."""
         return self._is_counting or self.is_merging
 
+    def keep_tree(self, replica: "MultileaderReplica") -> None:
+        """Use this leader's tree while the source builds its own. Otherwise each would drop its tree in turn."""
+        if self._number and self._leaves is None and not (self._is_counting or replica.is_recovering):
+            replica.table.build_tree()
+
     def is_in_last_merge(self, replica: "MultileaderReplica") -> bool:
         """Return whether all pages have arrived, and the transfer waits for no leader that is down."""
         return self._has_all_pages and (self.goal is None or self._peer in replica.sources)

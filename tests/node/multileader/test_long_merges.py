@@ -8,6 +8,7 @@ import pytest
 from kvstore.core.errors import FeedCompacted
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.node import Node
+from kvstore.replication.multileader.state_transfer import HashTreeBuild
 from kvstore.replication.multileader.step_log import StepLog
 from kvstore.testing import SimCluster
 
@@ -85,3 +86,26 @@ def test_a_cursor_of_another_leader_does_not_continue_within_a_merge(monkeypatch
     monkeypatch.setattr(MultileaderPartition, "on_time", merge_once)
     with SimCluster(mode="multileader", partitions=1, settings=SHORT_LOGS) as cluster:
         cluster.run(main(cluster.async_client(near="n1"), cluster.async_client(near="n3")))
+
+
+def test_a_leader_keeps_its_hash_tree_while_the_source_builds_one_and_is_not_healthy(monkeypatch):
+    """Otherwise each would drop its tree while the other one builds, for ever."""
+    with SimCluster(mode="multileader", partitions=1, settings=SHORT_LOGS) as cluster:
+        db = cluster.client(near="n1")
+        cluster.kill("n3")
+        for number in range(10):
+            db.put(f"missed{number}", bytes(500))
+            cluster.sleep(0.2)
+        with monkeypatch.context() as patch:
+            patch.setattr(HashTreeBuild, "on_fetch_tree", lambda *args: None)
+            cluster.start("n3")
+            cluster.sleep(2)
+            (host,) = cluster._machine("n3").node.groups.multileader_partitions()
+            tree, near = host.state.tree, cluster.client(near="n3")
+            for number in range(40):
+                near.put(f"own{number}", b"")
+                cluster.sleep(0.1)
+                assert tree is not None and host.state.tree is tree
+            assert "far behind" in str(db.status().nodes[2]["problems"])
+        cluster.sleep(10)
+        assert near.get("missed9") == bytes(500) and db.status().healthy

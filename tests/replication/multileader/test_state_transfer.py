@@ -98,6 +98,26 @@ def test_a_transfer_from_a_leader_that_went_down_is_discarded_for_one_from_anoth
     assert cluster.found(cluster.read(N3, b"a")).values == cluster.found(cluster.read(N3, b"z")).values == [b"old"]
 
 
+@pytest.mark.parametrize(("cut_ms", "is_kept"), [(5_000, True), (61_000, False)])
+def test_the_source_keeps_its_log_for_a_transfer_during_a_short_partition(cut_ms, is_kept) -> None:
+    cluster = MultileaderCluster(log_bytes_max=100, page_records=1)
+    for number in range(20):
+        cluster.write(N1, b"%d" % number, b"old")
+    cluster.run(500)
+    cluster.wipe(N3)
+    cluster.start(N3)
+    run_until(cluster, lambda: cluster.tables[N3].rows)
+    source = cluster.replicas[N3].state_transfer._peer
+    log, began_at = cluster.replicas[source].log, cluster.replicas[source].log.last
+    cluster.cut_off(N3)
+    for number in range(20):
+        cluster.write(source, b"new%d" % number, b"new")
+        cluster.run(10)
+    cluster.run(cut_ms)
+    cluster.flush(source)
+    assert (log.start_index <= began_at) == is_kept
+
+
 def test_a_leader_does_not_wait_for_ever_for_writes_that_were_lost_with_a_disk() -> None:
     cluster = MultileaderCluster(page_records=1)
     for key in (b"a", b"b"):
