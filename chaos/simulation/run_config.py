@@ -208,6 +208,7 @@ class RunConfig:
             f"seed {self.seed}: {cluster.nodes} nodes, level {self.newest_level}, "
             f"{keyspace.partitions} partitions x {keyspace.replicas}{quorums}, "
             f"beat {raft.heartbeat_ms} election {raft.election_timeout_ms_min}-{raft.election_timeout_ms_max} ms, "
+            f"{'half of that except at n1, ' * bool(cluster.short_timeout_nodes)}"
             f"{'lease' if raft.lease_reads else 'no lease'}, drift {raft.clock_drift_percent} %, "
             f"log {raft.log_entries_max} chunk {raft.snapshot_chunk_bytes}, quiesce {raft.quiesce_after_ms}, "
             f"flush {cluster.storage.flush_rows_max} rows {cluster.storage.flush_interval_ms} ms "
@@ -238,6 +239,7 @@ def draw_config(seed: int) -> RunConfig:
     kinds = _kinds(rng, nodes)
     scenarios = tuple(rng.sample(SCENARIOS, rng.randint(1, 4)))
     theme = rng.random() if nodes > 1 else 1.0
+    short_timeout_nodes: tuple[str, ...] = ()
     if theme < 0.15:
         kinds, scenarios = ("scenario",), tuple(rng.sample(ELECTION_SCENARIOS, 2))
     elif theme < 0.35:
@@ -246,6 +248,8 @@ def draw_config(seed: int) -> RunConfig:
             tuple(rng.sample(LEASE_SCENARIOS, 2)),
             _raft_for_lease_scenarios(rng, raft),
         )
+        if Random(f"{seed}/timeouts").random() < 0.3:
+            short_timeout_nodes = tuple(f"n{number}" for number in range(2, nodes + 1))
     gaps = (30, 100, 300) if kinds[:1] in (("triggered",), ("scenario",)) else (100, 400, 1_000, 3_000)
     cluster = SimSettings(
         seed=str(seed),
@@ -259,6 +263,7 @@ def draw_config(seed: int) -> RunConfig:
         step_us=rng.choice(((0, 5), (10, 200), (10, 200), (100, 3_000))),
         clock_rates=draw_clock_rates(rng, nodes, raft.clock_drift_percent),
         wall_offsets_ms=draw_clock_offsets(rng, nodes),
+        short_timeout_nodes=short_timeout_nodes,
     )
     return RunConfig(
         seed=seed,

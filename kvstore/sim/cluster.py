@@ -89,6 +89,8 @@ class SimSettings:
     clock_rates: tuple[int, ...] = ()
     """Rate of each machine's monotonic clock; correct clocks where none is given."""
     wall_offsets_ms: tuple[int, ...] = ()
+    short_timeout_nodes: tuple[str, ...] = ()
+    """Nodes with half the election timeouts, as during a change of this setting."""
 
 
 class Simulator:
@@ -358,12 +360,15 @@ def config_of(settings: SimSettings, names: list[NodeId], name: NodeId) -> NodeC
         MemberConfig(id=member, client=f"{member}:1", peer=f"{member}:2", http=f"{member}:3", zone=f"z{number % 3}")
         for number, member in enumerate(names)
     )
-    mine = members[names.index(name)]
+    mine, raft = members[names.index(name)], settings.raft
+    if name in settings.short_timeout_nodes:
+        low, high = raft.election_timeout_ms_min // 2, raft.election_timeout_ms_max // 2
+        raft = replace(raft, election_timeout_ms_min=low, election_timeout_ms_max=high)
     return NodeConfig(
         node=SelfConfig(id=name, data="sim", zone=mine.zone),
         cluster=ClusterConfig(id="sim", nodes=members),
         listen=ListenConfig(client=mine.client, peer=mine.peer, http=mine.http),
-        raft=settings.raft,
+        raft=raft,
         storage=settings.storage,
         leaderless=settings.leaderless,
         multileader=settings.multileader,
