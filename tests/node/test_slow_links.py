@@ -4,6 +4,8 @@ import asyncio
 
 import pytest
 
+from kvstore.node.status import problems_of
+from kvstore.node.storage.move_snapshots import PART_BYTES_MIN, MoveThrottle, PartSize
 from kvstore.sim.faults import NetworkFaults, SlowDisk, Weather
 from kvstore.testing import SimCluster
 
@@ -117,3 +119,41 @@ def test_under_load_a_distant_preferred_leader_takes_over_and_one_with_a_slow_di
 
     with SimCluster(seed=1, partitions=1) as cluster:
         assert (9 < cluster.run(main(cluster.async_client())) < 12) == is_distant
+
+
+def test_a_raft_snapshot_crosses_a_slow_link_without_delaying_heartbeats():
+    with SimCluster(seed=1, partitions=1, settings={"raft": {"log_entries_max": 16}}) as cluster:
+        db = cluster.client()
+        for part in range(40):
+            db.put_many({f"{part}-{number}": bytes(5_000 * (part < 20)) for number in range(20)})
+        cluster.sleep(6)
+        cluster.kill(3)
+        cluster.wipe(3)
+        cluster.inject(Weather(NetworkFaults(delay_us_min=20_000, delay_us_max=20_000, bytes_per_s=200_000)))
+        cluster.start(3, wait=False)
+        cluster.sleep(2)
+        node = cluster._machine("n3").node
+        assert any(machine.node.groups.snapshots.rolling for machine in cluster._cluster.machines.values())
+        for _ in range(90):
+            cluster.sleep(0.1)
+            assert all(peer.up for peer in node.liveness.peers.values())
+        cluster.sleep(30)  # the recent writes of a partition follow in one part, which is repeated meanwhile
+        assert not problems_of(node)
+
+
+@pytest.mark.parametrize(
+    ("bytes_per_s", "fixed_ms", "expected"),
+    [(10**9, 5, 1 << 20), (10**6, 100, 200_000), (10**4, 100, PART_BYTES_MIN), (10**9, 900, 1 << 20)],
+)
+def test_parts_take_a_fifth_of_a_second_on_the_link(bytes_per_s, fixed_ms, expected):
+    """In the last case, the disk of the receiver became slow after the first part."""
+    size, sizes = PartSize(1 << 20, min(fixed_ms, 100)), []
+    for _ in range(20):
+        size.on_reply(fixed_ms + 1000 * size.bytes // bytes_per_s)
+        sizes.append(size.bytes)
+    assert min(sizes[-4:]) == pytest.approx(expected, rel=0.05)
+
+
+def test_a_move_to_a_distant_node_has_larger_parts():
+    throttle = MoveThrottle(16 << 20, burst_ms=100)
+    assert [throttle.chunk_bytes(1 << 20, ms) >> 10 for ms in (1, 30, 100)] == [128, 491, 1024]

@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.move_snapshots import PartSize
 from kvstore.node.storage.rolling_snapshot import DUE_ROWS_MAX, RollingSnapshot
 from kvstore.node.storage.snapshot_transfer import Part
 from kvstore.placement.replica_change import ReplicaChange
@@ -25,7 +26,8 @@ class MoveSender:
         self._store = context.snapshots
         self._next_chunk_at: dict[NodeId, float] = {}
         self.delayed: dict[NodeId, SnapshotChunkRequest] = {}
-        self.chunk_bytes, self._readers = self._throttle.chunk_bytes(self._store.chunk_bytes), 0
+        self._readers = 0
+        self._sizes: dict[NodeId, PartSize] = {}
         self._restarts: dict[NodeId, str] = {}
         """Why the snapshot for each learner last began again."""
         self._installed: dict[NodeId, Index] = {}
@@ -73,6 +75,8 @@ class MoveSender:
         part = self._group.history.read(wanted)
         if part is None:
             rolling, cursor = self._snapshot_for(wanted)
+            if rolling.is_next(cursor):
+                rolling.part_bytes = self._part_bytes(wanted)
             found = rolling.read(now, cursor, max(wanted.mark_min, self._oldest_mark))
             if found is None:
                 return None
@@ -85,6 +89,17 @@ class MoveSender:
         self._copied_bytes += len(part.data)
         self._copied_upto[peer], self._installed[peer] = part.mark.index, Index(part.mark.index * part.done)
         return part
+
+    def _part_bytes(self, wanted: SnapshotChunkRequest) -> int:
+        """Return the size of the next part. The first one is empty, and has measured the round trip."""
+        peer, bytes_max = wanted.peer, self._store.chunk_bytes
+        if peer in self._sizes:
+            self._sizes[peer].on_reply(wanted.round_trip_ms)
+        else:
+            if self._is_learner(peer):
+                bytes_max = self._throttle.chunk_bytes(bytes_max, wanted.round_trip_ms)
+            self._sizes[peer] = PartSize(bytes_max, wanted.round_trip_ms)
+        return self._sizes[peer].bytes
 
     @property
     def _oldest_mark(self) -> Index:
@@ -106,6 +121,7 @@ class MoveSender:
         elif peer in self._copied_upto and (rolling is None or rolling.copied_bytes):
             self._restarts[peer] = "it did not answer for a minute, or has lost the earlier parts"
         self._store.close(group.group, peer)
+        self._sizes.pop(peer, None)
         self._readers += 1
         rolling = self._store.rolling[group.group, peer] = RollingSnapshot(
             self._store,
@@ -113,7 +129,7 @@ class MoveSender:
             group.group_metadata.data,
             prefix=b"%b%d.%d" % (ROLLING_CURSOR, self._raft.term, self._readers),
             with_partitions=group.carries_partitions,
-            part_bytes=self.chunk_bytes if self._is_learner(peer) else self._store.chunk_bytes,
+            part_bytes=self._store.chunk_bytes,
         )
         return rolling, b""
 

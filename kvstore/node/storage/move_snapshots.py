@@ -48,6 +48,10 @@ ROW_BYTES: Final = 64
 """Counted for each entry in addition to its batches."""
 CHUNKS_PER_S: Final = 128
 """A node serves no client while it reads a chunk. So those of a throttled move are small."""
+PART_BYTES_MIN: Final = 16 << 10
+PART_BYTES_FIRST: Final = 64 << 10
+SENDING_MS: Final = 200
+"""How much longer than an empty one a part should take."""
 
 Extension = tuple[GroupId, int, list[LoggedWrites]]
 _PARTS = msgspec.msgpack.Decoder(list[Extension])
@@ -234,9 +238,10 @@ class MoveThrottle:
         self._paid_until = 0.0
         self.sent_bytes = 0
 
-    def chunk_bytes(self, bytes_max: int) -> int:
-        """Return the size of chunks."""
-        return min(bytes_max, 1 + self._bytes_per_s // CHUNKS_PER_S) if self._bytes_per_s else bytes_max
+    def chunk_bytes(self, bytes_max: int, round_trip_ms: int = 0) -> int:
+        """Return the size of chunks. One is sent in each round trip, so a distant receiver needs larger ones."""
+        needed = max(self._bytes_per_s // CHUNKS_PER_S, self._bytes_per_s * round_trip_ms // 1000)
+        return min(bytes_max, 1 + needed) if self._bytes_per_s else bytes_max
 
     def charge(self, now: Millis, size_bytes: int, free_bytes: int = 0) -> float:
         """Count a chunk, of which `free_bytes` are not limited. Return when its transfer may send the next one."""
@@ -245,3 +250,19 @@ class MoveThrottle:
         if self._bytes_per_s:
             self._paid_until = max(self._paid_until, now - self._burst_ms) + 1000 * size_bytes / self._bytes_per_s
         return self._paid_until
+
+
+class PartSize:
+    """The size of the parts of one snapshot. Heartbeats wait behind a part, so the link must take it quickly."""
+
+    def __init__(self, bytes_max: int, fixed_ms: int) -> None:
+        """`fixed_ms` is the round trip of an empty part."""
+        self._bytes_min, self._bytes_max, self._fixed_ms = min(PART_BYTES_MIN, bytes_max), bytes_max, fixed_ms
+        self.bytes = min(PART_BYTES_FIRST, bytes_max)
+
+    def on_reply(self, round_trip_ms: int) -> None:
+        """Adapt the size to the time that the last part took."""
+        sending_ms = max(round_trip_ms - self._fixed_ms, SENDING_MS // 2)
+        if sending_ms > SENDING_MS and self.bytes == self._bytes_min:
+            self._fixed_ms = round_trip_ms  # the size is not the cause, but a slow disk, for example
+        self.bytes = min(max(self.bytes * SENDING_MS // sending_ms, self._bytes_min), self._bytes_max)

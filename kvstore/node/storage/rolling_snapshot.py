@@ -64,7 +64,7 @@ class RollingSnapshot:
     ) -> None:
         """`prefix` begins all cursors, and must differ from that of every other transfer of the group."""
         self._store, self._group, self._prefix = store, group, prefix
-        self._with_partitions, self._part_bytes = with_partitions, part_bytes
+        self._with_partitions, self.part_bytes = with_partitions, part_bytes
         self._own = _State(OWN_ROWS, data)
         self._states = {OWN_ROWS: self._own}
         self._by_data: dict[bytes, _State] = {}
@@ -90,6 +90,10 @@ class RollingSnapshot:
     def has_cursor(self, cursor: bytes) -> bool:
         """Return whether the transfer can continue at a cursor."""
         return bool(cursor) and self._last is not None and cursor in (self._last.cursor, self._last.next_cursor)
+
+    def is_next(self, cursor: bytes) -> bool:
+        """Return whether a cursor follows the last part."""
+        return self._last is not None and cursor == self._last.next_cursor
 
     def read(self, now: Millis, cursor: bytes, mark_min: Index) -> Part | None:
         """Return the part at one of its cursors; None if the state on disk is too old yet. The first part is empty.
@@ -173,9 +177,9 @@ class RollingSnapshot:
         for item in self._changes(self._snapshot):
             items.append(item)
             self.changed_bytes += _size_of(item)
-            if self.changed_bytes >= min(CHANGES_SPEED * self._part_bytes, CHANGED_BYTES_MAX):
+            if self.changed_bytes >= min(CHANGES_SPEED * self.part_bytes, CHANGED_BYTES_MAX):
                 return False
-        enough = self.copied_bytes + self._part_bytes
+        enough = self.copied_bytes + self.part_bytes
         for item in self._new_rows(self._snapshot):
             items.append(item)
             self.copied_bytes += _size_of(item)

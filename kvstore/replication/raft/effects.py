@@ -171,6 +171,8 @@ class SnapshotChunkRequest(msgspec.Struct, frozen=True, gc=False):
     mark: LogPosition | None
     cursor: bytes
     mark_min: Index = Index(0)
+    round_trip_ms: int = 0
+    """How long the reply to the previous part took."""
 
 
 class Effects(msgspec.Struct):

@@ -298,12 +298,14 @@ class Progress:
 class Transfer:
     """A snapshot being sent to a follower, one chunk at a time."""
 
-    __slots__ = ("configuration", "cursor", "mark", "moved_at", "replied_at", "sent_at")
+    __slots__ = ("configuration", "cursor", "is_sent", "mark", "moved_at", "replied_at", "round_trip_ms", "sent_at")
 
     def __init__(self, now: Millis) -> None:
         self.mark: LogPosition | None = None  # unknown until the node has opened the snapshot
         self.configuration = b""  # the one at the mark; the log may be compacted beyond it meanwhile
         self.cursor = b""  # everything before it is on the follower's disk
-        self.sent_at = Millis(0)  # when the latest chunk was sent
+        self.is_sent = False  # whether the chunk at the cursor was sent
+        self.sent_at = Millis(0)  # when the latest chunk was first sent
+        self.round_trip_ms = 0  # of the last chunk that was answered
         self.moved_at = now  # when a chunk was last requested from the node, or sent
         self.replied_at = now  # when the follower last replied

@@ -51,7 +51,8 @@ def _open(replica: "RaftReplica", now: Millis, progress: Progress, at_least: Ind
 
 def _request_chunk(replica: "RaftReplica", progress: Progress, transfer: Transfer, out: Effects) -> None:
     at_least = Index(max(replica.log.start.index, progress.needs_snapshot or 0))
-    out.chunks_wanted.append(SnapshotChunkRequest(progress.peer, transfer.mark, transfer.cursor, at_least))
+    wanted = SnapshotChunkRequest(progress.peer, transfer.mark, transfer.cursor, at_least, transfer.round_trip_ms)
+    out.chunks_wanted.append(wanted)
 
 
 def on_chunk_read(replica: "RaftReplica", now: Millis, event: ChunkRead, out: Effects) -> None:
@@ -65,11 +66,13 @@ def on_chunk_read(replica: "RaftReplica", now: Millis, event: ChunkRead, out: Ef
     if event.mark != transfer.mark or _begins_rolling(event):
         if (event.cursor and not _rolls_on(event, transfer.cursor)) or event.mark.index < replica.log.start.index:
             return  # of a snapshot that is no longer being sent
-        transfer.mark, transfer.cursor = event.mark, event.cursor
+        transfer.mark, transfer.cursor, transfer.is_sent = event.mark, event.cursor, False
         transfer.configuration = replica.configurations.at(event.mark.index).payload
     if event.cursor != transfer.cursor:
         return  # outdated: the follower has that part
-    transfer.moved_at = transfer.sent_at = now
+    transfer.moved_at = now
+    if not transfer.is_sent:  # on a slow link, the reply to the first copy may arrive after a repetition
+        transfer.is_sent, transfer.sent_at = True, now
     part = event.mark, event.cursor, event.data, event.next_cursor, event.done
     chunk = SnapshotChunk(replica.term, *part, now, transfer.configuration, _is_on_quorum(replica, event))
     out.send.append((event.peer, chunk))
@@ -109,8 +112,8 @@ def on_snapshot_reply(replica: "RaftReplica", now: Millis, sender: NodeId, reply
         progress.accept(now, Index(max(progress.match, reply.mark.index)))
         close(progress, ProgressEvent.INSTALLED, out)
     elif reply.cursor != transfer.cursor:
-        transfer.cursor = reply.cursor
-        transfer.moved_at = now
+        transfer.cursor, transfer.is_sent = reply.cursor, False
+        transfer.moved_at, transfer.round_trip_ms = now, now - reply.sent_at
         _request_chunk(replica, progress, transfer, out)
 
 
@@ -143,7 +146,7 @@ def tick(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effe
         if now - transfer.replied_at >= settings.snapshot_timeout_ms:
             close(progress, ProgressEvent.GIVEN_UP, out)
             progress.probed_at = now  # its next reply to a heartbeat starts again
-        elif now - transfer.moved_at >= settings.snapshot_retry_ms:
+        elif now - transfer.moved_at >= max(settings.snapshot_retry_ms, 2 * transfer.round_trip_ms):
             transfer.moved_at = now
             _request_chunk(replica, progress, transfer, out)
 

@@ -106,6 +106,20 @@ def test_a_lost_chunk_is_sent_again_after_a_timeout() -> None:
     assert cluster["n3"].log_start.index == 6
 
 
+def test_the_reply_to_a_chunk_counts_after_its_repetition_and_sets_the_next_timeout() -> None:
+    cluster = behind(entries=9, snapshot_retry_ms=300)
+    (first,) = [each for each in cluster.in_flight if isinstance(each.message, SnapshotChunk)]
+    cluster.in_flight.clear()
+    cluster.pass_time(400)
+    assert any(isinstance(each.message, SnapshotChunk) for each in cluster.in_flight)
+    cluster.in_flight[:] = [first]
+    while not any(isinstance(each.message, SnapshotChunk) and each.message.cursor for each in cluster.in_flight):
+        cluster.deliver(cluster.in_flight[0])
+    cluster.in_flight.clear()
+    cluster.pass_time(400)
+    assert not any(isinstance(each.message, SnapshotChunk) for each in cluster.in_flight)
+
+
 def test_a_transfer_resumes_where_it_was_cut() -> None:
     cluster = behind(entries=9, snapshot_retry_ms=300)
     for _ in range(4):  # two chunks and their acknowledgements
