@@ -123,9 +123,10 @@ def _transfer_to_preferred(replica: "RaftReplica", now: Millis, leadership: Lead
         leadership.preferred_upto, leadership.preferred_upto_at = replica.log.last.index, now
     allowed_ms = min(progress.round_trip_ms, settings.election_timeout_ms_min // 2) + settings.heartbeat_ms // 2
     is_late = now - leadership.preferred_upto_at >= allowed_ms
+    sends_snapshot = any(each.transfer is not None for each in leadership.followers)  # it would begin again
     if is_late or not can_lead(replica, progress):
         leadership.preferred_since = now
-    elif has_reached and now - leadership.preferred_since >= settings.prefer_after_ms:
+    elif has_reached and not sends_snapshot and now - leadership.preferred_since >= settings.prefer_after_ms:
         leadership.preferred_since = now
         begin(replica, now, leadership, preferred, out)
 

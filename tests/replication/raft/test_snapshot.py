@@ -155,6 +155,17 @@ def test_a_transfer_is_given_up_and_restarted_when_the_follower_responds() -> No
     assert cluster.nodes[N3].applied == cluster.nodes[N1].applied
 
 
+def test_the_preferred_leader_waits_for_the_end_of_a_snapshot() -> None:
+    cluster = behind(prefer_after_ms=300)
+    cluster["n1"].preferred_leader, cluster.nodes[N3].holds_disk = N2, True
+    cluster.run(1_000)
+    assert cluster["n1"].is_leader
+    cluster.nodes[N3].holds_disk = False
+    cluster.sync("n3")
+    cluster.run(1_000)
+    assert cluster["n2"].is_leader
+
+
 def test_a_leader_that_steps_down_closes_its_snapshots() -> None:
     cluster = behind()
     assert list(cluster.nodes[N1].snapshots) == [N3]
