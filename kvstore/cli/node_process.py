@@ -1,6 +1,7 @@
 """Runs a node in this process, for `kvstore node run`. It imports no other part of the command line."""
 
 import os
+import signal
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -8,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.errors import KvError
 from kvstore.gateway import run_node
+from kvstore.server import NODE_SIGNALS
 
 if TYPE_CHECKING:
     from kvstore.node.config import NodeConfig
@@ -28,8 +30,10 @@ def run_without_parser(words: Sequence[str]) -> int | None:
     """
     match words:
         case ["node", "run", "--config", file] if __debug__ and os.path.isfile(file):  # a pipe is read only once
+            mask = signal.pthread_sigmask(signal.SIG_BLOCK, NODE_SIGNALS)  # the node unblocks them
             with suppress(KvError):
                 return run_nodes(file)
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     return None
 
 
