@@ -149,7 +149,7 @@ def test_parts_take_a_fifth_of_a_second_on_the_link(bytes_per_s, fixed_ms, expec
     """In the last case, the disk of the receiver became slow after the first part."""
     size, sizes = PartSize(1 << 20, min(fixed_ms, 100)), []
     for _ in range(20):
-        size.on_reply(fixed_ms + 1000 * size.bytes // bytes_per_s)
+        size.on_reply(size.bytes, fixed_ms + 1000 * size.bytes // bytes_per_s)
         sizes.append(size.bytes)
     assert min(sizes[-4:]) == pytest.approx(expected, rel=0.05)
 

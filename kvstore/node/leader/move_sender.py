@@ -4,7 +4,6 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.move_snapshots import PartSize
 from kvstore.node.storage.rolling_snapshot import DUE_ROWS_MAX, RollingSnapshot
 from kvstore.node.storage.snapshot_transfer import Part
 from kvstore.placement.replica_change import ReplicaChange
@@ -27,7 +26,6 @@ class MoveSender:
         self._next_chunk_at: dict[NodeId, float] = {}
         self.delayed: dict[NodeId, SnapshotChunkRequest] = {}
         self._readers = 0
-        self._sizes: dict[NodeId, PartSize] = {}
         self._restarts: dict[NodeId, str] = {}
         """Why the snapshot for each learner last began again."""
         self._installed: dict[NodeId, Index] = {}
@@ -75,8 +73,10 @@ class MoveSender:
         part = self._group.history.read(wanted)
         if part is None:
             rolling, cursor = self._snapshot_for(wanted)
-            if rolling.is_next(cursor):
-                rolling.part_bytes = self._part_bytes(wanted)
+            bytes_max = self._store.chunk_bytes
+            if is_learner:
+                bytes_max = self._throttle.chunk_bytes(bytes_max, wanted.round_trip_ms)
+            rolling.on_reply(cursor, wanted.round_trip_ms, bytes_max)
             found = rolling.read(now, cursor, max(wanted.mark_min, self._oldest_mark))
             if found is None:
                 return None
@@ -89,17 +89,6 @@ class MoveSender:
         self._copied_bytes += len(part.data)
         self._copied_upto[peer], self._installed[peer] = part.mark.index, Index(part.mark.index * part.done)
         return part
-
-    def _part_bytes(self, wanted: SnapshotChunkRequest) -> int:
-        """Return the size of the next part. The first one is empty, and has measured the round trip."""
-        peer, bytes_max = wanted.peer, self._store.chunk_bytes
-        if peer in self._sizes:
-            self._sizes[peer].on_reply(wanted.round_trip_ms)
-        else:
-            if self._is_learner(peer):
-                bytes_max = self._throttle.chunk_bytes(bytes_max, wanted.round_trip_ms)
-            self._sizes[peer] = PartSize(bytes_max, wanted.round_trip_ms)
-        return self._sizes[peer].bytes
 
     @property
     def _oldest_mark(self) -> Index:
@@ -121,7 +110,6 @@ class MoveSender:
         elif peer in self._copied_upto and (rolling is None or rolling.copied_bytes):
             self._restarts[peer] = "it did not answer for a minute, or has lost the earlier parts"
         self._store.close(group.group, peer)
-        self._sizes.pop(peer, None)
         self._readers += 1
         rolling = self._store.rolling[group.group, peer] = RollingSnapshot(
             self._store,

@@ -50,6 +50,7 @@ CHUNKS_PER_S: Final = 128
 """A node serves no client while it reads a chunk. So those of a throttled move are small."""
 PART_BYTES_MIN: Final = 16 << 10
 PART_BYTES_FIRST: Final = 64 << 10
+PART_BYTES_MAX: Final = 8 << 20
 SENDING_MS: Final = 200
 """How much longer than an empty one a part should take."""
 
@@ -257,12 +258,14 @@ class PartSize:
 
     def __init__(self, bytes_max: int, fixed_ms: int) -> None:
         """`fixed_ms` is the round trip of an empty part."""
-        self._bytes_min, self._bytes_max, self._fixed_ms = min(PART_BYTES_MIN, bytes_max), bytes_max, fixed_ms
+        self._bytes_min, self._bytes_max = min(PART_BYTES_MIN, bytes_max), min(PART_BYTES_MAX, bytes_max)
+        self._fixed_ms = fixed_ms
         self.bytes = min(PART_BYTES_FIRST, bytes_max)
 
-    def on_reply(self, round_trip_ms: int) -> None:
+    def on_reply(self, size_bytes: int, round_trip_ms: int) -> None:
         """Adapt the size to the time that the last part took."""
-        sending_ms = max(round_trip_ms - self._fixed_ms, SENDING_MS // 2)
+        sending_ms = max(1, round_trip_ms - self._fixed_ms)
         if sending_ms > SENDING_MS and self.bytes == self._bytes_min:
             self._fixed_ms = round_trip_ms  # the size is not the cause, but a slow disk, for example
-        self.bytes = min(max(self.bytes * SENDING_MS // sending_ms, self._bytes_min), self._bytes_max)
+        fitting = max(size_bytes * SENDING_MS // sending_ms, self._bytes_min)
+        self.bytes = min(fitting, 2 * self.bytes, self._bytes_max)

@@ -20,7 +20,7 @@ from kvstore.core.errors import Unavailable
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import LOG_START
 from kvstore.node.leader.flush import load_applied
-from kvstore.node.storage.move_snapshots import OWN_ROWS, Action, Item, encode_items
+from kvstore.node.storage.move_snapshots import OWN_ROWS, Action, Item, PartSize, encode_items
 from kvstore.node.storage.snapshot_transfer import DATA_ID_BYTES, Part, SnapshotStore, check_row, row_key, row_range
 from kvstore.storage.engine import Operation, Snapshot
 from kvstore.storage.group_metadata import NO_DATA, PartitionRow, encode_partition, load_partitions
@@ -32,9 +32,10 @@ ROUND_BYTES: Final = 16 << 20
 DUE_ROWS_MAX: Final = 2_000_000
 """Limit for the keys in memory. It is reached only if rows are written faster than they can be sent."""
 CHANGES_SPEED: Final = 4
-"""A part has this many times more bytes of changed rows than of others."""
-CHANGED_BYTES_MAX: Final = 1 << 20
-"""A node serves no client while it reads a part."""
+"""A part may have this many times more bytes of changed rows than of others."""
+ITEMS_PER_PART: Final = 16_000
+PARTITIONS_PER_PART: Final = 500
+"""A node serves no client while it reads a part. Even an empty partition takes some 20 µs."""
 PARTITION_BYTES: Final = 256
 ITEM_BYTES: Final = 5
 """Counted for the beginning of a partition, and for each item in addition to its content."""
@@ -64,7 +65,8 @@ class RollingSnapshot:
     ) -> None:
         """`prefix` begins all cursors, and must differ from that of every other transfer of the group."""
         self._store, self._group, self._prefix = store, group, prefix
-        self._with_partitions, self.part_bytes = with_partitions, part_bytes
+        self._with_partitions = with_partitions
+        self._new_bytes_max, self._size = part_bytes, PartSize(CHANGES_SPEED * part_bytes, 0)
         self._own = _State(OWN_ROWS, data)
         self._states = {OWN_ROWS: self._own}
         self._by_data: dict[bytes, _State] = {}
@@ -91,9 +93,15 @@ class RollingSnapshot:
         """Return whether the transfer can continue at a cursor."""
         return bool(cursor) and self._last is not None and cursor in (self._last.cursor, self._last.next_cursor)
 
-    def is_next(self, cursor: bytes) -> bool:
-        """Return whether a cursor follows the last part."""
-        return self._last is not None and cursor == self._last.next_cursor
+    def on_reply(self, cursor: bytes, round_trip_ms: int, new_bytes_max: int) -> None:
+        """Adapt the size of parts, if a cursor follows the last one. The first one has measured the round trip."""
+        last = self._last
+        if last is None or cursor != last.next_cursor:
+            return
+        if last.cursor:
+            self._size.on_reply(len(last.data), round_trip_ms)
+        else:
+            self._new_bytes_max, self._size = new_bytes_max, PartSize(CHANGES_SPEED * new_bytes_max, round_trip_ms)
 
     def read(self, now: Millis, cursor: bytes, mark_min: Index) -> Part | None:
         """Return the part at one of its cursors; None if the state on disk is too old yet. The first part is empty.
@@ -177,13 +185,15 @@ class RollingSnapshot:
         for item in self._changes(self._snapshot):
             items.append(item)
             self.changed_bytes += _size_of(item)
-            if self.changed_bytes >= min(CHANGES_SPEED * self.part_bytes, CHANGED_BYTES_MAX):
+            if self.changed_bytes >= self._size.bytes or len(items) >= ITEMS_PER_PART:
                 return False
-        enough = self.copied_bytes + self.part_bytes
+        enough = self.copied_bytes + min(self._new_bytes_max, self._size.bytes - self.changed_bytes)
+        partitions = 0
         for item in self._new_rows(self._snapshot):
             items.append(item)
             self.copied_bytes += _size_of(item)
-            if self.copied_bytes >= enough:
+            partitions += item[0] is Action.BEGIN
+            if self.copied_bytes >= enough or len(items) >= ITEMS_PER_PART or partitions >= PARTITIONS_PER_PART:
                 return False
         return True
 

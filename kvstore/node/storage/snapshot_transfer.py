@@ -52,6 +52,7 @@ from kvstore.storage.keys import (
     META,
     OUTCOME,
     OUTCOME_RUNS,
+    PARTITION,
     STATE_TABLES,
     TRANSACTION,
     VALUE,
@@ -63,6 +64,7 @@ if TYPE_CHECKING:
     from kvstore.node.storage.rolling_snapshot import RollingSnapshot
 
 DATA_ID_BYTES = 4
+PARTITION_KEY_BYTES = 5
 DELETED_ROWS_PER_BATCH = 1_000
 DELETED_STATES_PER_BATCH = 64
 _ROWS = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
@@ -289,8 +291,11 @@ class SnapshotReceiver:
             metadata = metadata.with_staging(metadata.staging, chunk.mark, cursor)
             put_metadata(batch, self._group, metadata)
         else:
-            self._snapshots.store(batch, metadata.staging, decode_part(chunk.data))
+            self._store_rows(batch, metadata.staging, decode_part(chunk.data))
         return metadata
+
+    def _store_rows(self, batch: DiskBatch, data: int, rows: list[tuple[bytes, bytes]]) -> None:
+        self._snapshots.store(batch, data, rows)
 
     def _store_items(self, batch: DiskBatch, staging: int, part: bytes) -> None:
         snapshots = self._snapshots
@@ -337,6 +342,17 @@ class SharedSnapshotReceiver(SnapshotReceiver):
         """`rows` are those of the group's partitions. `install` replaces them."""
         super().__init__(group, snapshots)
         self._rows, self._archive = rows, archive
+
+    def _store_rows(self, batch: DiskBatch, data: int, rows: list[tuple[bytes, bytes]]) -> None:
+        """Versions before `0167f32` send the rows of the group, then each partition after `s` and its number."""
+        own = [row for row in rows if row[0][:1] != PARTITION]
+        super()._store_rows(batch, data, own)
+        for key, value in rows[len(own) :]:
+            partition, name = GroupId(int.from_bytes(key[1:PARTITION_KEY_BYTES], "big")), key[PARTITION_KEY_BYTES:]
+            if name:
+                self._snapshots.store(batch, self._snapshots.staged_data(data, partition), [(name, value)])
+            else:
+                self._snapshots.stage_partition(batch, data, partition, decode_partition(partition, value))
 
     def install(self, batch: DiskBatch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
         for partition, row in self._rows.items():
