@@ -14,7 +14,7 @@ import secrets
 import time
 from collections.abc import Callable
 from random import Random
-from threading import Lock, get_ident
+from threading import get_ident
 
 from kvstore.core.errors import NotReady, VersionSkew
 from kvstore.core.hybrid_clock import wall_of
@@ -114,8 +114,8 @@ class NodeRuntime:
         self.persist, self.write_rows = self._writer.submit, self._writer.submit_rows
         self.environment: Environment = self
         """Carries out the effects of each step. Fault injection replaces it."""
-        self._node_lock = Lock()
-        """Held during a step, and by other threads while they read from the node."""
+        self._node_lock = engine.reading_lock
+        """Held during a step, by other threads while they read from the node, and while the map grows."""
         self._thread = get_ident()
         self._events: list[Event] = []
         self._scheduled = False

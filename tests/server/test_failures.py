@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import threading
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 
 import grpc
@@ -340,3 +342,33 @@ async def test_a_client_of_another_cluster_is_refused_and_its_calls_are_not_exec
                 assert not (await second.kv().Get(pb.GetRequest(key=b"key"))).record.exists
             finally:
                 await second.close()
+
+
+async def test_the_map_does_not_grow_during_a_scan_of_a_step(tmp_path: Path, monkeypatch) -> None:
+    """Growth ends all read transactions. The error of the scan would end the node."""
+    async with running_cluster(tmp_path, 1, storage=replace(SOON, map_bytes_start=MIB)) as cluster:
+        runtime, step, grow = cluster.one, cluster.one.node.step, cluster.one.engine._grow
+        must_grow, is_scanning, has_grown = (threading.Event() for _ in range(3))
+
+        def grow_during_a_scan():
+            must_grow.set()
+            is_scanning.wait(TIMEOUT_S)
+            try:
+                return grow()
+            finally:
+                has_grown.set()
+
+        def step_with_a_scan(now, events):
+            if must_grow.is_set() and not is_scanning.is_set():
+                for _ in runtime.engine.scan(b"", b"\xff"):
+                    if not is_scanning.is_set():
+                        is_scanning.set()
+                        has_grown.wait(0.1)
+            return step(now, events)
+
+        monkeypatch.setattr(runtime.engine, "_grow", grow_during_a_scan)
+        monkeypatch.setattr(runtime.node, "step", step_with_a_scan)
+        for number in range(3):
+            await cluster.kv().Put(pb.PutRequest(key=b"%d" % number, value=bytes(MIB // 2)), timeout=10)
+        await until(has_grown.is_set, "the map never grew")
+        assert not runtime.ended.done()

@@ -68,6 +68,8 @@ class LmdbEngine:
         """Commits a write transaction. Raises lmdb.Error. Tests replace it to inject errors."""
         self._reading_thread = get_ident()
         self._writing_thread: int | None = None
+        self.reading_lock = Lock()
+        """The map does not grow while this is held, so scans can finish. Its holder must not wait for a commit."""
         self._map_lock = Lock()  # held while the map moves or the file shrinks, and while a read transaction begins
         self._is_writing = False
         """Whether the write transaction has changed anything."""
@@ -330,7 +332,7 @@ class LmdbEngine:
 
     def _grow(self) -> bool:
         """Double the map, up to limit and reserve. No write transaction may be open. Return False if it cannot grow."""
-        with self._map_lock, translating("growing the map, which needs address space (ulimit -v)"):
+        with self.reading_lock, self._map_lock, translating("growing the map, which needs address space (ulimit -v)"):
             size = self._environment.info()["map_size"]
             goal = min(2 * size, self.map_bytes_max + self.reserve_bytes)
             if goal <= size:
