@@ -107,6 +107,7 @@ class Campaign:
         workloads = [kind.name for kind in WORKLOADS if mode in kind.modes]
         rng = Random(f"campaign {number}")
         nemesis = f"{rng.choice(NEMESES)},{rng.choice(CHANGES)}" + (",hand-over" if mode == LEADER else "")
+        nemesis += rng.choice(("", ",small-limits"))
         workload = workloads[round_number % len(workloads)]
         return Live(mode, workload, nemesis, FIRST_SEED + number, self.plan.live_seconds, self.plan.folder)
 

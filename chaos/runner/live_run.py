@@ -16,7 +16,7 @@ from chaos.reporting.progress import ProgressDisplay
 from chaos.runner.live_cluster import LiveTestbed
 from chaos.runner.progress_log import ProgressLog
 from chaos.runner.run import Run, RunResult
-from chaos.runner.run_config import SETTINGS, RunPlan
+from chaos.runner.run_config import RunPlan
 from kvstore.core.errors import KvError
 from kvstore.local.cluster import NODE_COMMAND, NodeLocation, ProcessCluster
 from kvstore.local.clusters import attach
@@ -64,7 +64,7 @@ def _run(plan: RunPlan, history: Path, console: "Console", name: str) -> tuple[R
 
 @contextmanager
 def _new_cluster(plan: RunPlan) -> Iterator[LiveTestbed]:
-    topology = Topology.plain(plan.nodes, "chaos", SETTINGS)
+    topology = Topology.plain(plan.nodes, "chaos", plan.settings)
     if plan.below_tcp:
         with NamespaceNetwork(topology) as network, _create_nodes(plan, topology, network.node_homes) as cluster:
             yield NetnsCluster(cluster, network)

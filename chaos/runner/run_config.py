@@ -4,7 +4,7 @@ import asyncio
 import time
 from dataclasses import dataclass
 from random import Random
-from typing import Final
+from typing import Any, Final
 
 from chaos.fault_intervals import intervals_of
 from chaos.mutations.rules import rule_for_nodes
@@ -26,11 +26,23 @@ SETTINGS: Final = {"leaderless": {"exchange_interval_ms": 2_000, "collect_after_
 """Settings of clusters that are started for a run. They make periodic work with a default interval of half a minute
 happen during the run.
 """
+SMALL_LIMITS: Final = {
+    "raft": {"log_entries_max": 50, "snapshot_chunk_bytes": 4 << 10},
+    "multileader": {"log_bytes_max": 4 << 10},
+    "storage": {
+        "map_bytes_start": 1 << 20,
+        "journal_bytes": 64 << 10,
+        "flush_interval_ms": 200,
+        "reader_age_ms_max": 1_000,
+    },
+}
+"""With these, the little data of a run causes what otherwise needs gigabytes."""
 MODIFIERS: Final = {
     "pairs": "two faults at a time, of all or of the other names given",
     "hand-over": "partitions move between Raft groups all the time, beside the other faults; mode leader only",
     "move": "replicas move to other nodes all the time, beside the other faults",
     "members": "nodes join, leave, are drained, and are lost and replaced, beside the other faults",
+    "small-limits": "a new cluster has short logs and small files, so it sends snapshots and its data files grow",
 }
 """Names of `--nemesis` that are not drawn."""
 
@@ -81,6 +93,11 @@ class RunPlan:
 
     def _has(self, name: str) -> bool:
         return name in self.faults.split(",")
+
+    @property
+    def settings(self) -> dict[str, dict[str, Any]]:
+        """The settings of a cluster that is started for the run."""
+        return SETTINGS | SMALL_LIMITS if self._has("small-limits") else SETTINGS
 
     @property
     def injects_pairs(self) -> bool:

@@ -23,9 +23,8 @@ from chaos.reporting.statistics import statistics_of
 from chaos.reporting.terminal import print_report
 from chaos.runner.output_files import OutputFiles
 from chaos.runner.run import Run, RunResult
-from chaos.runner.run_config import SETTINGS, RunPlan
+from chaos.runner.run_config import RunPlan
 from chaos.runner.sim_cluster import SimTestbed
-from kvstore.node.config import LeaderlessConfig
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.machine import NodeFailed
 
@@ -44,8 +43,9 @@ def run_simulated(plan: RunPlan, previous: Package | None = None) -> tuple[Recor
         version_counts = mixed_nodes(previous)
     broken = rule_for_nodes(plan.broken).broken() if plan.broken else nullcontext()
     with broken, version_counts as versions:
-        leaderless = LeaderlessConfig(**SETTINGS["leaderless"])
-        cluster = Simulator(SimSettings(seed=str(plan.seed), nodes=plan.nodes, leaderless=leaderless))
+        default = SimSettings(seed=str(plan.seed), nodes=plan.nodes)
+        sections = {name: replace(getattr(default, name), **table) for name, table in plan.settings.items()}
+        cluster = Simulator(replace(default, **sections))
         cluster.start()
         testbed = SimTestbed(cluster)
         run = Run(testbed, plan.workload_on(testbed), plan.seed)
