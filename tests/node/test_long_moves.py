@@ -7,6 +7,7 @@ from kvstore.node.leader import move_sender
 from kvstore.node.requests import FeedRequest
 from kvstore.node.storage import rolling_snapshot
 from kvstore.storage.keys import VALUE
+from kvstore.testing import SimCluster
 from tests.node.test_hand_over import KEY, changes, metadata, read, write
 from tests.node.test_moves import begin, finish, founded, move, others, raft_of, replicas, run_until, waits_for
 
@@ -134,3 +135,8 @@ def test_a_move_that_cannot_keep_up_says_so_and_ends_later(monkeypatch):
     assert "clients write faster than the changed rows can be sent" in waits_for(cluster)[0]
     finish(cluster)
     assert not metadata(cluster).changes and read(cluster, new, b"10") == b"x" * 1_000
+
+
+def test_a_plan_is_shown_without_a_throttle():
+    with SimCluster(settings={"raft": {"move_bytes_per_s": 0}}) as cluster:
+        assert cluster.client().cluster.plan().seconds == 0

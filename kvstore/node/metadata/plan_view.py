@@ -64,6 +64,7 @@ def show_plan(
         left[move.target] += max(0, move.bytes - copied)
     hand_overs = sum(len(task.partitions) for task in tasks if isinstance(task, HandPartitions))
     steps = max(Counter(move.target for move in moves).values(), default=0) + bool(running)
+    copy_seconds = max(left.values(), default=0) / bytes_per_s if bytes_per_s else 0
     moving = [move.group for move in (*moves, *(each.move for each in running)) if move.group > 0]
     waiting = executor.tasks.waits_for if executor.tasks is not None and state.activity else []
     is_joining = any(node.standing is MembershipState.JOINING for node in metadata.nodes)
@@ -76,7 +77,7 @@ def show_plan(
         moves=moves,
         hand_overs=hand_overs,
         bytes=left.total(),
-        seconds=max(left.values(), default=0) / bytes_per_s + steps * MOVE_SECONDS + hand_overs * HAND_OVER_SECONDS,
+        seconds=copy_seconds + steps * MOVE_SECONDS + hand_overs * HAND_OVER_SECONDS,
         less_safe=plan_review.less_safe(ring, down) + plan_review.less_safe_in_moves(ring, moving),
         warnings=tuple(plan_review.warnings(ring, goal, target)),
         needs_force=tuple(commit.needs_force) if commit else (),
