@@ -142,14 +142,14 @@ def test_a_raft_snapshot_crosses_a_slow_link_without_delaying_heartbeats():
 
 
 @pytest.mark.parametrize(
-    ("bytes_per_s", "fixed_ms", "expected"),
-    [(10**9, 5, 1 << 20), (10**6, 100, 200_000), (10**4, 100, PART_BYTES_MIN), (10**9, 900, 1 << 20)],
+    ("bytes_per_s", "delay_ms", "expected"),
+    [(10**9, -1_000, 1 << 20), (10**6, 100, 200_000), (10**4, 100, PART_BYTES_MIN), (10**9, 10**9, 1 << 20)],
 )
-def test_parts_take_a_fifth_of_a_second_on_the_link(bytes_per_s, fixed_ms, expected):
-    """In the last case, the disk of the receiver became slow after the first part."""
-    size, sizes = PartSize(1 << 20, min(fixed_ms, 100)), []
+def test_parts_take_a_fifth_of_a_second_on_the_link(bytes_per_s, delay_ms, expected):
+    """The first part had a delay of 100. It was late in the first case; in the last, the receiver has restarted."""
+    size, sizes = PartSize(1 << 20, 100), []
     for _ in range(20):
-        size.on_reply(size.bytes, fixed_ms + 1000 * size.bytes // bytes_per_s)
+        size.on_reply(size.bytes, delay_ms + 1000 * size.bytes // bytes_per_s)
         sizes.append(size.bytes)
     assert min(sizes[-4:]) == pytest.approx(expected, rel=0.05)
 
@@ -157,3 +157,21 @@ def test_parts_take_a_fifth_of_a_second_on_the_link(bytes_per_s, fixed_ms, expec
 def test_a_move_to_a_distant_node_has_larger_parts():
     throttle = MoveThrottle(16 << 20, burst_ms=100)
     assert [throttle.chunk_bytes(1 << 20, ms) >> 10 for ms in (1, 30, 100)] == [128, 491, 1024]
+
+
+def test_a_slow_disk_of_the_receiver_does_not_shrink_the_parts():
+    with SimCluster(seed=1, partitions=1, settings={"raft": {"log_entries_max": 16}}) as cluster:
+        db = cluster.client()
+        for part in range(40):
+            db.put_many({f"{part}-{number}": bytes(50_000 * (part < 20)) for number in range(5)})
+        cluster.sleep(6)
+        cluster.kill(3)
+        cluster.wipe(3)
+        cluster.inject(Weather(NetworkFaults(delay_us_min=20_000, delay_us_max=20_000)))
+        cluster.start(3, wait=False)
+        senders = [cluster._machine(name).node.groups.snapshots for name in ("n1", "n2")]
+        while not any(rolling.copied_bytes for each in senders for rolling in each.rolling.values()):
+            cluster.sleep(0.01)
+        cluster.inject(SlowDisk("n3", 250_000, 250_000))
+        cluster.sleep(4)
+        assert not any(each.rolling for each in senders)

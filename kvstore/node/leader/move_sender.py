@@ -76,7 +76,7 @@ class MoveSender:
             bytes_max = self._store.chunk_bytes
             if is_learner:
                 bytes_max = self._throttle.chunk_bytes(bytes_max, wanted.round_trip_ms)
-            rolling.on_reply(cursor, wanted.round_trip_ms, bytes_max)
+            rolling.on_reply(cursor, wanted.delay_ms, bytes_max)
             found = rolling.read(now, cursor, max(wanted.mark_min, self._oldest_mark))
             if found is None:
                 return None

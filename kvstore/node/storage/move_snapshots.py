@@ -254,18 +254,21 @@ class MoveThrottle:
 
 
 class PartSize:
-    """The size of the parts of one snapshot. Heartbeats wait behind a part, so the link must take it quickly."""
+    """The size of the parts of one snapshot. Heartbeats wait behind a part, so the link must take it quickly.
 
-    def __init__(self, bytes_max: int, fixed_ms: int) -> None:
-        """`fixed_ms` is the round trip of an empty part."""
+    A *delay* is the receiver's clock at the arrival of a part, less the sender's at its departure. The difference of
+    two is that of their times on the link. A round trip would include the receiver's disk.
+    """
+
+    def __init__(self, bytes_max: int, delay_ms: int) -> None:
+        """`delay_ms` is that of an empty part."""
         self._bytes_min, self._bytes_max = min(PART_BYTES_MIN, bytes_max), min(PART_BYTES_MAX, bytes_max)
-        self._fixed_ms = fixed_ms
+        self._least_delay_ms = delay_ms
         self.bytes = min(PART_BYTES_FIRST, bytes_max)
 
-    def on_reply(self, size_bytes: int, round_trip_ms: int) -> None:
+    def on_reply(self, size_bytes: int, delay_ms: int) -> None:
         """Adapt the size to the time that the last part took."""
-        sending_ms = max(1, round_trip_ms - self._fixed_ms)
-        if sending_ms > SENDING_MS and self.bytes == self._bytes_min:
-            self._fixed_ms = round_trip_ms  # the size is not the cause, but a slow disk, for example
-        fitting = max(size_bytes * SENDING_MS // sending_ms, self._bytes_min)
-        self.bytes = min(fitting, 2 * self.bytes, self._bytes_max)
+        if delay_ms < self._least_delay_ms or self.bytes == self._bytes_min:  # the clocks drift, or one has restarted
+            self._least_delay_ms = delay_ms
+        fitting = min(size_bytes, self.bytes) * SENDING_MS // max(1, delay_ms - self._least_delay_ms)
+        self.bytes = min(max(fitting, self._bytes_min), 2 * self.bytes, self._bytes_max)

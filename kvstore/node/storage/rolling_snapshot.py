@@ -93,15 +93,15 @@ class RollingSnapshot:
         """Return whether the transfer can continue at a cursor."""
         return bool(cursor) and self._last is not None and cursor in (self._last.cursor, self._last.next_cursor)
 
-    def on_reply(self, cursor: bytes, round_trip_ms: int, new_bytes_max: int) -> None:
-        """Adapt the size of parts, if a cursor follows the last one. The first one has measured the round trip."""
+    def on_reply(self, cursor: bytes, delay_ms: int, new_bytes_max: int) -> None:
+        """Adapt the size of parts, if a cursor follows the last one. `new_bytes_max` counts after the first part."""
         last = self._last
         if last is None or cursor != last.next_cursor:
             return
         if last.cursor:
-            self._size.on_reply(len(last.data), round_trip_ms)
+            self._size.on_reply(len(last.data), delay_ms)
         else:
-            self._new_bytes_max, self._size = new_bytes_max, PartSize(CHANGES_SPEED * new_bytes_max, round_trip_ms)
+            self._new_bytes_max, self._size = new_bytes_max, PartSize(CHANGES_SPEED * new_bytes_max, delay_ms)
 
     def read(self, now: Millis, cursor: bytes, mark_min: Index) -> Part | None:
         """Return the part at one of its cursors; None if the state on disk is too old yet. The first part is empty.

@@ -173,6 +173,8 @@ class SnapshotChunkRequest(msgspec.Struct, frozen=True, gc=False):
     mark_min: Index = Index(0)
     round_trip_ms: int = 0
     """How long the reply to the previous part took."""
+    delay_ms: int = 0
+    """The follower's clock when that part arrived, less this one's when it was sent."""
 
 
 class Effects(msgspec.Struct):

@@ -298,7 +298,17 @@ class Progress:
 class Transfer:
     """A snapshot being sent to a follower, one chunk at a time."""
 
-    __slots__ = ("configuration", "cursor", "is_sent", "mark", "moved_at", "replied_at", "round_trip_ms", "sent_at")
+    __slots__ = (
+        "configuration",
+        "cursor",
+        "delay_ms",
+        "is_sent",
+        "mark",
+        "moved_at",
+        "replied_at",
+        "round_trip_ms",
+        "sent_at",
+    )
 
     def __init__(self, now: Millis) -> None:
         self.mark: LogPosition | None = None  # unknown until the node has opened the snapshot
@@ -306,6 +316,6 @@ class Transfer:
         self.cursor = b""  # everything before it is on the follower's disk
         self.is_sent = False  # whether the chunk at the cursor was sent
         self.sent_at = Millis(0)  # when the latest chunk was first sent
-        self.round_trip_ms = 0  # of the last chunk that was answered
+        self.round_trip_ms = self.delay_ms = 0  # of the last chunk that was answered, see `SnapshotChunkRequest`
         self.moved_at = now  # when a chunk was last requested from the node, or sent
         self.replied_at = now  # when the follower last replied

@@ -110,7 +110,8 @@ def _transfer_to_preferred(replica: "RaftReplica", now: Millis, leadership: Lead
     """Transfer to the preferred leader when it has kept up for a while.
 
     It keeps up if it has each entry on disk within about a round trip and a tick: under load it never has the
-    whole log. So a distant replica takes over, and one with a slow disk does not.
+    whole log. So a distant replica takes over, and one with a slow disk does not. It waits for the end of
+    a snapshot, which the next leader would begin again.
 
     Tried once a term: if it does not take over, there is a reason.
     """
@@ -123,7 +124,7 @@ def _transfer_to_preferred(replica: "RaftReplica", now: Millis, leadership: Lead
         leadership.preferred_upto, leadership.preferred_upto_at = replica.log.last.index, now
     allowed_ms = min(progress.round_trip_ms, settings.election_timeout_ms_min // 2) + settings.heartbeat_ms // 2
     is_late = now - leadership.preferred_upto_at >= allowed_ms
-    sends_snapshot = any(each.transfer is not None for each in leadership.followers)  # it would begin again
+    sends_snapshot = any(each.transfer is not None and each.peer not in replica.down for each in leadership.followers)
     if is_late or not can_lead(replica, progress):
         leadership.preferred_since = now
     elif has_reached and not sends_snapshot and now - leadership.preferred_since >= settings.prefer_after_ms:

@@ -51,8 +51,8 @@ def _open(replica: "RaftReplica", now: Millis, progress: Progress, at_least: Ind
 
 def _request_chunk(replica: "RaftReplica", progress: Progress, transfer: Transfer, out: Effects) -> None:
     at_least = Index(max(replica.log.start.index, progress.needs_snapshot or 0))
-    wanted = SnapshotChunkRequest(progress.peer, transfer.mark, transfer.cursor, at_least, transfer.round_trip_ms)
-    out.chunks_wanted.append(wanted)
+    times = transfer.round_trip_ms, transfer.delay_ms
+    out.chunks_wanted.append(SnapshotChunkRequest(progress.peer, transfer.mark, transfer.cursor, at_least, *times))
 
 
 def on_chunk_read(replica: "RaftReplica", now: Millis, event: ChunkRead, out: Effects) -> None:
@@ -114,6 +114,7 @@ def on_snapshot_reply(replica: "RaftReplica", now: Millis, sender: NodeId, reply
     elif reply.cursor != transfer.cursor:
         transfer.cursor, transfer.is_sent = reply.cursor, False
         transfer.moved_at, transfer.round_trip_ms = now, now - reply.sent_at
+        transfer.delay_ms = reply.at - reply.sent_at
         _request_chunk(replica, progress, transfer, out)
 
 
@@ -143,10 +144,11 @@ def tick(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effe
         transfer = progress.transfer
         if transfer is None:
             continue
+        slow_ms = min(2 * transfer.round_trip_ms, settings.snapshot_timeout_ms // 4)
         if now - transfer.replied_at >= settings.snapshot_timeout_ms:
             close(progress, ProgressEvent.GIVEN_UP, out)
             progress.probed_at = now  # its next reply to a heartbeat starts again
-        elif now - transfer.moved_at >= max(settings.snapshot_retry_ms, 2 * transfer.round_trip_ms):
+        elif now - transfer.moved_at >= max(settings.snapshot_retry_ms, slow_ms):
             transfer.moved_at = now
             _request_chunk(replica, progress, transfer, out)
 
