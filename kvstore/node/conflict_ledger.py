@@ -279,14 +279,19 @@ class _BoundedLog:
         self._drop_stored_rows()
         end = conflict_key(self._number, before) if before else self._end
         recent = [row for row in reversed(self._recent_rows.values()) if row[0] < end]
-        return chain(recent, self._engine.scan(self._start, max(self._start, end), reverse=True))
+        return chain(recent, self._engine.scan(self._start, max(self._start, min(end, self._stored_end)), reverse=True))
 
     def oldest_first(self, after: int = 0) -> Iterator[Row]:
         """Return all rows, or those recorded after this stamp, oldest first."""
         self._drop_stored_rows()
         start = max(self._start, conflict_key(self._number, after + 1))
         recent = [row for row in self._recent_rows.values() if row[0] >= start]
-        return chain(self._engine.scan(start, self._end), recent)
+        return chain(self._engine.scan(start, max(start, self._stored_end)), recent)
+
+    @property
+    def _stored_end(self) -> bytes:
+        """The key at which the rows in memory begin. A commit may add them to the engine at any time."""
+        return next((key for key, _ in self._recent_rows.values()), self._end)
 
     @property
     def _start(self) -> bytes:

@@ -27,6 +27,7 @@ error once and drops the pages. So the batch ends in OutcomeUnknown, and the wri
 
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from threading import Lock
 
 from kvstore.core.errors import KvError, OutcomeUnknown, Unavailable
@@ -203,7 +204,8 @@ class DiskWriter:
 
     def _on_data_file(self, job: Job, completions: list[Completion]) -> None:
         if not self._is_closed:
-            self._engine.refresh()
+            with suppress(KvError):  # the job must end; the next read tries again
+                self._engine.refresh()
         if job is self._job:
             self._end_job(completions)
             return

@@ -11,7 +11,7 @@ from textwrap import dedent
 
 import pytest
 
-from kvstore.core.errors import EmptyKey, KeyTooLarge, OutcomeUnknown, StorageFull, Unavailable
+from kvstore.core.errors import EmptyKey, KeyTooLarge, OutcomeUnknown, Overloaded, StorageFull, Unavailable
 from kvstore.server.storage import lmdb_writer
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine, WriteTransaction
@@ -87,6 +87,16 @@ async def test_small_and_huge_batches_arrive_whole(harness: WriterHarness, rows:
     done = await harness.completed(2)
     assert [each.error for each in done] == [None, None]
     assert list(harness.engine.scan(b"", b"\xff")) == []
+
+
+async def test_a_job_ends_although_no_read_transaction_can_begin(tmp_path: Path, monkeypatch) -> None:
+    def refuse():
+        raise Overloaded("all reader slots are taken")
+
+    async with harness_on(tmp_path) as harness:
+        monkeypatch.setattr(harness.engine, "refresh", refuse)
+        harness.writer.submit(put(b"key", b"value"), 1)
+        assert [each.error for each in await harness.completed(1)] == [None]
 
 
 async def test_the_map_grows_during_writes(tmp_path: Path) -> None:
