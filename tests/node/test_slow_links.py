@@ -1,6 +1,7 @@
 """Transfers between nodes end although a message takes longer than the interval between its repetitions."""
 
 import asyncio
+from contextlib import contextmanager
 
 import pytest
 
@@ -121,14 +122,20 @@ def test_under_load_a_distant_preferred_leader_takes_over_and_one_with_a_slow_di
         assert (9 < cluster.run(main(cluster.async_client())) < 12) == is_distant
 
 
-def test_a_raft_snapshot_crosses_a_slow_link_without_delaying_heartbeats():
+@contextmanager
+def n3_needs_a_snapshot(rows, value_bytes):
     with SimCluster(seed=1, partitions=1, settings={"raft": {"log_entries_max": 16}}) as cluster:
         db = cluster.client()
-        for part in range(40):
-            db.put_many({f"{part}-{number}": bytes(5_000 * (part < 20)) for number in range(20)})
+        for part in range(40):  # the log keeps only empty values
+            db.put_many({f"{part}-{number}": bytes(value_bytes * (part < 20)) for number in range(rows // 20)})
         cluster.sleep(6)
         cluster.kill(3)
         cluster.wipe(3)
+        yield cluster
+
+
+def test_a_raft_snapshot_crosses_a_slow_link_without_delaying_heartbeats():
+    with n3_needs_a_snapshot(rows=400, value_bytes=5_000) as cluster:
         cluster.inject(Weather(NetworkFaults(delay_us_min=20_000, delay_us_max=20_000, bytes_per_s=200_000)))
         cluster.start(3, wait=False)
         cluster.sleep(2)
@@ -160,13 +167,7 @@ def test_a_move_to_a_distant_node_has_larger_parts():
 
 
 def test_a_slow_disk_of_the_receiver_does_not_shrink_the_parts():
-    with SimCluster(seed=1, partitions=1, settings={"raft": {"log_entries_max": 16}}) as cluster:
-        db = cluster.client()
-        for part in range(40):
-            db.put_many({f"{part}-{number}": bytes(50_000 * (part < 20)) for number in range(5)})
-        cluster.sleep(6)
-        cluster.kill(3)
-        cluster.wipe(3)
+    with n3_needs_a_snapshot(rows=100, value_bytes=50_000) as cluster:
         cluster.inject(Weather(NetworkFaults(delay_us_min=20_000, delay_us_max=20_000)))
         cluster.start(3, wait=False)
         senders = [cluster._machine(name).node.groups.snapshots for name in ("n1", "n2")]

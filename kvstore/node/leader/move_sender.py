@@ -73,10 +73,7 @@ class MoveSender:
         part = self._group.history.read(wanted)
         if part is None:
             rolling, cursor = self._snapshot_for(wanted)
-            bytes_max = self._store.chunk_bytes
-            if is_learner:
-                bytes_max = self._throttle.chunk_bytes(bytes_max, wanted.round_trip_ms)
-            rolling.on_reply(cursor, wanted.delay_ms, bytes_max)
+            rolling.on_reply(cursor, wanted.delay_ms, self._new_bytes_max(wanted))
             found = rolling.read(now, cursor, max(wanted.mark_min, self._oldest_mark))
             if found is None:
                 return None
@@ -89,6 +86,11 @@ class MoveSender:
         self._copied_bytes += len(part.data)
         self._copied_upto[peer], self._installed[peer] = part.mark.index, Index(part.mark.index * part.done)
         return part
+
+    def _new_bytes_max(self, wanted: SnapshotChunkRequest) -> int:
+        """Return how many bytes of rows that were not sent before a part may have."""
+        limit = self._store.chunk_bytes
+        return self._throttle.chunk_bytes(limit, wanted.round_trip_ms) if self._is_learner(wanted.peer) else limit
 
     @property
     def _oldest_mark(self) -> Index:
