@@ -171,7 +171,7 @@ class SimCluster(Cluster):
     def down(self) -> None:
         if self._loop.is_closed():
             return
-        for client in self._clients:
+        for client in list(self._clients):  # a task that still runs may open one for each that is closed
             if isinstance(client, SimClient):
                 client.close()
             else:
