@@ -13,7 +13,7 @@ from typing import Any, Final, Literal, NamedTuple, SupportsIndex, TypeVar
 
 from kvstore.client.deadlines import clocks, seconds_of
 from kvstore.client.keys import version_of
-from kvstore.client.records import KeyspaceInfo, Record, Written
+from kvstore.client.records import WRITE_ACKS, KeyspaceInfo, Record, Written
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest, WrongMode
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, STAMP_MAX, last_stamp_at
@@ -115,12 +115,6 @@ READ_LEVELS = {
     Consistency.LINEARIZABLE: pb.READ_LEVEL_LINEARIZABLE,
     Consistency.LEADER: pb.READ_LEVEL_LEADER,
     Consistency.FOLLOWER: pb.READ_LEVEL_FOLLOWER,
-}
-WRITE_ACKS = {
-    None: pb.ACKS_UNSPECIFIED,
-    Acks.LEADER: pb.ACKS_LEADER,
-    Acks.MAJORITY: pb.ACKS_MAJORITY,
-    Acks.ALL: pb.ACKS_ALL,
 }
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _STAMPS_FROM: Final = 1 << 48

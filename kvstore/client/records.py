@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from enum import StrEnum
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from kvstore.core.errors import ConflictError
 from kvstore.core.ids import OperationId
@@ -15,6 +15,13 @@ from kvstore.v1 import ring_pb2
 
 V = TypeVar("V")
 W = TypeVar("W")
+WRITE_ACKS: Final = {
+    None: pb.ACKS_UNSPECIFIED,
+    "leader": pb.ACKS_LEADER,
+    "majority": pb.ACKS_MAJORITY,
+    "all": pb.ACKS_ALL,
+}
+"""The encoding of the `acks` of a keyspace or a write."""
 
 
 @dataclass(frozen=True, slots=True)

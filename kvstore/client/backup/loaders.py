@@ -7,7 +7,8 @@ import msgspec
 from kvstore.client.backup.calls import GRACE_S, Calls
 from kvstore.client.backup.pages import Row
 from kvstore.client.backup.replay import expiry_of
-from kvstore.client.options import WRITE_ACKS, Acks, WriteMode
+from kvstore.client.options import Acks, WriteMode
+from kvstore.client.records import WRITE_ACKS
 from kvstore.client.rpc.bulk import Bulk, WriteColumns
 from kvstore.client.rpc.routing import Route
 from kvstore.core.commands import Kind

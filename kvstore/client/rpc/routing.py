@@ -14,7 +14,7 @@ from random import Random
 from typing import Final
 
 from kvstore.client.discovery import RunningCluster
-from kvstore.client.records import KeyspaceInfo, Partition
+from kvstore.client.records import WRITE_ACKS, KeyspaceInfo, Partition
 from kvstore.core.errors import NotConnected, PermissionDenied, UnknownKeyspace, WrongCluster, WrongTimeline
 from kvstore.core.ids import GroupId, NodeId, PartitionId, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL
@@ -22,12 +22,11 @@ from kvstore.core.text_format import format_names, quoted
 from kvstore.placement.hashing import HASH_BITS, key_hash, partition_of_hash, partitions_of
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import KeyLocation
-from kvstore.v1 import kv_pb2, ring_pb2
+from kvstore.v1 import ring_pb2
 from kvstore.wire.rings import decode_node
 
 VALUE_BYTES_DEFAULT: Final = 256 << 10
 """Assumed size of values in bytes until some were read, so that the first reads of a client are small."""
-_KEYSPACE_ACKS: Final = {"leader": kv_pb2.ACKS_LEADER, "majority": kv_pb2.ACKS_MAJORITY, "all": kv_pb2.ACKS_ALL}
 
 
 def _numbers_of(keyspace: ring_pb2.RingKeyspace) -> tuple[GroupId, ...]:
@@ -90,7 +89,7 @@ class Route:
 
     def effective_acks(self, acks: int) -> int:
         """Return the `pb.Acks` that applies to a write: its own, or else that of the keyspace."""
-        return acks or _KEYSPACE_ACKS.get(self.info.acks, acks)
+        return acks or WRITE_ACKS.get(self.info.acks, acks)
 
     def partition_of(self, key: bytes) -> int:
         return key_hash(key) >> self.shift
