@@ -57,6 +57,7 @@ class StderrHandler(logging.StreamHandler[TextIO]):
         self._path = _path_of(STDERR)
         self._descriptors = [end for end in (STDOUT, STDERR) if self._path is not None and _path_of(end) == self._path]
         self._dropped = 0
+        self._is_line_cut = False
         self._room = select.poll()
         self._room.register(STDERR, select.POLLOUT)
 
@@ -65,9 +66,11 @@ class StderrHandler(logging.StreamHandler[TextIO]):
             self._dropped += 1
             return
         if self._dropped:
+            if self._is_line_cut:
+                self.stream.write("\n")
             text = f"{self._dropped} lines were dropped, because stderr was not read"
             super().emit(log.makeRecord(log.name, logging.WARNING, "", 0, text, (), None))
-            self._dropped = 0
+            self._dropped, self._is_line_cut = 0, False
         if self._path is None:
             self._write_in_parts(record)
         else:
@@ -84,7 +87,7 @@ class StderrHandler(logging.StreamHandler[TextIO]):
             rest = (self.format(record) + "\n").encode(errors="backslashreplace")
             while rest := rest[os.write(STDERR, rest[: select.PIPE_BUF]) :]:
                 if not self._room.poll(READER_WAIT_MS):
-                    self._dropped += 1
+                    self._dropped, self._is_line_cut = self._dropped + 1, True
                     return
         except Exception:  # as in the base class
             self.handleError(record)

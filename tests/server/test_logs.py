@@ -83,6 +83,17 @@ def test_a_pipe_that_is_not_read_does_not_block_and_the_dropped_lines_are_counte
     assert b"%d lines were dropped" % (10_000 - kept) in rest and b"last" in rest
 
 
+def test_a_line_that_is_cut_off_ends_before_the_next_one() -> None:
+    script = MANY_LINES.replace("1000", "0") + 'log = logging.getLogger("kvstore"); log.error("x" * 2_000_000); '
+    script += 'print(flush=True); input(); log.info("last")'
+    pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+    with subprocess.Popen([sys.executable, "-c", script], cwd=ROOT, bufsize=0, **pipes) as process:
+        assert select.select([process.stdout], [], [], 60)[0], "it blocks"
+        assert process.stderr.read(1 << 21).endswith(b"xxx")
+        _, rest = process.communicate(b"\n", timeout=60)
+    assert rest.startswith(b"\n") and rest.count(b"\n") == 3
+
+
 @pytest.mark.parametrize("logger", ["kvstore", "asyncio"])
 def test_long_lines_do_not_block_either(logger) -> None:
     script = MANY_LINES + f'for _ in range(50): logging.getLogger("{logger}").error("x" * 9_000)'
