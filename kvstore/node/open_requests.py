@@ -106,7 +106,8 @@ class OpenRequests:
         if isinstance(request, OutcomeRequest) and request.client > CLIENT_ID_MAX:
             check_client(request.client)
         if size > self._limits.request_bytes_max:
-            raise RequestTooLarge(f"the request has {size} bytes, at most {self._limits.request_bytes_max} are allowed")
+            allowed = f"at most {self._limits.request_bytes_max} are allowed (limits.request_bytes_max of the node)"
+            raise RequestTooLarge(f"the request has {size} bytes, {allowed}")
         count = len(self._open) - len(self._internal)
         if count and (
             count >= self._limits.queue_requests_max or self.bytes_open + size > self._limits.queue_bytes_max
