@@ -6,7 +6,8 @@ A record that fails its checksum raises Corruption and is never returned in part
 """
 
 from struct import Struct
-from zlib import crc32
+
+from zlib_ng.zlib_ng import crc32
 
 from kvstore.core.errors import Corruption
 

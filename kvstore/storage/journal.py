@@ -30,9 +30,9 @@ one transaction with all that the journal holds. The main cases are compaction a
 from collections.abc import Iterable, Iterator, Sequence
 from struct import Struct
 from typing import NamedTuple
-from zlib import crc32
 
 import msgspec
+from zlib_ng.zlib_ng import crc32
 
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption

@@ -6,9 +6,9 @@ closed, because the start of the next frame is unknown.
 
 from collections.abc import Iterable
 from struct import Struct
-from zlib import crc32
 
 from google.protobuf.message import DecodeError
+from zlib_ng.zlib_ng import crc32
 
 from kvstore.core import format_levels
 from kvstore.core.errors import MalformedFrame

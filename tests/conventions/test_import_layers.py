@@ -52,7 +52,7 @@ USES_PROTOBUF = ("kvstore.wire", "kvstore.server", "kvstore.client", "kvstore.ga
 PURE_DEPENDENCIES = {
     "mmh3": ("kvstore.placement",),  # hashes keys
     "msgspec": PURE,  # immutable records with a binary encoding
-    "google_crc32c": ("kvstore.core", "kvstore.storage", "kvstore.wire"),  # checksums
+    "zlib_ng": ("kvstore.core", "kvstore.storage", "kvstore.wire", "kvstore.node.leader.row_format"),  # checksums
     "google": ("kvstore.wire",),  # google.protobuf
 }
 

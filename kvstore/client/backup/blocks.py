@@ -6,7 +6,8 @@ NAME/000001.data := "kvstore backup NAME 1\\n" block …
 from asyncio import Future, get_running_loop, wait
 from collections import deque
 from typing import Final
-from zlib import crc32
+
+from zlib_ng.zlib_ng import crc32
 
 from kvstore.client.backup.manifest import Block, Manifest
 from kvstore.client.backup.targets import Target

@@ -19,7 +19,8 @@ from itertools import repeat
 from operator import add
 from struct import Struct
 from typing import NamedTuple
-from zlib import crc32
+
+from zlib_ng.zlib_ng import crc32
 
 from kvstore.core.checksummed import CHECKSUM_BYTES, seal, unseal
 from kvstore.core.errors import Corruption
