@@ -31,6 +31,8 @@ are adjacent.
 id; pointing the group at it is one small write, and the old copy is deleted in slices afterwards.
 """
 
+from collections.abc import Iterable
+from itertools import repeat
 from struct import Struct
 
 from kvstore.core.ids import GroupId, Index
@@ -111,8 +113,8 @@ def value_prefix(data: int) -> bytes:
     return _U32.pack(VALUE, data)
 
 
-def history_prefix(data: int) -> bytes:
-    return _U32.pack(HISTORY, data)
+def history_keys(data: int, stamps: Iterable[int]) -> list[bytes]:
+    return list(map(_U32_U64.pack, repeat(HISTORY), repeat(data), stamps))
 
 
 def history_key(data: int, stamp: int) -> bytes:

@@ -45,9 +45,9 @@ find the time as it was.
 A partition begins its own flush at its turn, or before it is used next. So no step works on all partitions.
 """
 
-from array import array
 from collections import deque
-from itertools import compress
+from itertools import compress, count
+from operator import eq
 from struct import Struct
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -69,7 +69,7 @@ from kvstore.node.leader.row_format import (
     unpack_superseded,
 )
 from kvstore.storage.engine import DiskBatch, Engine, Reader
-from kvstore.storage.keys import expiry_key, history_key, history_prefix, meta_key, value_prefix
+from kvstore.storage.keys import expiry_key, history_key, history_keys, meta_key, value_prefix
 
 if TYPE_CHECKING:
     from kvstore.node.leader.state_machine import PartitionState
@@ -90,7 +90,6 @@ NEW_KEYS_MIN = 256
 """A smaller flush does not begin with its values: the attempt would cost more than it can save."""
 
 _APPLIED = Struct(">QQ")
-_STAMP = Struct(">Q")
 _META = Struct(">QQQQQQ")
 _ALTERED = Struct(">QQQQQ")
 
@@ -152,7 +151,7 @@ def load_applied(reader: Reader, data: int) -> LogPosition:
 class Flush:
     """One flush in progress: moves a frozen memory table into the rows of `data`.
 
-    Readers look into the table before the engine. `keys` are its keys, sorted, some of them repeated; `before` and
+    Readers look into the table before the engine. `keys` are its keys, sorted; `before` and
     `after` the metadata of the old and the new state. `versions` is how many of a key are kept, with the current one.
     `expiring`: the disk may have values that expire.
     """
@@ -175,7 +174,7 @@ class Flush:
         self._expiring = expiring or bool(table.expiries)
         self._behind_max = SLACK * versions if versions <= COUNTED_VERSIONS_MAX else BEHIND_MAX
         self._behind: list[int] = []
-        """For each write so far: how many versions may be on disk behind the first write to its key."""
+        """For each write so far: how many versions may be on disk behind it."""
         self.keys = keys
         self._superseding = len(table) if self._with_history else 0
         """Number of writes whose predecessors may have to be kept."""
@@ -232,7 +231,7 @@ class Flush:
         records: list[bytes | None] = []
         while end < last and size < SUPERSEDED_BYTES_MAX:
             start, end = end, min(last, end + SUPERSEDED_ROWS_AT_ONCE)
-            found = self._superseded(table.keys[start:end], table.older[start:end])
+            found = self._superseded(start, end)
             records += found
             size += sum(map(len, filter(None, found)))
         self._writes_done = end
@@ -254,24 +253,24 @@ class Flush:
             rows = [pack_superseded(key, record, by) for key, record, by in columns if record]
         else:
             rows = pack_all_superseded(list(compress(keys, records)), list(filter(None, records)))
-        history = history_prefix(self._data)
-        batch.put_all(list(map(history.__add__, map(_STAMP.pack, compress(stamps, records)))), rows)
+        batch.put_all(history_keys(self._data, compress(stamps, records)), rows)
         return end - begin
 
-    def _superseded(self, keys: list[bytes], older: "array[int]") -> list[bytes | None]:
-        """Return the row of the version before each write, and record how many versions are behind it."""
+    def _superseded(self, start: int, end: int) -> list[bytes | None]:
+        """Return the row of the version before each of these writes, and record how many versions are behind it."""
         table, prefix, behind = self.table, self._prefix, self._behind
-        first_here = [prefix + key for key, place in zip(keys, older, strict=True) if place < 0]
-        on_disk = iter(self._engine.get_many(first_here))
+        older = table.older[start:end].tolist()
+        first_here = compress(table.keys[start:end], map(eq, older, count(start)))
+        on_disk = iter(self._engine.get_many([prefix + key for key in first_here]))
         records: list[bytes | None] = []
-        for place in older:
-            if place < 0:
+        for place, before in enumerate(older, start):
+            if before == place:
                 record = next(on_disk)
                 behind.append(0 if record is None else behind_of(record) + 1)
             else:
-                expires, committed = table.expiries.get(place, 0), table.committed.get(place, 0)
-                record = pack_current(table.stamps[place], table.values[place], 0, expires, committed)
-                behind.append(behind[place])
+                expires, committed = table.expiries.get(before, 0), table.committed.get(before, 0)
+                record = pack_current(table.stamps[before], table.values[before], 0, expires, committed)
+                behind.append(behind[before] + 1)
             records.append(record)
         return records
 
@@ -283,8 +282,7 @@ class Flush:
         if rows_max <= 0:
             return 0
         begin, end = self._keys_done, min(len(self.keys), self._keys_done + rows_max)
-        before = self.keys[begin - 1] if begin else b""
-        keys = [key for key in dict.fromkeys(self.keys[begin:end]) if key != before]  # some were written repeatedly
+        keys = self.keys[begin:end]
         places = list(map(self.table.newest.__getitem__, keys))
         behind = self._behind_each(batch, keys, places)
         self._put_rows(batch, keys, list(map(self._prefix.__add__, keys)), places, behind)
@@ -323,8 +321,7 @@ class Flush:
         """Return how many versions may be behind each new row. Where they are too many, some are deleted first."""
         if not self._with_history:
             return [0] * len(keys)
-        on_disk, numbers = self._behind, self.table.numbers
-        behind = [on_disk[place] + numbers[place] - 1 for place in places]
+        behind, numbers = list(map(self._behind.__getitem__, places)), self.table.numbers
         if self._may_exceed_count or max(behind, default=0) > self._behind_max:
             for at, (key, place) in enumerate(zip(keys, places, strict=True)):
                 if numbers[place] >= self._versions or behind[at] > self._behind_max:

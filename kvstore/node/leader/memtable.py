@@ -18,7 +18,7 @@ from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import heappop, heappush
-from itertools import chain, count, repeat, starmap
+from itertools import chain, count, islice, repeat, starmap
 from operator import add, itemgetter
 from typing import Any, Final, NamedTuple
 
@@ -33,7 +33,6 @@ from kvstore.storage.keys import EXPIRY, expiry_key, table_range
 ROW_OVERHEAD_BYTES = 120
 BUFFERED_PUTS_MAX = 512
 BUFFERING_CLIENTS_MAX = 1_000
-_NO_PLACE: Final = -1
 _PARTITION_OF = itemgetter(0)
 
 
@@ -49,8 +48,8 @@ class MemoryTable:
     """
 
     __slots__ = (
-        "committed", "deletes", "expiries", "keys", "newest", "numbers", "older", "runs", "size_bytes", "stamps",
-        "values",
+        "committed", "deletes", "expiries", "keys", "newest", "numbers", "older", "runs", "size_bytes",
+        "sorted_writes", "stamps", "values",
     )  # fmt: skip
 
     def __init__(self) -> None:
@@ -64,14 +63,15 @@ class MemoryTable:
         self.committed: dict[int, int] = {}
         """When writes took effect, by place, if that was earlier than their own stamps (`row_format.py`)."""
         self.stamps = array("Q")
-        self.older = array("q")
-        """Place of the previous write to the same key; _NO_PLACE if it is not in this table."""
+        self.older = array("I")
+        """Place of the previous write to the same key. The first write of a key in this table has its own place."""
         self.numbers = array("I")
         """Number of writes to the key in this table, up to this one."""
         self.newest: dict[bytes, int] = {}
         """Place of each key's last write."""
         self.runs = SortedRuns()
-        """The keys of the first `runs.count` writes."""
+        self.sorted_writes = 0
+        """The runs have the keys of this many writes, each once."""
         self.size_bytes = 0
         """Approximate size of everything."""
 
@@ -84,12 +84,12 @@ class MemoryTable:
             self.committed[place] = committed
         if expires:
             self.expiries[place] = expires
-        older = self.newest.get(key, _NO_PLACE)
+        older = self.newest.get(key, place)
         self.keys.append(key)
         self.values.append(value)
         self.stamps.append(stamp)
         self.older.append(older)
-        self.numbers.append(1 if older < 0 else self.numbers[older] + 1)
+        self.numbers.append(1 if older == place else self.numbers[older] + 1)
         self.newest[key] = place
         if value is None:
             self.deletes += 1
@@ -99,18 +99,22 @@ class MemoryTable:
         """Add many puts."""
         newest, numbers, all_older = self.newest, self.numbers, self.older
         for place, key in enumerate(keys, len(self.keys)):
-            older = newest.get(key, _NO_PLACE)
-            newest[key] = place
+            older = newest.setdefault(key, place)
             all_older.append(older)
-            numbers.append(1 if older < 0 else numbers[older] + 1)
+            if older == place:
+                numbers.append(1)
+            else:
+                newest[key] = place
+                numbers.append(numbers[older] + 1)
         self.keys += keys
         self.values += values
-        self.stamps.extend(stamps)
+        self.stamps.fromlist([*stamps])  # faster than `extend`
         self.size_bytes += size_of(keys, values)
 
     def sort_keys(self) -> SortedRuns:
         """Add the keys of the latest writes to the runs, and return these."""
-        self.runs.add(self.keys[self.runs.count :])
+        self.runs.add(list(islice(reversed(self.newest), len(self.newest) - self.runs.count)))
+        self.sorted_writes = len(self.keys)
         return self.runs
 
     def get(self, key: bytes) -> Version | None:
@@ -132,10 +136,15 @@ class MemoryTable:
 
     def places(self, key: bytes) -> Iterator[int]:
         """Yield the places of all writes to a key, newest first."""
-        place = self.newest.get(key, _NO_PLACE)
-        while place >= 0:
+        place = self.newest.get(key)
+        while place is not None:
             yield place
-            place = self.older[place]
+            place = self.place_before(place)
+
+    def place_before(self, place: int) -> int | None:
+        """Return the place of the previous write to the same key; None if it is not in this table."""
+        older = self.older[place]
+        return None if older == place else older
 
     def free_memory(self, deferred_free: DeferredFree) -> None:
         """Hand the memory over to be freed. The object must not be used afterwards."""

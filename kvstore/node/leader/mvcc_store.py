@@ -379,8 +379,8 @@ class PartitionRows:
         """Return the version that the write at this stamp has replaced, if it is kept. Raises Corruption."""
         for table in (self._dirty, self._flushing):
             if (place := table.place_of(stamp)) is not None:
-                older = table.older[place]
-                return table.version_at(older) if older >= 0 else next(self.iter_versions(key, stamp), None)
+                older = table.place_before(place)
+                return next(self.iter_versions(key, stamp), None) if older is None else table.version_at(older)
         record = self._replaced_by(stamp, key)
         return None if record is None else read_current(record)
 

@@ -196,7 +196,7 @@ class PartitionState(PartitionRows):
             table.put_all(batch.keys[start:end], batch.values[start:end], range(stamp, stamp + end - start))
         window.written(first, end - start, stamp)
         self.last_change = position  # type: ignore[assignment]  # a call of Index would cost a tenth of this method
-        if len(table.keys) - table.runs.count >= RUN_WRITES:
+        if len(table.keys) - table.sorted_writes >= RUN_WRITES:
             self.end_entry()
         return table.size_bytes - size_bytes
 
@@ -222,7 +222,7 @@ class PartitionState(PartitionRows):
 
     def end_entry(self) -> None:
         """Handle that this was applied: sort the new keys of the memory table for its flush, if there are enough."""
-        if len(self._dirty.keys) - self._dirty.runs.count >= RUN_WRITES:
+        if len(self._dirty.keys) - self._dirty.sorted_writes >= RUN_WRITES:
             self._dirty.sort_keys()
             self._gaps.follow(self._dirty)
 

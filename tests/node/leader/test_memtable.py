@@ -27,6 +27,7 @@ def test_every_version_is_found_whichever_way_it_was_added(
             assert table.numbers[writes] == len(model[key])
             writes, stamp = writes + 1, stamp + 1
         stamp += 5
+        assert table.sort_keys().first(b"", 100) == sorted(model)
     assert len(table) == writes and list(table.stamps) == sorted(table.stamps)
     assert {key: list(table.versions(key)) for key in table.newest} == model
     assert all(table.get(key) == versions[0] for key, versions in model.items()) and table.get(b"none") is None
