@@ -133,6 +133,7 @@ class AdminApi(AccessApi, BackupApi):
     async def get_ring(self, request: pb.GetRingRequest, deadline_ms: int) -> ring_pb2.Ring:
         if request.latest:
             await self._wait_for_latest_ring(deadline_ms)
+            self._check_founded()
         encode = encode_compact if request.compact else encode_ring
         return encode(self._ring(), self._host.node.leader_of, visible_keyspaces(self._caller))
 
@@ -142,7 +143,13 @@ class AdminApi(AccessApi, BackupApi):
             raise NoLeader("the metadata group has no leader right now, so the list of keyspaces may be outdated")
         await self._commit(RingRequest(leader, LEADERS_EPOCH), deadline_ms)
 
+    def _check_founded(self) -> None:
+        """Raise NotReady until the default keyspace was created, which happens only if it is the first one."""
+        if self._host.node.groups.metadata.next_keyspace == 1:
+            raise NotReady("the cluster is being founded")
+
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
+        self._check_founded()
         settings = _decode_settings(
             request, tuple(node for node in self._ring().nodes.values() if node.may_hold_replicas)
         )
