@@ -21,6 +21,7 @@ import msgspec
 
 from kvstore.core.causality import Context, descends
 from kvstore.core.errors import (
+    ClockTooFarAhead,
     ClonedLeader,
     ConfigError,
     InvalidRequest,
@@ -77,8 +78,8 @@ class HomeClusterClient:
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self.refused: dict[str, KvError] = {}
         """By keyspace, the error with which its cluster refused this leader."""
-        self._tls_errors: dict[tuple[str, str], KvError] = {}
-        """By keyspace and address, why TLS kept the last connection from opening."""
+        self._dial_errors: dict[tuple[str, str], KvError] = {}
+        """By keyspace and address, why TLS or the clock kept the last connection from opening."""
         self._is_offline = False
         """Whether the application has switched synchronization off."""
         self.addresses: dict[str, tuple[str, ...]] = {}
@@ -240,9 +241,16 @@ class HomeClusterClient:
                 if isinstance(cause, Unauthenticated):
                     raise cause from None
                 if isinstance(cause, TlsError):
-                    self._on_tls_error(name, address, cause)
+                    self._on_dial_error(name, address, cause)
                 raise
-            self._tls_errors.pop((name, address), None)
+            except ClockTooFarAhead as error:  # it ends with time, so the cluster is dialled again
+                why = (
+                    f"the clock of this database is or was {error.facts.get('ahead_ms')} ms ahead of the cluster's. "
+                    "Its writes are kept until that time has come; or join from an empty folder, and copy them there"
+                )
+                self._on_dial_error(name, address, ClockTooFarAhead(why, **error.facts))
+                raise
+            self._dial_errors.pop((name, address), None)
             if first is grpc.aio.EOF:
                 raise NotConnected(f"{address} closed the stream")
             await self._change_home(name, _as_accepted)
@@ -275,13 +283,13 @@ class HomeClusterClient:
         try:
             return None if paths is None else TlsFiles(*paths).load()
         except ConfigError as error:
-            self._on_tls_error(name, address, error)
+            self._on_dial_error(name, address, error)
             raise
 
-    def _on_tls_error(self, name: str, address: str, error: KvError) -> None:
-        if (name, address) not in self._tls_errors:
+    def _on_dial_error(self, name: str, address: str, error: KvError) -> None:
+        if (name, address) not in self._dial_errors:
             log.warning("%s is not synchronized with %s: %s", name, address, error)
-        self._tls_errors[name, address] = error
+        self._dial_errors[name, address] = error
 
     async def use_tls(self, name: str, paths: tuple[str, str, str] | None) -> None:
         """Store other files, and connect again with them. With None the connections are plain."""
@@ -353,11 +361,11 @@ class HomeClusterClient:
 
     async def _wait_in_sync(self, name: str, barriers: "list[SyncBarrier]") -> None:
         queried: set[NodeId] = set()
-        former = list(self._tls_errors.values())
+        former = list(self._dial_errors.values())
         while True:
             _, home = self._keyspace(name)
             errors = [
-                self._tls_errors.get((name, node.client_address))
+                self._dial_errors.get((name, node.client_address))
                 for node in home.nodes
                 if node.id in home.replica_nodes
             ]

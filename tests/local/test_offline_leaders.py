@@ -14,6 +14,7 @@ import kvstore
 from kvstore.client.cluster_view import combine_reports
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import (
+    ClockTooFarAhead,
     ClonedLeader,
     DeadlineExceeded,
     ForgottenLeader,
@@ -26,6 +27,7 @@ from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 from kvstore.server import offline_sync
+from kvstore.server.clock import Clock
 
 pytestmark = pytest.mark.cluster
 
@@ -244,3 +246,17 @@ def test_an_offline_leader_follows_replicas_that_move(cluster: ProcessCluster, t
             assert [key for key, _ in laptop.scan()] == [b"closed", b"connected", b"first"]
         cluster.start(2)
         client.drop_keyspace("moving")
+
+
+def test_sync_names_a_write_with_a_clock_that_was_far_ahead(cluster, notes, tmp_path, monkeypatch):
+    with kvstore.open(tmp_path / "laptop", join=cluster.url, keyspace="notes") as laptop:
+        laptop.sync(timeout=TIMEOUT_S)
+    wall = Clock.wall
+    with monkeypatch.context() as patch:
+        patch.setattr(Clock, "wall", lambda clock: wall(clock) + 3_600_000)
+        with kvstore.open(tmp_path / "laptop", keyspace="notes") as laptop:
+            laptop.put("key", b"value")
+    with kvstore.open(tmp_path / "laptop", keyspace="notes") as laptop:
+        with pytest.raises(ClockTooFarAhead, match="writes are kept"):
+            laptop.sync(timeout=TIMEOUT_S)
+        assert laptop.get("key") == b"value"
