@@ -22,7 +22,7 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import FIRST_PAGES_BYTES, PAGE_BYTES_MAX, next_page_bytes
 from kvstore.core.access.state import Access
 from kvstore.core.errors import BackupError, FeedCompacted, InvalidRequest, KvError, PermissionDenied, Unavailable
-from kvstore.core.hybrid_clock import Stamp, last_stamp_at, wall_of
+from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Stamp, last_stamp_at, wall_of
 from kvstore.core.ids import has_same_origin
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.v1 import admin_pb2 as pb
@@ -105,6 +105,12 @@ async def take_backup(runtime: ClientRuntime, location: Location, options: Backu
             f"{runtime.cluster_map.cluster!r}: give each cluster a target of its own"
         )
     if newest is not None:
+        is_ahead = wall_of(Stamp(newest.instant)) > wall_of(Stamp(began)) + AHEAD_MS_MAX
+        if is_ahead and newest.timeline != runtime.cluster_map.timeline:
+            raise BackupError(
+                f"the backup {newest.name} in {catalog.target} is from the future of this cluster's clocks, and a "
+                "restore would take it as the newest: use another target, or move that backup away"
+            )
         began = max(began, newest.instant + 1)
     name, timeline = name_of(began, runtime.rng.getrandbits(16)), runtime.cluster_map.timeline
     parent = newest if options.incremental and newest is not None and newest.timeline == timeline else None

@@ -373,3 +373,12 @@ def test_format_level_1_has_no_backups(tmp_path, monkeypatch):
 def test_a_seed_of_the_simulator():
     report = run_backup_seed(0)
     assert report.violations == [] and report.faults > 0 and report.states > 10
+
+
+def test_a_backup_from_the_future_of_another_timeline_is_named(tmp_path):
+    with SimCluster(1, seed=1, partitions=1) as cluster:
+        cluster.inject(ClockJump("n1", 365 * 86_400_000))
+        cluster.sleep(3)
+        name = cluster.client().backup(tmp_path).name
+    with SimCluster(1, seed=2, partitions=1) as cluster, pytest.raises(errors.BackupError, match=f"{name}.*future"):
+        cluster.client().backup(tmp_path)
