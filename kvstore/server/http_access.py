@@ -34,12 +34,19 @@ def challenge_of(request: Request) -> Mapping[str, str]:
     return {"WWW-Authenticate": f'{basic}Bearer realm="kvstore"'}
 
 
+def _as_sent(origin: str) -> str:
+    """Return an origin as browsers send it: in lower case, and without the default port."""
+    origin = origin.lower()
+    return origin.removesuffix(":443" if origin.startswith("https:") else ":80")
+
+
 class BrowserRules:
     """Which web pages may use the port."""
 
     def __init__(self, config: HttpConfig, own_hosts: Iterable[str]) -> None:
-        self._origins = frozenset(origin.lower() for origin in config.cors_origins)
-        self._hosts = frozenset(name.lower() for name in ("", socket.gethostname(), *own_hosts, *config.hosts))
+        self._origins = frozenset(map(_as_sent, config.cors_origins))
+        names = ("", socket.gethostname(), *own_hosts, *config.hosts)
+        self._hosts = frozenset(name.lower().removesuffix(".") for name in names)
 
     def check_origin(self, request: Request) -> None:
         """Raise HttpError if a page of another origin has sent the request, unless that origin is allowed."""

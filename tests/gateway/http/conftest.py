@@ -15,7 +15,7 @@ KEYSPACES = {
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def api(tmp_path_factory):
-    http = HttpConfig(cors_origins=(ALLOWED_ORIGIN,), hosts=("kv.example.org",))
+    http = HttpConfig(cors_origins=(f"{ALLOWED_ORIGIN}:443",), hosts=("kv.example.org.",))  # clients omit both suffixes
     async with running_cluster(tmp_path_factory.mktemp("http"), 1, http=http) as cluster, api_of(cluster) as api:
         for name, settings in KEYSPACES.items():
             assert (await api.put(name, json={"partitions": 2, **settings})).status == 201
