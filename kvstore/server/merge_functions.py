@@ -96,7 +96,7 @@ def load(reference: str) -> MergeFunction:
     module, _, name = reference.partition(":")
     try:
         found = getattr(import_module(module), name)
-    except Exception as error:  # importing runs foreign code, which may raise anything
+    except (Exception, SystemExit) as error:  # importing runs foreign code, which may raise anything
         why = f"{type(error).__name__}: {error}"
         raise ConfigError(
             f"{reference} cannot be imported ({why}): is its package installed, or on PYTHONPATH?"

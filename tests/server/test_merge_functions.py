@@ -79,6 +79,12 @@ def test_other_functions_are_rejected_and_the_log_gives_the_reason(shop: str, ca
     assert "is its package installed, or on PYTHONPATH?" in functions.refused["nowhere:cart"]
 
 
+def test_a_module_that_exits_does_not_end_the_node(tmp_path, monkeypatch):
+    (tmp_path / "exits.py").write_text("raise SystemExit(0)")
+    monkeypatch.syspath_prepend(tmp_path)
+    assert "cannot be imported (SystemExit" in admit(["exits:cart"]).refused["exits:cart"]
+
+
 def test_a_function_that_hangs_in_c_code_is_given_up(shop: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(merge_functions, "TRIAL_S_MAX", 0.2)
     broken = run_trials(f"{shop}:in_c").broken
