@@ -7,7 +7,7 @@ from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, re
 from kvstore.core.ids import Millis, NodeId
 from kvstore.node.leader.member_changes import MemberChanges
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
-from kvstore.node.storage.move_snapshots import HistoryReader
+from kvstore.node.storage.snapshot_parts import HistoryReader
 from kvstore.placement.replica_change import RAFT_PREPARING, ReplicaChange
 from kvstore.replication.quorum import reached_by_majority
 from kvstore.replication.raft import election, membership, quiesce, recovery

@@ -7,8 +7,8 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, return_fals
 from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.forwards import Forwards
 from kvstore.node.storage import rolling_snapshot
-from kvstore.node.storage.move_snapshots import Action, Item
 from kvstore.node.storage.rolling_snapshot import RollingSnapshot
+from kvstore.node.storage.snapshot_parts import Action, Item
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.replication.raft import snapshot
 

@@ -22,7 +22,7 @@ from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.move_snapshots import MoveThrottle
+from kvstore.node.storage.snapshot_parts import MoveThrottle
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import partition_settings
 from kvstore.placement.keyspace_table import Place

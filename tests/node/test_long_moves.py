@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.core.commands import decode_results
-from kvstore.node.leader import move_sender
+from kvstore.node.leader import rolling_sender
 from kvstore.node.requests import FeedRequest
 from kvstore.node.storage import rolling_snapshot
 from kvstore.storage.keys import VALUE
@@ -127,7 +127,7 @@ def test_a_move_that_cannot_keep_up_says_so_and_ends_later(monkeypatch):
     cluster, new = slow_move()
     run_until(cluster, lambda: sent_bytes(cluster) > 20_000)
     with monkeypatch.context() as patch:
-        patch.setattr(move_sender, "DUE_ROWS_MAX", 2)
+        patch.setattr(rolling_sender, "DUE_ROWS_MAX", 2)
         patch.setattr(rolling_snapshot, "ROUND_BYTES", 5_000)
         for number in range(10, 20):
             write(cluster, cluster.put(b"%d" % number, b"x" * 1_000))

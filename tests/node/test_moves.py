@@ -8,7 +8,7 @@ from kvstore.core.ids import METADATA_GROUP
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.cluster_requests import ChangeReplicasRequest
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.leader import move_sender
+from kvstore.node.leader import rolling_sender
 from kvstore.node.metadata.state import SetNode
 from kvstore.node.requests import (
     Acks,
@@ -21,7 +21,7 @@ from kvstore.node.requests import (
     ReadRequest,
 )
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage import move_snapshots
+from kvstore.node.storage import snapshot_parts
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import MembershipState
 from kvstore.replication.raft import election
@@ -282,8 +282,8 @@ def test_a_cursor_continues_on_new_replicas(single_groups):
 
 
 def test_the_history_that_moves_is_limited_and_has_no_gap(monkeypatch):
-    monkeypatch.setattr(move_snapshots, "GROUP_BYTES_MAX", 3_500)
-    monkeypatch.setattr(move_snapshots, "WORK_PER_PART", 2)
+    monkeypatch.setattr(snapshot_parts, "GROUP_BYTES_MAX", 3_500)
+    monkeypatch.setattr(snapshot_parts, "WORK_PER_PART", 2)
     cluster = founded(6)
     cursors = []
     for number in range(5):
@@ -297,7 +297,7 @@ def test_the_history_that_moves_is_limited_and_has_no_gap(monkeypatch):
 
 
 def test_a_long_log_is_not_replayed(monkeypatch):
-    monkeypatch.setattr(move_sender, "REPLAYED_BYTES_MAX", 2_000)
+    monkeypatch.setattr(rolling_sender, "REPLAYED_BYTES_MAX", 2_000)
     cluster = founded(values=3)
     (new,) = others(cluster)
     assert raft_of(cluster).log_start.index == 0

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 
 from kvstore.node.status import problems_of
-from kvstore.node.storage.move_snapshots import PART_BYTES_MIN, MoveThrottle, PartSize
+from kvstore.node.storage.snapshot_parts import PART_BYTES_MIN, MoveThrottle, PartSize
 from kvstore.sim.faults import NetworkFaults, SlowDisk, Weather
 from kvstore.testing import SimCluster
 

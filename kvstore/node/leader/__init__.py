@@ -8,7 +8,7 @@
     client_table.py     results of writes, for retries           row_format.py               bytes of the rows
     memtable.py         applied writes in memory, expiry times   transactions.py             transactions in the log
     flush.py            writes them to the engine                transaction_coordinator.py  two-phase commit
-    member_changes.py   moves the group to other nodes           move_sender.py              rolling snapshots
+    member_changes.py   moves the group to other nodes           rolling_sender.py           rolling snapshots
     edit_commands.py    checks and executes edits                history_sender.py           recent writes after them
     edit_replies.py     their replies, for retries               gaps.py                     deleted ranges, for scans
     apply_budget.py     limits the work of entries

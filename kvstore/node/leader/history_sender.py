@@ -1,10 +1,10 @@
-"""Sends the recent writes of each partition after the state of a snapshot (`storage/move_snapshots.py`)."""
+"""Sends the recent writes of each partition after the state of a snapshot (`storage/snapshot_parts.py`)."""
 
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvstore.core.ids import NodeId
 from kvstore.core.log_entries import LogPosition
-from kvstore.node.storage.move_snapshots import GROUP_BYTES_MAX, HISTORY_CURSOR, STATE_PER_HISTORY, HistoryReader
+from kvstore.node.storage.snapshot_parts import GROUP_BYTES_MAX, HISTORY_CURSOR, STATE_PER_HISTORY, HistoryReader
 from kvstore.node.storage.snapshot_transfer import Part
 from kvstore.replication.raft.effects import SnapshotChunkRequest
 

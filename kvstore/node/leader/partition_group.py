@@ -8,7 +8,7 @@ The group has the state and decides the order of the work in a step. Its compone
     reads        the lease, and rounds of ReadIndex         `reads.py`
     changes      entries that the metadata requires         `partition_changes.py`
     compaction   where the log is cut                       `log_retention.py`
-    moves        rolling snapshots                          `move_sender.py`
+    rolling      rolling snapshots                          `rolling_sender.py`
     history      recent writes that follow a snapshot       `history_sender.py`
     receiver     snapshots from the leader                  `storage/snapshot_transfer.py`
 """
@@ -29,16 +29,16 @@ from kvstore.core.log_entries import (
 from kvstore.node.leader.history_sender import HistorySender
 from kvstore.node.leader.joint_commit import JointCommitQueue
 from kvstore.node.leader.log_retention import LogLimits
-from kvstore.node.leader.move_sender import MoveSender
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.partition_changes import PartitionChanges
 from kvstore.node.leader.proposals import ClosedTimestamps, Proposals
 from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.leader.reads import ReadConfirmation
+from kvstore.node.leader.rolling_sender import RollingSender
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.move_snapshots import LogSpan, MoveThrottle
+from kvstore.node.storage.snapshot_parts import LogSpan, MoveThrottle
 from kvstore.node.storage.snapshot_transfer import Part, SnapshotReceiver, SnapshotStore
 from kvstore.placement.replica_change import Progress, ReplicaChange
 from kvstore.replication.raft.effects import Damaged, Effects, Persisted, Received, SnapshotChunkRequest
@@ -78,7 +78,7 @@ class PartitionGroup(RaftGroup):
         self.lease_reads, self.archive = context.lease_reads, context.archive_of(group)
         self._open_state_of = open_state
         self.receiver = SnapshotReceiver(group, context.snapshots, self.archive)
-        self.moves, self.history = MoveSender(self, context), HistorySender(self, context)
+        self.rolling, self.history = RollingSender(self, context), HistorySender(self, context)
         self.is_single_replica = raft.is_only_voter
         """Whether no other replica could repair this one."""
         self.writing: dict[GroupId, LeaderPartition] = {}
@@ -308,27 +308,27 @@ class PartitionGroup(RaftGroup):
     # ── moves ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def change_progress(self, out: StepOutput, change: ReplicaChange) -> Progress | None:
-        if self.raft.is_leader and not self.moves.prepare(out, change):
+        if self.raft.is_leader and not self.rolling.prepare(out, change):
             return Progress(False, "the leader has to flush its state first")
         progress = super().change_progress(out, change)
         if progress is None:
             return None
-        waits_for = progress.waits_for and "; ".join([progress.waits_for, *self.moves.obstacles()])
-        return replace(progress, waits_for=waits_for, copied_bytes=self.moves.copied_bytes(change))
+        waits_for = progress.waits_for and "; ".join([progress.waits_for, *self.rolling.obstacles()])
+        return replace(progress, waits_for=waits_for, copied_bytes=self.rolling.copied_bytes(change))
 
     def on_time(self, out: StepOutput) -> None:
         super().on_time(out)
-        for wanted in list(self.moves.delayed.values()):
+        for wanted in list(self.rolling.delayed.values()):
             self._read_chunk(out, wanted)
 
     def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
-        if self.moves.is_rolling(wanted):
-            return self.moves.read(out.now.monotonic, wanted)
+        if self.rolling.is_rolling(wanted):
+            return self.rolling.read(out.now.monotonic, wanted)
         return self.history.read(wanted) or super()._read_part(out, wanted)
 
     def _close_snapshot(self, peer: NodeId) -> None:
         super()._close_snapshot(peer)
-        self.moves.close(peer)
+        self.rolling.close(peer)
         self.history.close(peer)
 
     # ── damage, loss of leadership ────────────────────────────────────────────────────────────────────────────────────

@@ -2,7 +2,7 @@
 
     flush_scheduler.py    when applied values are written        scrubber.py   search for damaged rows
     snapshot_transfer.py  states sent to and from other nodes    amortized.py  sorts and frees in small steps
-    rolling_snapshot.py   a state that changes while it is sent  move_snapshots.py  its parts, throttle and history
+    rolling_snapshot.py   a state that changes while it is sent  snapshot_parts.py  its parts, throttle and history
     pacer.py              pauses between the slices of a flush or of an archive
     rollback.py           detects a disk that is an older copy, and lets its replicas recover
     disk_space.py         how much more the disk can take        quota_meter.py  sizes of keyspaces with a quota

@@ -8,7 +8,7 @@ continues the copy. So neither a reader of the engine nor the log is kept for lo
 
 When nothing is left, the receiver has exactly the rows of the last round, whose applied entry is the mark.
 
-Parts are numbered, and only the last one can be repeated. Their format is in `move_snapshots.py`.
+Parts are numbered, and only the last one can be repeated. Their format is in `snapshot_parts.py`.
 """
 
 from collections import deque
@@ -20,8 +20,8 @@ from kvstore.core.errors import Unavailable
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import LOG_START
 from kvstore.node.leader.flush import load_applied
-from kvstore.node.storage.move_snapshots import OWN_ROWS, Action, Item, PartSize, encode_items
-from kvstore.node.storage.snapshot_transfer import DATA_ID_BYTES, Part, SnapshotStore, check_row, row_key, row_range
+from kvstore.node.storage.snapshot_parts import OWN_ROWS, Action, Item, PartSize, encode_items
+from kvstore.node.storage.snapshot_transfer import DATA_ID_BYTES, Part, SnapshotStore, check_row, checked_rows, row_key
 from kvstore.storage.engine import Operation, Snapshot
 from kvstore.storage.group_metadata import NO_DATA, PartitionRow, encode_partition, load_partitions
 from kvstore.storage.keys import STATE_TABLES
@@ -94,14 +94,15 @@ class RollingSnapshot:
         return bool(cursor) and self._last is not None and cursor in (self._last.cursor, self._last.next_cursor)
 
     def on_reply(self, cursor: bytes, delay_ms: int, new_bytes_max: int) -> None:
-        """Adapt the size of parts, if a cursor follows the last one. `new_bytes_max` counts after the first part."""
+        """Adapt the size of parts, if a cursor follows the last one."""
         last = self._last
         if last is None or cursor != last.next_cursor:
             return
+        self._new_bytes_max = new_bytes_max
         if last.cursor:
             self._size.on_reply(len(last.data), delay_ms)
         else:
-            self._new_bytes_max, self._size = new_bytes_max, PartSize(CHANGES_SPEED * new_bytes_max, delay_ms)
+            self._size = PartSize(CHANGES_SPEED * new_bytes_max, delay_ms)
 
     def read(self, now: Millis, cursor: bytes, mark_min: Index) -> Part | None:
         """Return the part at one of its cursors; None if the state on disk is too old yet. The first part is empty.
@@ -221,7 +222,7 @@ class RollingSnapshot:
                 if state.row is not None:
                     yield Action.BEGIN, state.partition, b"", encode_partition(state.row)
             for table in _TABLES[_TABLES.index(state.uncopied[:1]) :] if state.data != NO_DATA else ():
-                for name, value in _rows(snapshot, state.data, max(table, state.uncopied), b""):
+                for name, value in checked_rows(snapshot, state.data, max(table, state.uncopied), b""):
                     state.uncopied = name + b"\0"
                     yield Action.PUT, state.partition, name, value
             self._incomplete.popleft().uncopied = _COMPLETE
@@ -232,20 +233,12 @@ def _changed_ranges(snapshot: Snapshot, state: _State) -> Iterator[Item]:
     while state.due_ranges:
         start, end = state.due_ranges[0]
         yield Action.DELETE, state.partition, start, end
-        for name, value in _rows(snapshot, state.data, start, end):
+        for name, value in checked_rows(snapshot, state.data, start, end):
             if name >= state.uncopied:
                 break
             state.due_ranges[0] = name + b"\0", end
             yield Action.PUT, state.partition, name, value
         state.due_ranges.popleft()
-
-
-def _rows(snapshot: Snapshot, data: int, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the verified rows between two names. Raises Corruption."""
-    table = start[:1]
-    for key, value in snapshot.scan(*row_range(data, start, end)):
-        check_row(table, value)
-        yield table + key[_NAME_AT:], value
 
 
 def _size_of(item: Item) -> int:

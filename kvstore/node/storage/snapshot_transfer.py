@@ -21,7 +21,7 @@ from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.leader.flush import load_applied
 from kvstore.node.leader.row_format import unpack_superseded
-from kvstore.node.storage.move_snapshots import (
+from kvstore.node.storage.snapshot_parts import (
     HISTORY_CURSOR,
     ITEMS_TAG,
     OWN_ROWS,
@@ -381,12 +381,15 @@ def row_range(data: int, start: bytes, end: bytes) -> tuple[bytes, bytes]:
 def _rows_of(snapshot: Snapshot, data: int, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:
     """Yield the rows of a state after a cursor, without the data id. Raises Corruption."""
     for table in STATE_TABLES[STATE_TABLES.index(cursor[:1]) :] if cursor else STATE_TABLES:
-        start, end = table_range(table, data)
-        if table == cursor[:1]:
-            start += cursor[1:] + b"\0"
-        for key, value in snapshot.scan(start, end):
-            check_row(table, value)
-            yield table + key[1 + DATA_ID_BYTES :], value
+        yield from checked_rows(snapshot, data, cursor + b"\0" if table == cursor[:1] else table, b"")
+
+
+def checked_rows(snapshot: Snapshot, data: int, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the rows between two names, as `row_range` takes them. Raises Corruption."""
+    table = start[:1]
+    for key, value in snapshot.scan(*row_range(data, start, end)):
+        check_row(table, value)
+        yield table + key[1 + DATA_ID_BYTES :], value
 
 
 def decode_part(part: bytes) -> list[tuple[bytes, bytes]]:

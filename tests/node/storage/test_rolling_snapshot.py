@@ -4,13 +4,14 @@ from collections import deque
 from random import Random
 
 import pytest
+from msgspec import msgpack
 
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption
 from kvstore.core.log_entries import LogPosition, PartitionSettings
 from kvstore.node.storage import rolling_snapshot
 from kvstore.node.storage.rolling_snapshot import ROUND_MS, RollingSnapshot
-from kvstore.node.storage.snapshot_transfer import SharedSnapshotReceiver, SnapshotStore, row_key, row_range
+from kvstore.node.storage.snapshot_transfer import Part, SharedSnapshotReceiver, SnapshotStore, row_key, row_range
 from kvstore.replication.raft.messages import ROLLING_CURSOR, SnapshotChunk
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive
@@ -19,13 +20,14 @@ from kvstore.storage.group_metadata import (
     GroupMetadata,
     PartitionRow,
     delete_partition,
+    encode_partition,
     load_metadata,
     load_partitions,
     next_data_id,
     put_metadata,
     put_partition,
 )
-from kvstore.storage.keys import DELETING, META, OUTCOME, STATE_TABLES, VALUE, table_range
+from kvstore.storage.keys import DELETING, META, OUTCOME, PARTITION, STATE_TABLES, VALUE, table_range
 from kvstore.storage.memory_engine import MemoryEngine
 from tests.node.storage.test_snapshot_transfer import bare
 
@@ -152,6 +154,16 @@ def test_the_copy_equals_the_last_round_despite_writes_closed_readers_and_restar
         assert stored <= (set() if table == DELETING else used)
     sender.store.close_all(GROUP)
     assert not sender.engine._rows.views
+
+
+def test_a_shared_snapshot_of_an_earlier_version_is_received():
+    receiver, partition, value = Receiver(), PARTITION + (7).to_bytes(4), seal(b"value")
+    rows = [(META, seal(b"1")), (partition, encode_partition(PartitionRow(GROUP, 9, SETTINGS)))]
+    receiver.receive(Part(LogPosition(1, 1), b"", msgpack.encode(rows), partition, False))
+    receiver.receive(Part(LogPosition(1, 1), partition, msgpack.encode([(partition + VALUE + b"k", value)]), b"", True))
+    ((number, row),) = load_partitions(receiver.engine, GROUP)
+    assert number == 7 and receiver.engine.get(row_key(row.data, VALUE + b"k")) == value
+    assert receiver.engine.get(row_key(receiver.metadata.data, META)) == seal(b"1")
 
 
 @pytest.mark.parametrize("is_copied", [False, True])

@@ -1,4 +1,4 @@
-"""The rolling snapshots that the leader of a group sends (`storage/move_snapshots.py`), and the progress of moves."""
+"""The rolling snapshots that the leader of a group sends (`storage/snapshot_parts.py`), and the progress of moves."""
 
 from typing import TYPE_CHECKING, Final
 
@@ -17,7 +17,7 @@ REPLAYED_BYTES_MAX: Final = 1 << 20
 """A new replica gets a log up to this size from its first entry on. Otherwise it gets a snapshot."""
 
 
-class MoveSender:
+class RollingSender:
     """Reads the snapshots for learners as fast as the throttle allows, and those for voters at once."""
 
     def __init__(self, group: "PartitionGroup", context: "GroupContext") -> None:
