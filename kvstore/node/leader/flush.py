@@ -83,6 +83,8 @@ NARROW_ROWS_MAX = 8
 SUPERSEDED_BYTES_MAX = 8 << 20
 """A slice ends when it has copied this much to the history: small writes, such as deletes, may replace large values."""
 SUPERSEDED_ROWS_AT_ONCE = 32
+CACHED_ROWS = 256
+"""Rows are built in several passes. This many stay in the processor's cache from the first pass to the last."""
 LOW_SPACE_BYTES = 8 << 20
 """While the disk has less than this left, older versions are not written."""
 
@@ -226,17 +228,25 @@ class Flush:
         return len(keys)
 
     def _put_history(self, batch: DiskBatch, rows_max: int) -> int:
-        table, begin = self.table, self._writes_done
-        end, size, last = begin, 0, min(self._superseding, begin + rows_max)
+        begin, size = self._writes_done, 0
+        last = min(self._superseding, begin + rows_max)
         records: list[bytes | None] = []
-        while end < last and size < SUPERSEDED_BYTES_MAX:
-            start, end = end, min(last, end + SUPERSEDED_ROWS_AT_ONCE)
-            found = self._superseded(start, end)
+        while self._writes_done < last:
+            start = self._writes_done
+            self._writes_done = min(last, start + SUPERSEDED_ROWS_AT_ONCE)
+            found = self._superseded(start, self._writes_done)
             records += found
             size += sum(map(len, filter(None, found)))
-        self._writes_done = end
-        if begin == end:
-            return 0
+            if size >= SUPERSEDED_BYTES_MAX:
+                last = self._writes_done
+            if len(records) >= CACHED_ROWS or self._writes_done == last:
+                self._put_superseded(batch, records)
+                records = []
+        return last - begin
+
+    def _put_superseded(self, batch: DiskBatch, records: list[bytes | None]) -> None:
+        """Put the rows that the last of the writes so far have replaced into the history."""
+        table, begin, end = self.table, self._writes_done - len(records), self._writes_done
         keys, stamps = table.keys[begin:end], table.stamps[begin:end]
         if self._keys_done:  # these keys were new, and their rows may be on disk by now
             last_key = self.keys[self._keys_done - 1]
@@ -254,7 +264,6 @@ class Flush:
         else:
             rows = pack_all_superseded(list(compress(keys, records)), list(filter(None, records)))
         batch.put_all(history_keys(self._data, compress(stamps, records)), rows)
-        return end - begin
 
     def _superseded(self, start: int, end: int) -> list[bytes | None]:
         """Return the row of the version before each of these writes, and record how many versions are behind it."""
@@ -282,10 +291,11 @@ class Flush:
         if rows_max <= 0:
             return 0
         begin, end = self._keys_done, min(len(self.keys), self._keys_done + rows_max)
-        keys = self.keys[begin:end]
-        places = list(map(self.table.newest.__getitem__, keys))
-        behind = self._behind_each(batch, keys, places)
-        self._put_rows(batch, keys, list(map(self._prefix.__add__, keys)), places, behind)
+        for start in range(begin, end, CACHED_ROWS):
+            keys = self.keys[start : min(end, start + CACHED_ROWS)]
+            places = list(map(self.table.newest.__getitem__, keys))
+            behind = self._behind_each(batch, keys, places)
+            self._put_rows(batch, keys, list(map(self._prefix.__add__, keys)), places, behind)
         self._keys_done = end
         return end - begin
 
