@@ -86,6 +86,8 @@ class Tombstones:
         """The earliest entry of each key. It stands for later ones, so a key that is often written has only one."""
         self._cursor: bytes | None = b""
         """Where the scan over all records continues; None: it is complete."""
+        self._scans_again = False
+        """Whether another scan follows. One that began again before its end might never reach the last keys."""
         self._all_before = NEVER
         """Tombstones due from then on may be missing, because there were too many."""
 
@@ -143,6 +145,8 @@ class Tombstones:
         for key, record in records:
             self.record(key, decode(record))
         self._cursor = upto or None
+        if self._cursor is None and self._scans_again:
+            self._cursor, self._scans_again = b"", False
 
     def pop_due(self, wall: Millis, most: int) -> dict[bytes, bytes]:
         """Remove and return keys that may be collected now, with the digests of their records."""
@@ -163,5 +167,5 @@ class Tombstones:
             except Corruption:
                 continue
         if self._all_before <= wall and (not self._due or self._due[0][0] > wall):
-            self._cursor, self._all_before = b"", NEVER
+            self._cursor, self._scans_again, self._all_before = self._cursor or b"", bool(self._cursor), NEVER
         return found

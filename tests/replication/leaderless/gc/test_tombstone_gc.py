@@ -1,5 +1,7 @@
 """Tombstones are collected when all replicas agree, and nothing older comes back after that."""
 
+from random import Random
+
 import pytest
 
 from kvstore.core.causality import Sibling, Versions, encode
@@ -72,6 +74,24 @@ def test_the_collector_finds_tombstones_from_before_its_start() -> None:
         cluster.start(name)
     cluster.run(AFTER_MS + 1_000)
     assert who_has_it(cluster) == []
+
+
+def test_steady_expiry_does_not_keep_the_scan_from_the_last_keys(monkeypatch):
+    monkeypatch.setattr(table_scans, "TOMBSTONES_MAX", 8)
+    monkeypatch.setattr(table_scans, "SCAN_RECORDS", 4)
+    rng, table, expiries = Random(1), DictTable(), {}
+    found = table_scans.Tombstones(table, Millis(0))
+    for wall in range(WALL, WALL + 2_000):
+        key = rng.randbytes(8)
+        expiries[key] = wall + 300
+        versions = Versions({1: 1}, (Sibling(1, 1, stamp_at(wall), b"v", expires=expiries[key]),))
+        table.put(key, encode(versions))
+        found.record(key, versions)
+        found.scan_some()
+        for key in found.pop_due(wall, 100):
+            table.remove(key)
+            del expiries[key]
+    assert min(expiries.values()) > wall - 300
 
 
 def test_many_values_that_expire_late_do_not_keep_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:
