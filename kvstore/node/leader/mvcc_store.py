@@ -47,6 +47,8 @@ ROW_EFFORT = 2_048
 NEWER_VERSIONS_MAX = 1_000
 """The memory tables have more versions of a key than the history keeps. A read of the past passes at most this many."""
 COLLECTED_ROWS_MIN = 256
+COLLECTED_BYTES_MIN = 4 << 20
+"""Outdated rows are read to remove them. One call reads this much, and more to keep up with a flush."""
 LARGE_VALUE_BYTES = 16 << 10
 DAMAGED_ROW_STAMP = 1
 """Stands for the stamp of a damaged row. No write has so small a stamp."""
@@ -450,8 +452,11 @@ class PartitionRows:
             self._meta.put(batch, self.data)
         late_enough = history_key(self.data, self._flushed_history.horizon(self._meta.stamp))
         horizon = end if everything else late_enough
-        row = b""
+        last, bytes_left = b"", self._collected_bytes_max
         for row, record in islice(self._engine.scan(start, min(end, horizon)), rows_max):
+            if bytes_left <= 0:
+                break
+            last, bytes_left = row, bytes_left - len(record)
             if record[:1] == BY_VALUE:  # the usual case
                 batch.delete(row)
                 continue
@@ -471,11 +476,15 @@ class PartitionRows:
                     continue  # its tombstone is being flushed: once on disk, this row leads to it
                 self._collect_tombstone(batch, version.key, stamp)
             batch.delete(row)
-        if row:
-            start = row + b"\0"
+        if last:
+            start = last + b"\0"
         if everything:
             self._purged_to = start
         return start
+
+    @property
+    def _collected_bytes_max(self) -> int:
+        return COLLECTED_BYTES_MIN + 2 * self._flushing.size_bytes
 
     def waits_for_time(self, wall: Millis) -> bool:
         """Return whether rows are outdated by the wall clock, but not yet by the log's time."""
@@ -510,13 +519,16 @@ class PartitionRows:
         late_enough = expiry_key(self.data, max(0, wall_of(Stamp(self._meta.stamp)) - kept_ms) + 1)
         if late_enough <= self._expired_from:
             return
-        removed = 0
+        removed, bytes_left = 0, self._collected_bytes_max
         for row, _ in islice(self._engine.scan(self._expired_from, late_enough), rows_max):
+            if bytes_left <= 0:
+                break
             self._expired_from = row + b"\0"
             key = key_of_row(row)
             if key in self._flushing.newest or key in self._dirty.newest:
                 continue  # the flush of the newer write removes the row
             record = self._engine.get(self._prefix + key)
+            bytes_left -= len(record or b"")
             if record is not None and expiry_of(record) == expiry_of_row(row):
                 batch.delete(self._prefix + key)
                 self.expired_rows, removed = self.expired_rows + 1, expiry_of_row(row)

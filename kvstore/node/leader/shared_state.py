@@ -37,6 +37,7 @@ from kvstore.node.leader.carried_partitions import CarriedPartitions
 from kvstore.node.leader.client_table import Answer, Answers
 from kvstore.node.leader.flush import GroupFlush, GroupMeta, load_group_meta
 from kvstore.node.leader.memtable import NEVER, size_of
+from kvstore.node.leader.mvcc_store import COLLECTED_ROWS_MIN
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import JointShare, apply_together, commit_puts, has_valid_puts
 from kvstore.node.leader.write_batches import as_puts
@@ -86,6 +87,7 @@ class SharedState:
         self._redo_until = Index(0)
         self._flush: GroupFlush | None = None
         self._to_reclaim: deque[GroupId] = deque()
+        self._with_many_outdated: dict[GroupId, None] = {}
         for partition in rows:
             try:
                 self._redo_until = max(self._redo_until, partitions.open_if_unfinished(partition))
@@ -271,14 +273,16 @@ class SharedState:
     def reclaim(self, batch: DiskBatch, *, everything: bool, wall: Millis | None = None) -> bool:
         """As `PartitionState.reclaim`, for the next few partitions.
 
-        With `everything` these are more, and each keeps its turn as long as it has rows to remove.
+        With `everything` these are more, and each keeps its turn as long as it has rows to remove. Otherwise those
+        with many such rows get further turns, so that they do not wait for thousands of partitions without any.
         """
         waits_for_time, count = False, RECLAIMED_AT_ONCE_IF_FULL if everything else RECLAIMED_AT_ONCE
         if not self._to_reclaim or (everything and len(self.partitions.rows) <= count):
             self._to_reclaim = deque(self.partitions.rows)
         unfinished = []
-        for _ in range(min(count, len(self._to_reclaim))):
-            partition = self._to_reclaim.popleft()
+        turns = [self._to_reclaim.popleft() for _ in range(min(count, len(self._to_reclaim)))]
+        for partition in dict.fromkeys([*turns, *islice(self._with_many_outdated, RECLAIMED_AT_ONCE)]):
+            self._with_many_outdated.pop(partition, None)
             if not self.partitions.is_here(partition, self.applied.index):
                 continue
             if partition not in self._states and not self.partitions.has_rows(partition, HISTORY):
@@ -290,6 +294,8 @@ class SharedState:
                 waits_for_time |= state.reclaim(batch, everything=everything, wall=wall)
                 if everything and any(key != meta for key, _, _ in batch.operations[before:]):
                     unfinished.append(partition)
+                elif len(batch.operations) - before >= COLLECTED_ROWS_MIN:
+                    self._with_many_outdated[partition] = None
         self._to_reclaim.extendleft(unfinished)
         return waits_for_time
 

@@ -67,6 +67,8 @@ DATA_ID_BYTES = 4
 PARTITION_KEY_BYTES = 5
 DELETED_ROWS_PER_BATCH = 1_000
 DELETED_STATES_PER_BATCH = 64
+DELETED_ROW_BYTES = 16 << 10
+"""The search for the end of a slice reads the values. So a row counts once more for each part of this size."""
 _ROWS = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]])
 _STAGED = msgspec.msgpack.Decoder(tuple[int, GroupId, PartitionRow])
 _ROW_NAMES = {
@@ -256,11 +258,13 @@ class SnapshotStore:
         data, rows_max = self._to_delete[0], rows_left
         for table in STATE_TABLES:
             start, end = table_range(table, data)
-            for count, (key, _) in enumerate(self.engine.scan(start, end)):
-                if count == rows_max:
+            count = 0
+            for key, record in self.engine.scan(start, end):
+                if count >= rows_max:
                     batch.delete_range(start, key)
                     return 0
-                rows_left -= 1
+                count += 1 + len(record) // DELETED_ROW_BYTES
+            rows_left -= count
             batch.delete_range(start, end)
         batch.delete(deletion_key(data))
         self._to_delete.popleft()
