@@ -23,6 +23,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.replication.multileader import (
     causal_buffer,
     conflict_policies,
+    log_retention,
     replica,
     row_repair,
     state_transfer,
@@ -241,7 +242,7 @@ RULES = (
     _multileader_rule(
         "offline-log-keeps-unsent-writes",
         "An offline leader keeps its writes in its log until two nodes have them, whatever else the nodes lack.",
-        replace_with(MultileaderReplica, "_unreplicated_from", lambda self, upto: upto),
+        replace_with(log_retention, "_unreplicated_from", lambda replica, upto: upto),
     ),
     _multileader_rule(
         "missing-keys-survive-restart",

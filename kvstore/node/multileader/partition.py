@@ -80,6 +80,7 @@ from kvstore.replication.multileader.effects import (
     WritesRequested,
 )
 from kvstore.replication.multileader.log import decode_step
+from kvstore.replication.multileader.log_retention import log_needed_from
 from kvstore.replication.multileader.log_shipping import OfflineRelation
 from kvstore.replication.multileader.membership import ALL_LEADERS, Membership
 from kvstore.replication.multileader.messages import Commits
@@ -456,7 +457,7 @@ class MultileaderPartition(CausalPartition):
         replica = self.replica
         flushed = Index(self.state.flushed.index)
         try:
-            begins = min(replica.log_needed_from(flushed), self._feed_log_start(flushed))
+            begins = min(log_needed_from(replica, flushed), self._feed_log_start(flushed))
         except Corruption as error:
             out.damaged.append((self.group, str(error)))
             return

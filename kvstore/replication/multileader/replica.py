@@ -31,6 +31,7 @@ from kvstore.replication.multileader.effects import (
 )
 from kvstore.replication.multileader.local_reads import LocalReads
 from kvstore.replication.multileader.log import FormerActor, Log
+from kvstore.replication.multileader.log_retention import count_replicated_writes
 from kvstore.replication.multileader.log_shipping import Link, LogShipper, OfflineRelation, notify_origins
 from kvstore.replication.multileader.membership import Membership
 from kvstore.replication.multileader.messages import (
@@ -367,10 +368,10 @@ class MultileaderReplica:
         """
         if not self.is_partial:
             return
-        if not self.proof and self._count_replicated_writes(self.actor) >= self.counter:
+        if not self.proof and count_replicated_writes(self, self.actor) >= self.counter:
             self.write_as_another()
         for actor, former in list(self.log.former_actors.items()):
-            if not former.proof and self._count_replicated_writes(actor) >= former.last:
+            if not former.proof and count_replicated_writes(self, actor) >= former.last:
                 del self.log.former_actors[actor]
 
     def write_as_another(self) -> None:
@@ -569,39 +570,3 @@ class MultileaderReplica:
         """Do the same for a key whose row was damaged at the source of a state transfer."""
         self.on_damage(key)
         self.row_repair.missing_keys.add(key)
-
-    # ── log truncation ────────────────────────────────────────────────────────────────────────────────────────────────
-
-    def log_needed_from(self, flushed: Index) -> Index:
-        """Return the first entry that the log must keep if the state on disk contains everything up to `flushed`.
-
-        Entries that some leader lacks are kept up to a size limit. Two kinds are kept in any case: writes that no other
-        leader has, and entries that a leader will need after fetching the state; otherwise a large state would be
-        outdated whenever its transfer ends. Raise Corruption.
-        """
-        keep = min(flushed, self.persisted)
-        if not self.links:
-            return keep
-        needed = min(link.needs_from(self, keep) for link in self.links.values())
-        begins, log = self.log.start_index, self.log
-        if log.step.position - log.at(needed).position > self.settings.log_bytes_max:
-            needed = min(self._unreplicated_from(keep), log.position_of_last(self.settings.log_bytes_max, keep))
-            needed = min(needed, *(link.log_needed_after_fetch(keep) for link in self.links.values()))
-        elif self.is_offline_leader:  # a node that is behind the log needs none of it, but cannot fetch the state here
-            needed = min(needed, self._unreplicated_from(keep))
-        return max(begins, needed)
-
-    def _unreplicated_from(self, upto: Index) -> Index:
-        """Return the entry, at most `upto`, after which the log has own writes that other replicas lack."""
-        log = self.log
-        replicated = {actor: self._count_replicated_writes(actor) for actor in self.own_writes}
-        has = joined(replicated, log.at(log.start_index).vector)  # earlier writes are not in the log any more
-        found = log.find_position(has, self.own_actors_for(has), upto)
-        return log.start_index if found is None else found
-
-    def _count_replicated_writes(self, actor: int) -> int:
-        """Return how many writes of an own actor another replica has. For an offline leader, two replicas of the
-        cluster must have them, because the cluster fetches nothing from it.
-        """
-        counts = sorted((link.vector.get(actor, 0) for link in self.links.values() if link.is_source), reverse=True)
-        return counts[0 if self.peers else min(1, len(counts) - 1)] if counts else self.own_writes[actor]

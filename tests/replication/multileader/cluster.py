@@ -31,6 +31,7 @@ from kvstore.replication.multileader.effects import (
     WritesRequested,
 )
 from kvstore.replication.multileader.log import EMPTY_STEP, Log, LoggedStep, Numbered, decode_step, replay
+from kvstore.replication.multileader.log_retention import log_needed_from
 from kvstore.replication.multileader.log_shipping import OfflineRelation
 from kvstore.replication.multileader.membership import Membership
 from kvstore.replication.multileader.messages import Message
@@ -241,7 +242,7 @@ class MultileaderCluster:
         disk.rows, disk.operations = dict(self.tables[name].rows), dict(self.tables[name].operations)
         disk.flushed = disk.readable = disk.last
         disk.is_recovering = replica.is_recovering
-        disk.begins = replica.log_needed_from(Index(disk.flushed))
+        disk.begins = log_needed_from(replica, Index(disk.flushed))
         replica.log.truncate(Index(disk.begins))
         for index in [index for index in disk.entries if index < disk.begins]:
             del disk.entries[index]
