@@ -119,6 +119,8 @@ class PartitionRows:
         """Up to where the index was searched for expired values."""
         self._purged_to = b""
         """Up to where all history was dropped before its time, for lack of space; later history comes after it."""
+        self.collected_bytes = 0
+        """Size of the rows that were read to remove them, since the caller has reset it."""
         self.expired_rows = 0
         """Rows of expired values that were removed since this was opened."""
         self._prefix = value_prefix(data)
@@ -476,6 +478,7 @@ class PartitionRows:
                     continue  # its tombstone is being flushed: once on disk, this row leads to it
                 self._collect_tombstone(batch, version.key, stamp)
             batch.delete(row)
+        self.collected_bytes += self._collected_bytes_max - bytes_left
         if last:
             start = last + b"\0"
         if everything:
@@ -533,6 +536,7 @@ class PartitionRows:
                 batch.delete(self._prefix + key)
                 self.expired_rows, removed = self.expired_rows + 1, expiry_of_row(row)
             batch.delete(row)
+        self.collected_bytes += self._collected_bytes_max - bytes_left
         if removed and self._is_shared:
             with suppress(Corruption):  # a damaged row is replaced
                 removed = max(removed, self.removed_expiry)

@@ -37,7 +37,7 @@ from kvstore.node.leader.carried_partitions import CarriedPartitions
 from kvstore.node.leader.client_table import Answer, Answers
 from kvstore.node.leader.flush import GroupFlush, GroupMeta, load_group_meta
 from kvstore.node.leader.memtable import NEVER, size_of
-from kvstore.node.leader.mvcc_store import COLLECTED_ROWS_MIN
+from kvstore.node.leader.mvcc_store import COLLECTED_BYTES_MIN, COLLECTED_ROWS_MIN
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import JointShare, apply_together, commit_puts, has_valid_puts
 from kvstore.node.leader.write_batches import as_puts
@@ -46,6 +46,8 @@ from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.group_metadata import PartitionRow
 from kvstore.storage.keys import HISTORY, meta_key
 
+RECLAIMED_BYTES_MAX = 32 << 20
+"""A step takes no further partition when it has read this much of outdated rows."""
 RECLAIMED_AT_ONCE = 8
 """Partitions whose outdated rows one call of `reclaim` removes."""
 RECLAIMED_AT_ONCE_IF_FULL = 256
@@ -279,25 +281,36 @@ class SharedState:
         waits_for_time, count = False, RECLAIMED_AT_ONCE_IF_FULL if everything else RECLAIMED_AT_ONCE
         if not self._to_reclaim or (everything and len(self.partitions.rows) <= count):
             self._to_reclaim = deque(self.partitions.rows)
-        unfinished = []
-        turns = [self._to_reclaim.popleft() for _ in range(min(count, len(self._to_reclaim)))]
-        for partition in dict.fromkeys([*turns, *islice(self._with_many_outdated, RECLAIMED_AT_ONCE)]):
-            self._with_many_outdated.pop(partition, None)
+        unfinished, bytes_left = [], RECLAIMED_BYTES_MAX
+        for partition in self._reclaim_turns(count):
             if not self.partitions.is_here(partition, self.applied.index):
                 continue
             if partition not in self._states and not self.partitions.has_rows(partition, HISTORY):
                 continue
             state = self.partition(partition)
-            if state is not None:
-                state.advance_flushed(*self.partitions.flushed[:3])
-                before, meta = len(batch.operations), meta_key(state.data)
-                waits_for_time |= state.reclaim(batch, everything=everything, wall=wall)
-                if everything and any(key != meta for key, _, _ in batch.operations[before:]):
-                    unfinished.append(partition)
-                elif len(batch.operations) - before >= COLLECTED_ROWS_MIN:
-                    self._with_many_outdated[partition] = None
+            if state is None:
+                continue
+            state.advance_flushed(*self.partitions.flushed[:3])
+            before, meta, state.collected_bytes = len(batch.operations), meta_key(state.data), 0
+            waits_for_time |= state.reclaim(batch, everything=everything, wall=wall)
+            if everything and any(key != meta for key, _, _ in batch.operations[before:]):
+                unfinished.append(partition)
+            elif len(batch.operations) - before >= COLLECTED_ROWS_MIN or state.collected_bytes >= COLLECTED_BYTES_MIN:
+                self._with_many_outdated[partition] = None
+            if (bytes_left := bytes_left - state.collected_bytes) <= 0:
+                break
         self._to_reclaim.extendleft(unfinished)
         return waits_for_time
+
+    def _reclaim_turns(self, count: int) -> Iterator[GroupId]:
+        """Yield the next partitions, and then some with many outdated rows. Those not taken keep their turn."""
+        further = dict.fromkeys(islice(self._with_many_outdated, RECLAIMED_AT_ONCE))
+        for _ in range(min(count, len(self._to_reclaim))):
+            if (partition := self._to_reclaim.popleft()) not in further:
+                yield partition
+        for partition in further:
+            del self._with_many_outdated[partition]
+            yield partition
 
 
 class SharedEntry:
