@@ -144,9 +144,8 @@ async def fetch_ring(target: Target) -> Ring:
         async with open_channel(address, certificates, OPTIONS) as channel:
             try:
                 stub = admin_pb2_grpc.AdminStub(channel)
-                return decode_ring(
-                    await stub.GetRing(admin_pb2.GetRingRequest(), timeout=REQUEST_S_MAX, metadata=metadata)
-                )
+                request = admin_pb2.GetRingRequest(latest=True)
+                return decode_ring(await stub.GetRing(request, timeout=REQUEST_S_MAX, metadata=metadata))
             except grpc.aio.AioRpcError as broken:
                 error = await find_tls_error(broken, address, certificates) or call_error(broken, address)
     if isinstance(error, NotConnected):

@@ -3,7 +3,7 @@
 from heapq import heappop, heappush
 from random import Random
 
-from kvstore.core.errors import Corruption, KvError, NotConnected
+from kvstore.core.errors import Corruption, KvError, NotConnected, NotReady
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Instant, Millis, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
@@ -576,15 +576,28 @@ class Node:
     def has_leaderships_to_transfer(self) -> bool:
         return any(host.raft.is_leader and not host.raft.is_only_voter for host in self.groups.raft_groups())
 
+    def check_founded(self) -> None:
+        """Raise NotReady until the default keyspace was created, which happens only if it is the first one."""
+        if self.groups.metadata.is_being_founded:
+            raise NotReady("the cluster is being founded; nothing was done")
+
+    @property
+    def has_present_ring(self) -> bool:
+        """Whether the cluster is founded, and the node has applied an entry of the present leader of group 0.
+
+        Until then the ring is that of the rows, and the log may have a newer one.
+        """
+        group = self.groups.metadata_group
+        if self.groups.metadata.is_being_founded or group.raft.leader is None:
+            return False
+        return group.state is None or group.state.applied.term == group.raft.term
+
     @property
     def is_ready(self) -> bool:
         """Whether the node can serve: it has the present ring, does not stop, and its Raft groups have leaders."""
         ring = self.ring
-        if ring is None or self.groups.metadata.next_keyspace == 1 or self.open_requests.stopping:
+        if ring is None or not self.has_present_ring or self.open_requests.stopping:
             return False
-        metadata = self.groups.metadata_group
-        if metadata.state is not None and metadata.state.applied.term != metadata.raft.term:
-            return False  # the ring is that of the rows, and the log may have a newer one
         return self.me in ring.nodes and all(
             host.raft.leader is not None and not (isinstance(host, SharedGroup) and host.waits_for_first_partition)
             for host in self.groups.settled_raft_groups()

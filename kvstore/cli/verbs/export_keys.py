@@ -143,7 +143,9 @@ def _export(context: Context, parsed: Parsed, form: str, done: ExportProgress, r
     began = time.perf_counter()
     prefix = [context.key(word) for word in parsed.words("prefix")]
     has_text_keys = context.settings.key_format == "text"
-    names = [info.name for info in context.client.list_keyspaces()] if parsed.flag("all_keyspaces") else [None]
+    names: list[str | None] = [None]
+    if parsed.flag("all_keyspaces"):
+        names = [info.name for info in context.client.list_keyspaces(latest=True)]
     spaces = {name: read_view(context, parsed, name).space(codec=codecs.stored) for name in names}
     if form == "parquet":
         from kvstore.cli.file_formats.parquet import write_parquet

@@ -318,9 +318,13 @@ class AsyncClient(AsyncSpace[bytes]):
         await fetch_ring(self._runtime, deadline, latest=True)
         return KeyspaceInfo.of(changed)
 
-    async def list_keyspaces(self, *, timeout: float | str | None = None) -> list[KeyspaceInfo]:
-        """Return all keyspaces, sorted by name."""
-        await fetch_ring(self._runtime, self._deadline(timeout))
+    async def list_keyspaces(self, *, latest: bool = False, timeout: float | str | None = None) -> list[KeyspaceInfo]:
+        """Return all keyspaces, sorted by name.
+
+        A node that has just started or is cut off may have an outdated list. `latest` excludes that, and needs a
+        majority of the nodes.
+        """
+        await fetch_ring(self._runtime, self._deadline(timeout), latest=latest)
         return self._runtime.cluster_map.keyspaces()
 
     async def describe_keyspace(self, name: str, *, timeout: float | str | None = None) -> KeyspaceInfo:

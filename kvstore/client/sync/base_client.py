@@ -171,9 +171,13 @@ class BaseClient(Space[bytes]):
             )
         )
 
-    def list_keyspaces(self, *, timeout: float | str | None = None) -> list[KeyspaceInfo]:
-        """Return all keyspaces, sorted by name."""
-        return self._thread.run(self._inner.list_keyspaces(timeout=timeout))
+    def list_keyspaces(self, *, latest: bool = False, timeout: float | str | None = None) -> list[KeyspaceInfo]:
+        """Return all keyspaces, sorted by name.
+
+        A node that has just started or is cut off may have an outdated list. `latest` excludes that, and needs a
+        majority of the nodes.
+        """
+        return self._thread.run(self._inner.list_keyspaces(latest=latest, timeout=timeout))
 
     def describe_keyspace(self, name: str, *, timeout: float | str | None = None) -> KeyspaceInfo:
         """Return the settings of a keyspace. Raises UnknownKeyspace."""

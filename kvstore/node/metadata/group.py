@@ -265,7 +265,18 @@ class MetadataGroup(RaftGroup):
     @property
     def is_flush_urgent(self) -> bool:
         """Whether the rows lack a change that a start needs before it has applied the log."""
-        return self.has_unstored_access or self.has_unstored_founding
+        return self.has_unstored_access or self.has_unstored_founding or self._has_unstored_keyspaces
+
+    @property
+    def _has_unstored_keyspaces(self) -> bool:
+        """Whether a keyspace was created or dropped since the last flush.
+
+        A node that starts alone would acknowledge writes to a dropped multileader keyspace.
+        """
+        if self._state is None:
+            return False
+        old, new = self._state.on_disk, self._state.now
+        return old.next_keyspace != new.next_keyspace or len(old.keyspaces) != len(new.keyspaces)
 
     @property
     def has_unstored_access(self) -> bool:
@@ -443,7 +454,7 @@ class MetadataGroup(RaftGroup):
         if self._latest.epoch == 0:
             timeline = TimelineId(self._rng.randrange(1, 1 << 32))
             self._propose(out, 0, FormCluster(self._cluster, timeline, self._founders))
-        elif self._latest.next_keyspace == 1 and self._has_settled_level:
+        elif self._latest.is_being_founded and self._has_settled_level:
             settings = with_defaults(Settings(DEFAULT_KEYSPACE, replicas=0), self._latest.nodes)
             self.change(out, 0, CreateKeyspaceRequest(settings, if_absent=True))
         elif self._latest.voters or raft.configurations.latest.payload:  # it may be the voter that was forced

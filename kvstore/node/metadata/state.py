@@ -83,6 +83,11 @@ class Metadata(msgspec.Struct, frozen=True):
     access: Access = Access()
     """Users, roles and tokens. The ring does not have them."""
 
+    @property
+    def is_being_founded(self) -> bool:
+        """Whether the first keyspace is still to be created. That is the last step of the founding."""
+        return self.next_keyspace == 1
+
     def view(self) -> MetadataView:
         return MetadataView(self.hand_over, self.next_hand_over, self.next_group, self.keyspaces)
 

@@ -90,6 +90,7 @@ class AccessChange:
         otherwise add a user.
         """
         ends_at = self._runtime.now().monotonic + deadline_ms
+        self._runtime.node.check_founded()
         if self._runtime.node.groups.metadata.level < GROUPS_LEVEL:  # the leader may be a version that drops it
             raise NotYetAvailable(ACCESS_NEEDS_LEVEL)
         token = format_token(secrets.token_bytes(RANDOM_BYTES)) if request.HasField("create_token") else ""

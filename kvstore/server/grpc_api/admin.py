@@ -133,7 +133,7 @@ class AdminApi(AccessApi, BackupApi):
     async def get_ring(self, request: pb.GetRingRequest, deadline_ms: int) -> ring_pb2.Ring:
         if request.latest:
             await self._wait_for_latest_ring(deadline_ms)
-            self._check_founded()
+            self._host.node.check_founded()
         encode = encode_compact if request.compact else encode_ring
         return encode(self._ring(), self._host.node.leader_of, visible_keyspaces(self._caller))
 
@@ -143,13 +143,13 @@ class AdminApi(AccessApi, BackupApi):
             raise NoLeader("the metadata group has no leader right now, so the list of keyspaces may be outdated")
         await self._commit(RingRequest(leader, LEADERS_EPOCH), deadline_ms)
 
-    def _check_founded(self) -> None:
-        """Raise NotReady until the default keyspace was created, which happens only if it is the first one."""
-        if self._host.node.groups.metadata.next_keyspace == 1:
-            raise NotReady("the cluster is being founded")
+    def _settled_level(self) -> int:
+        """Return the format level. Raises NotReady during the founding, in which it rises."""
+        self._host.node.check_founded()
+        return self._ring().level
 
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
-        self._check_founded()
+        self._host.node.check_founded()
         settings = _decode_settings(
             request, tuple(node for node in self._ring().nodes.values() if node.may_hold_replicas)
         )
@@ -163,7 +163,7 @@ class AdminApi(AccessApi, BackupApi):
         return encode_keyspace(self._ring().keyspace(settings.name), self._host.node.leader_of)
 
     async def alter_keyspace(self, request: pb.AlterKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
-        if self._ring().level < GROUPS_LEVEL:
+        if self._settled_level() < GROUPS_LEVEL:
             raise NotYetAvailable(ALTERING_NEEDS_LEVEL)
         await self._wait_for_latest_ring(deadline_ms)
         keyspace = await KeyspaceAlteration(self._host, self._ring(), self._commit, deadline_ms).run(request)
@@ -177,6 +177,7 @@ class AdminApi(AccessApi, BackupApi):
         return self._ring()
 
     async def drop_keyspace(self, request: pb.DropKeyspaceRequest, deadline_ms: int) -> None:
+        self._host.node.check_founded()
         await self._submit(DropKeyspaceRequest(request.name), deadline_ms)
         await self.wait_for_ring(lambda ring: ring.keyspaces.get(request.name) is None, deadline_ms)
         await self._wait_for_all_nodes(deadline_ms)
@@ -191,7 +192,7 @@ class AdminApi(AccessApi, BackupApi):
 
     async def _hand_over(self, partition: GroupId, to: str, deadline_ms: int) -> None:
         """Hand a partition over and wait for the end. Raises Unavailable if it was cancelled."""
-        if self._ring().level < GROUPS_LEVEL:
+        if self._settled_level() < GROUPS_LEVEL:
             raise InvalidRequest("a hand-over needs format level 2: `kvstore cluster level` shows what it waits for")
         epoch = int(await self._submit(HandOverRequest(partition, to), deadline_ms))
         groups = self._host.node.groups
@@ -206,7 +207,7 @@ class AdminApi(AccessApi, BackupApi):
             raise Unavailable("the hand-over was cancelled, because a replica was down or late: try again")
 
     async def plan(self, request: pb.PlanRequest, deadline_ms: int) -> pb.PlanReply:
-        if self._ring().level < GROUPS_LEVEL:  # the leader of group 0 may run a version that drops the request
+        if self._settled_level() < GROUPS_LEVEL:  # the leader of group 0 may run a version that drops the request
             raise NotYetAvailable(MOVES_NEED_LEVEL)
         if (action := decode_action(request)) is not None:
             await self._submit(PlanRequest(action), deadline_ms)
@@ -218,7 +219,7 @@ class AdminApi(AccessApi, BackupApi):
             raise OutcomeUnknown(f"the action was executed, but the plan cannot be read: {reason_of(error)}") from error
 
     async def move_replicas(self, request: pb.MoveReplicasRequest, deadline_ms: int) -> None:
-        if self._ring().level < GROUPS_LEVEL:
+        if self._settled_level() < GROUPS_LEVEL:
             raise NotYetAvailable(MOVES_NEED_LEVEL)
         if not request.replicas:
             raise InvalidRequest("a partition needs at least one replica")

@@ -334,6 +334,8 @@ class KvService(kv_pb2_grpc.KvServicer):
         try:
             return self._ring().keyspace(name)
         except UnknownKeyspace as error:
+            if not self._runtime.node.has_present_ring:
+                raise NotReady("the node does not know the present keyspaces yet; nothing was done") from None
             raise unknown_keyspace_for(caller, error) from None
 
     def _encoder(self, name: str) -> RecordEncoder:

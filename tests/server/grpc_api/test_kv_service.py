@@ -10,6 +10,7 @@ import pytest
 from kvstore.core import errors
 from kvstore.core.versions import Version
 from kvstore.node.leader import mvcc_store
+from kvstore.node.node import Node
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster
@@ -108,6 +109,12 @@ async def test_a_version_of_another_timeline_is_refused(cluster: InProcessCluste
         async with refused(errors.WrongTimeline, INVALID):
             await call
     assert (await kv.Get(pb.GetRequest(key=b"key"))).record.value == b"1"
+
+
+async def test_a_node_with_an_old_ring_does_not_deny_a_keyspace(cluster, monkeypatch):
+    monkeypatch.setattr(Node, "has_present_ring", False)
+    async with refused(errors.NotReady, grpc.StatusCode.UNAVAILABLE):
+        await cluster.kv().Get(pb.GetRequest(key=b"k", keyspace="new"))
 
 
 async def test_bad_requests_are_refused_by_name_and_change_nothing(cluster: InProcessCluster) -> None:

@@ -72,7 +72,7 @@ async def flushdb(call: Call, mode: bytes = b"SYNC") -> Reply:
 async def flushall(call: Call, mode: bytes = b"SYNC") -> Reply:
     """Clear the numbered databases, and no other keyspace."""
     _check_flush(call, mode, [f"redis-{number}" for number in range(DATABASES)])
-    names = [info.name for info in await (await call.session.client()).list_keyspaces()]
+    names = [info.name for info in await (await call.session.client()).list_keyspaces(latest=True)]
     for cleared, name in enumerate(filter(NUMBERED.fullmatch, names)):
         try:
             await Keys(await call.session.database_named(name)).clear()
