@@ -350,6 +350,11 @@ class ExchangeScheduler:
         return True
 
     def _send_request(self, now: Instant, exchange: _ActiveExchange, request: Question, out: Exchanged) -> None:
+        if isinstance(request, Repair) and request.tag != self._ours.tag:
+            # A round of tombstone collection has passed during the wait, so the peer would refuse the old tag.
+            records = [(key, record) for key, record in request.records if self._ours.record(key) == record]
+            exchange.outcome.skipped += len(request.records) - len(records)
+            exchange.request = request = Repair(request.id, records, self._ours.tag)
         exchange.tries += 1
         exchange.wake_at = Millis(now.monotonic + self._settings.timeout_ms)
         exchange.outcome.bytes += size_of(request)

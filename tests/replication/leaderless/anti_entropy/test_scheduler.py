@@ -336,3 +336,17 @@ def test_regular_exchanges_of_many_replicas_begin_at_few_instants() -> None:
             cluster.run(40_000)
         assert cluster.exchangers[N1].counts.exchanges >= 2
     assert len(instants) > 10 and {instant % 1_000 for instant in instants} == {0}
+
+
+def test_a_repeated_repair_has_the_present_tag_and_no_record_that_was_removed():
+    cluster = filled(0)
+    cluster.fill([N1], {key(number): versions_of(1, number + 1) for number in range(2)})
+    ours, theirs = cluster.maps[N1], cluster.maps[N2]
+    theirs.collected = 1
+    cluster.execute_effects(N1, cluster.exchangers[N1].request_exchanges(cluster.instant, 1))
+    while not cluster.exchangers[N2].counts.refused:
+        cluster.one()
+    ours.tag = 1
+    del ours.records[key(0)]
+    cluster.run(2 * cluster.settings.timeout_ms)
+    assert list(theirs.records) == [key(1)] and not cluster.exchangers[N1].counts.given_up
