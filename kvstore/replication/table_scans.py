@@ -66,9 +66,15 @@ EXAMINED_MAX: Final = 1_000
 """Entries that one step examines for keys that are due, a few milliseconds."""
 SCAN_RECORDS: Final = 200
 """Records per step of the scan, about half a millisecond."""
+SCANNED_PER_WRITE: Final = 3
+"""Further records for each tombstone that was written since the last step, so that the scan outruns the writers …"""
+SCAN_RECORDS_MAX: Final = 2_000
+"""… up to this number."""
 SCAN_INTERVAL_MS: Final = 50
 """Time between two steps of the scan."""
 SCAN_BYTES: Final = 1 << 20
+POPPED_MAX: Final = 2_000
+"""Limit for the keys that are collected at once to keep up with writers."""
 
 
 class Tombstones:
@@ -88,6 +94,10 @@ class Tombstones:
         """Where the scan over all records continues; None: it is complete."""
         self._scans_again = False
         """Whether another scan follows. One that began again before its end might never reach the last keys."""
+        self._written = 0
+        """Tombstones that were recorded since the last step of the scan."""
+        self._recorded = 0
+        """Those since the last call of `pop_due`, including those that the scan found."""
         self._all_before = NEVER
         """Tombstones due from then on may be missing, because there were too many."""
 
@@ -109,6 +119,7 @@ class Tombstones:
         """Record the present versions of a key."""
         due = self._due_at(versions)
         if due is not None:
+            self._written, self._recorded = self._written + 1, self._recorded + 1
             self._put(due, key)
 
     def retry_at(self, keys: Iterable[bytes], at: Millis) -> None:
@@ -141,16 +152,22 @@ class Tombstones:
         """Scan some more records."""
         if self._cursor is None:
             return
-        records, upto, _ = readable_page(self._table, self._cursor, b"", SCAN_RECORDS, SCAN_BYTES)
+        count = min(SCAN_RECORDS_MAX, SCAN_RECORDS + SCANNED_PER_WRITE * self._written)
+        records, upto, _ = readable_page(self._table, self._cursor, b"", count, SCAN_BYTES)
         for key, record in records:
             self.record(key, decode(record))
-        self._cursor = upto or None
+        self._cursor, self._written = upto or None, 0
         if self._cursor is None and self._scans_again:
             self._cursor, self._scans_again = b"", False
+
+    def keys_to_keep_up(self, least: int) -> int:
+        """Return how many keys the next `pop_due` should take, so that they are removed faster than they come."""
+        return min(POPPED_MAX, least + 2 * self._recorded)
 
     def pop_due(self, wall: Millis, most: int) -> dict[bytes, bytes]:
         """Remove and return keys that may be collected now, with the digests of their records."""
         found: dict[bytes, bytes] = {}
+        self._recorded = 0
         for _ in range(max(most, EXAMINED_MAX)):
             if not self._due or self._due[0][0] > wall or len(found) == most:
                 break

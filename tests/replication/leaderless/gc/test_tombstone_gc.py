@@ -94,6 +94,24 @@ def test_steady_expiry_does_not_keep_the_scan_from_the_last_keys(monkeypatch):
     assert min(expiries.values()) > wall - 300
 
 
+def test_the_scan_and_the_rounds_grow_with_the_writes(monkeypatch):
+    monkeypatch.setattr(table_scans, "TOMBSTONES_MAX", 80)
+    monkeypatch.setattr(table_scans, "SCAN_RECORDS", 4)
+    rng, table = Random(1), DictTable()
+    found, stored = table_scans.Tombstones(table, Millis(0)), 0
+    for wall in range(WALL, WALL + 200):
+        versions = Versions({1: 1}, (Sibling(1, 1, stamp_at(wall), b"v", expires=wall + 20),))
+        for key in [rng.randbytes(8) for _ in range(10)]:
+            table.put(key, encode(versions))
+            found.record(key, versions)
+        found.scan_some()
+        due = found.pop_due(wall, found.keys_to_keep_up(4))
+        for key in due:
+            table.remove(key)
+        stored += 10 - len(due)
+    assert stored < 2 * 200
+
+
 def test_many_values_that_expire_late_do_not_keep_tombstones(monkeypatch: pytest.MonkeyPatch) -> None:
     """There are more than the collector keeps in memory; in the end it finds them all."""
     monkeypatch.setattr(table_scans, "TOMBSTONES_MAX", 8)
