@@ -18,8 +18,13 @@ RowTest = Callable[[bytes], bool]
 
 
 def measure_rows(engine: Engine, table: bytes, data: int, is_free: RowTest | None = None) -> Iterator[tuple[int, int]]:
-    """Yield the number and the bytes of the rows in each slice of a table. Rows that are free count with 0 bytes."""
+    """Yield the number and the bytes of the rows in each slice of a table. Rows that are free count with 0 bytes.
+
+    The scan stops at the key that is last when it begins. It might never catch up with a writer of ascending keys.
+    """
     start, end = table_range(table, data)
+    with suppress(Corruption):
+        end = next((key + b"\0" for key, _ in engine.scan(start, end, reverse=True)), end)
     while start < end:
         rows, size, start = _scan(engine, start, end, is_free)
         yield rows, size
