@@ -41,6 +41,7 @@ from kvstore.core.errors import Corruption, OperationExpired
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.node.storage.amortized import DeferredFree
+from kvstore.placement.hashing import key_hash
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import OUTCOME, OUTCOME_RUNS, outcome_key, table_range
 
@@ -189,7 +190,8 @@ class ClientTable:
         """Some rows read since the last flush. The operations that are looked up after a start come in order."""
         self._rows_put = 0
         """Since the last sweep."""
-        self._sweep_from = b""
+        self._sweep_from: bytes | None = None
+        """Where the present round over the rows continues; None before the first."""
         self._next_sweep_at = 0
         """The stamp from which another round over the rows is worthwhile."""
 
@@ -469,13 +471,21 @@ class ClientTable:
         self._rows_put = 0
         if stamp < self._next_sweep_at:
             return
-        for table in self._tables:
-            start, end = table_range(table, self._data)
-            if self._sweep_from < end and not self._sweep_rows(
-                batch, max(start, self._sweep_from), end, stamp, rows_max
-            ):
+        start = self._sweep_from
+        if start is None:  # any client: a round can take days, and a node that restarts earlier would never end one
+            client = key_hash(stamp.to_bytes(8))
+            table = self._tables[client % len(self._tables)]
+            if not self._sweep_tables(batch, outcome_key(self._data, client, 0, table), stamp, rows_max):
                 return
-        self._sweep_from, self._next_sweep_at = b"", stamp + SWEEP_STAMPS
+        if self._sweep_tables(batch, start or b"", stamp, rows_max):
+            self._sweep_from, self._next_sweep_at = b"", stamp + SWEEP_STAMPS
+
+    def _sweep_tables(self, batch: DiskBatch, start: bytes, stamp: int, rows_max: int) -> bool:
+        """Return whether the end of the last table was reached."""
+        ranges = (table_range(table, self._data) for table in self._tables)
+        return all(
+            self._sweep_rows(batch, max(first, start), end, stamp, rows_max) for first, end in ranges if start < end
+        )
 
     def _sweep_rows(self, batch: DiskBatch, start: bytes, end: bytes, stamp: int, rows_max: int) -> bool:
         """Return whether the end was reached."""

@@ -215,6 +215,19 @@ def test_expired_rows_are_swept_a_few_at_a_time_and_all_in_the_end(kept: ClientT
     assert kept.find(CLIENT, ROW_SEQUENCES * 10, late) == (0, NOW + 10)
 
 
+def test_a_node_that_restarts_before_the_end_of_each_round_reaches_all_clients(kept, engine):
+    late, old_clients = NOW + 8 * 86_400_000 * 65_536, range(1 << 63, 1 << 64, 1 << 58)
+    for client in old_clients:
+        give(kept, {1: (0, NOW)}, client=client)
+    for client in range(1, 1 << 63, 1 << 58):
+        give(kept, {1: (0, late)}, client=client)
+    flush(kept, engine)
+    for start in range(300):
+        ClientTable(engine, DATA).sweep(batch := DiskBatch(), late + (start * 1_234 << 16), rows_max=8)
+        engine.commit(batch)
+    assert sum(1 for _ in engine.scan(*table_range(OUTCOME, DATA))) == 32
+
+
 @pytest.mark.parametrize("rows_max", [2, 3, 100])
 def test_the_last_expired_row_bounds_the_age_of_an_operation(
     kept: ClientTable, engine: MemoryEngine, rows_max: int
