@@ -346,12 +346,13 @@ class Comparison:
         size = 0
         for key in keys:
             record = self._ours.record(key)
-            if not record or is_young(record, self.wall, self._settings.settle_ms):
-                self.outcome.skipped += not self._recovering
-                continue
             if batch and size + len(record) > self._settings.batch_bytes:
                 yield from self._send(batch)
                 batch, size = [], 0
+                record = self._ours.record(key)  # the next tag is valid only for what is read after the wait
+            if not record or is_young(record, self.wall, self._settings.settle_ms):
+                self.outcome.skipped += not self._recovering
+                continue
             batch.append((key, record))
             size += len(record)
         if batch:

@@ -350,3 +350,16 @@ def test_a_repeated_repair_has_the_present_tag_and_no_record_that_was_removed():
     del ours.records[key(0)]
     cluster.run(2 * cluster.settings.timeout_ms)
     assert list(theirs.records) == [key(1)] and not cluster.exchangers[N1].counts.given_up
+
+
+def test_a_record_that_is_removed_while_the_batch_before_it_is_sent_is_not_sent():
+    cluster = ExchangeCluster(batch_bytes=1)
+    cluster.fill([N1], {key(number): versions_of(1, number + 1) for number in range(2)})
+    ours, theirs = cluster.maps[N1], cluster.maps[N2]
+    cluster.execute_effects(N1, cluster.exchangers[N1].request_exchanges(cluster.instant, 1))
+    while not theirs.records:
+        cluster.one()
+    ours.tag = theirs.collected = 1
+    del ours.records[key(1)]
+    cluster.run(2 * cluster.settings.timeout_ms)
+    assert list(theirs.records) == [key(0)]
