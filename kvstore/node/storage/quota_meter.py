@@ -12,7 +12,7 @@ from typing import Final
 from kvstore.core.causality import decode, fully_expired_at, may_expire
 from kvstore.core.checksummed import CHECKSUM_BYTES
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Instant, KeyspaceId, Millis
+from kvstore.core.ids import Instant, KeyspaceId, Millis
 from kvstore.core.watch_groups import quota_of
 from kvstore.node.leader.row_format import expiry_of
 from kvstore.node.replicas import Replicas
@@ -35,8 +35,6 @@ class QuotaMeter:
         self._engine, self._replicas, self._used_bytes = engine, replicas, used_bytes
         self._known = NO_KEYSPACES
         self._limited: dict[KeyspaceId, Keyspace] = {}
-        self._sizes: dict[KeyspaceId, dict[GroupId, int]] = {}
-        """The size of each partition in the last pass."""
         self._pass: Iterator[tuple[int, int]] | None = None
         self._pass_at = Millis(0)
 
@@ -62,32 +60,25 @@ class QuotaMeter:
             elif before is not None:
                 self._limited.pop(before.id, None)
                 self._used_bytes.pop(before.id, None)
-                self._sizes.pop(before.id, None)
         self._known = keyspaces
 
     def _measure(self, keyspace: Keyspace, wall: Millis) -> Iterator[tuple[int, int]]:
         """Expired values do not count: they stay as long as old versions, or until all replicas are up."""
         has_expired = partial(_value_has_expired if keyspace.settings.mode == "leader" else _record_has_expired, wall)
-        before, sizes = self._sizes.get(keyspace.id, {}), dict[GroupId, int]()
+        size = measured = 0
         for partition in keyspace.partitions:
-            data, size = data_of(self._replicas, partition.group), 0
+            data = data_of(self._replicas, partition.group)
+            measured += data is not None
             yield 1, 0
-            if data is None:
-                continue
-            for rows, more_bytes in measure_rows(self._engine, VALUE, data, has_expired):
+            for rows, more_bytes in () if data is None else measure_rows(self._engine, VALUE, data, has_expired):
                 size += more_bytes
-                # The last result already has an estimate for a partition that has arrived since.
-                grown_bytes = min(more_bytes, size - before.get(partition.group, size if before else 0))
-                if grown_bytes > 0 and keyspace.id in self._limited:  # counts at once: a pass can take minutes
-                    self._used_bytes[keyspace.id] = self._used_bytes.get(keyspace.id, 0) + grown_bytes
+                if size > self._used_bytes.get(keyspace.id, 0) and keyspace.id in self._limited:
+                    self._used_bytes[keyspace.id] = size  # counts at once: a pass can take minutes
                 yield SCAN_ROWS + rows, more_bytes
-            sizes[partition.group] = size
-        if sizes and keyspace.id in self._limited:
-            self._sizes[keyspace.id] = sizes
-            self._used_bytes[keyspace.id] = sum(sizes.values()) * len(keyspace.partitions) // len(sizes)
+        if measured and keyspace.id in self._limited:
+            self._used_bytes[keyspace.id] = size * len(keyspace.partitions) // measured
         else:
             self._used_bytes.pop(keyspace.id, None)
-            self._sizes.pop(keyspace.id, None)
 
 
 def _value_has_expired(wall: Millis, row: bytes) -> bool:

@@ -40,3 +40,14 @@ def test_a_queue_that_stays_small_is_not_refused(cluster):
         db.put_many(dict.fromkeys(keys_of(turn), bytes(100)), ttl=1)
         cluster.sleep(0.1)
     assert cluster._machine("n1").node.quota_meter.usage()["limited"][0] < QUOTA
+
+
+def test_values_that_change_their_partition_count_once():
+    with SimCluster(1, settings={"storage": {"flush_interval_ms": 200}}) as cluster:
+        cluster.client().create_keyspace("limited", partitions=64, quota_bytes=25 * 500_000, history_seconds=1)
+        db = cluster.client(keyspace="limited")
+        for number in range(200):
+            db.delete(f"{number - 20}")
+            db.put(f"{number}", bytes(500_000))
+            cluster.sleep(0.2)
+        assert cluster._machine("n1").node.quota_meter.usage()["limited"][0] < 25 * 500_000
