@@ -100,7 +100,10 @@ async def join(runtime: NodeRuntime, links: HomeClusterClient, options: JoinOpti
 
 
 async def _create_keyspace(runtime: NodeRuntime, options: JoinOptions) -> None:
-    ring = await fetch_ring(parse_url(options.url))
+    target = parse_url(options.url)
+    ring = await fetch_ring(target)
+    if ring.keyspaces.get(options.keyspace) is None:  # the node may have just started
+        ring = await fetch_ring(target, latest=True)
     original = ring.keyspace(options.keyspace)
     if original.settings.mode != "multileader":
         raise WrongMode(
@@ -134,7 +137,7 @@ def name_of(options: JoinOptions) -> NodeId:
     return NodeId(options.name or f"{host}-{secrets.token_hex(3)}")
 
 
-async def fetch_ring(target: Target) -> Ring:
+async def fetch_ring(target: Target, *, latest: bool = False) -> Ring:
     """Return the ring, from the first node that answers. Raises NotConnected, or the error of the last node."""
     error: KvError = NotConnected("no node of the cluster was named")
     files = target.tls_files()
@@ -144,7 +147,7 @@ async def fetch_ring(target: Target) -> Ring:
         async with open_channel(address, certificates, OPTIONS) as channel:
             try:
                 stub = admin_pb2_grpc.AdminStub(channel)
-                request = admin_pb2.GetRingRequest(latest=True)
+                request = admin_pb2.GetRingRequest(latest=latest)
                 return decode_ring(await stub.GetRing(request, timeout=REQUEST_S_MAX, metadata=metadata))
             except grpc.aio.AioRpcError as broken:
                 error = await find_tls_error(broken, address, certificates) or call_error(broken, address)

@@ -579,7 +579,7 @@ class Node:
     def check_founded(self) -> None:
         """Raise NotReady until the default keyspace was created, which happens only if it is the first one."""
         if self.groups.metadata.is_being_founded:
-            raise NotReady("the cluster is being founded; nothing was done")
+            raise NotReady("the node has not received the keyspaces yet, or the cluster is being founded")
 
     @property
     def has_present_ring(self) -> bool:

@@ -532,7 +532,7 @@ def problems_of(node: "Node") -> list[str]:
             f"waiting for the founding: no message of {', '.join(missing) or 'a peer that knows this node'} yet"
         )
     elif node.groups.metadata.is_being_founded:
-        problems.append("the cluster is being founded")
+        problems.append("this node has not received the keyspaces yet, or the cluster is being founded")
     problems += [f"{name} is down" for name, peer in node.liveness.peers.items() if not peer.up]
     without = sum(host.raft.leader is None for host in node.groups.settled_raft_groups())
     if without:

@@ -145,7 +145,8 @@ def _export(context: Context, parsed: Parsed, form: str, done: ExportProgress, r
     has_text_keys = context.settings.key_format == "text"
     names: list[str | None] = [None]
     if parsed.flag("all_keyspaces"):
-        names = [info.name for info in context.client.list_keyspaces(latest=True)]
+        may_be_stale = context.settings.consistency == "follower"  # such an export needs no majority
+        names = [info.name for info in context.client.list_keyspaces(latest=not may_be_stale)]
     spaces = {name: read_view(context, parsed, name).space(codec=codecs.stored) for name in names}
     if form == "parquet":
         from kvstore.cli.file_formats.parquet import write_parquet
