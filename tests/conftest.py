@@ -99,3 +99,9 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if failed:
         terminalreporter.section("failed before the tests", red=True)
         terminalreporter.line(f"{failed}: see above; the exit status will be 1", red=True)
+
+
+@pytest.fixture
+def late_keyspace_flush(monkeypatch):
+    """Widen the moment in which the metadata on disk lacks the creation or drop of a keyspace."""
+    monkeypatch.setattr("kvstore.node.metadata.group.MetadataGroup._has_unstored_keyspaces", False)

@@ -3,7 +3,7 @@
 from heapq import heappop, heappush
 from random import Random
 
-from kvstore.core.errors import Corruption, KvError, NotConnected, NotReady
+from kvstore.core.errors import Corruption, KvError, NotConnected
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Instant, Millis, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
@@ -575,11 +575,6 @@ class Node:
     @property
     def has_leaderships_to_transfer(self) -> bool:
         return any(host.raft.is_leader and not host.raft.is_only_voter for host in self.groups.raft_groups())
-
-    def check_founded(self) -> None:
-        """Raise NotReady until the default keyspace was created, which happens only if it is the first one."""
-        if self.groups.metadata.is_being_founded:
-            raise NotReady("the node has not received the keyspaces yet, or the cluster is being founded")
 
     @property
     def has_present_ring(self) -> bool:

@@ -2,6 +2,8 @@
 
 from collections.abc import Callable
 
+import pytest
+
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, NodeId
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.metadata.group import MetadataState, put_floor
@@ -124,6 +126,7 @@ def dropped(cluster: SteppedCluster) -> GroupId:
     return group
 
 
+@pytest.mark.usefixtures("late_keyspace_flush")
 def test_a_group_whose_drop_is_not_on_disk_yet_is_reopened_with_its_hard_state_and_log() -> None:
     """Otherwise it could vote twice in a term before it applies the drop."""
     cluster = SteppedCluster(single_groups=True, storage=StorageConfig(flush_interval_ms=60_000, flush_rows_max=2))
@@ -139,6 +142,7 @@ def test_a_group_whose_drop_is_not_on_disk_yet_is_reopened_with_its_hard_state_a
     assert cluster.nodes[name].groups.get(group) is None
 
 
+@pytest.mark.usefixtures("late_keyspace_flush")
 def test_rows_of_a_group_go_when_its_drop_is_on_disk_even_if_the_node_dies_in_between() -> None:
     cluster = SteppedCluster(single_groups=True, storage=StorageConfig(flush_interval_ms=500))
     cluster.run(FOUNDED_MS)

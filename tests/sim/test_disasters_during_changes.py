@@ -192,6 +192,7 @@ def test_a_recovery_that_is_slower_than_the_repair_ends(monkeypatch):
         check_values(cluster)
 
 
+@pytest.mark.usefixtures("late_keyspace_flush")
 def test_a_replica_that_is_newer_than_the_metadata_on_disk_is_deleted_after_its_removal():
     with SimCluster(4, seed=6, replicas=1) as cluster:
         db, partition = filled(cluster, replicas=4)

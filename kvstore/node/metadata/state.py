@@ -15,6 +15,7 @@ from kvstore.core.access.state import Access
 from kvstore.core.errors import (
     InvalidRequest,
     KeyspaceExists,
+    NotReady,
     NotYetAvailable,
     Unavailable,
     UnknownKeyspace,
@@ -517,3 +518,9 @@ def _without_leader(state: Metadata, name: NodeId) -> Metadata:
 def _replace_keyspace(state: Metadata, keyspace: Keyspace) -> Metadata:
     """Return the state with a new keyspace, or with another version of one."""
     return msgspec.structs.replace(state, epoch=state.epoch + 1, keyspaces=state.keyspaces.with_keyspace(keyspace))
+
+
+def check_founded(state: Metadata) -> None:
+    """Raise NotReady until the default keyspace was created, which happens only if it is the first one."""
+    if state.next_keyspace == 1:
+        raise NotReady("the node has not received the keyspaces yet, or the cluster is being founded")

@@ -19,6 +19,7 @@ from kvstore.core.rights import Grant, Right
 from kvstore.core.text_format import quoted
 from kvstore.node.cluster_requests import AccessRequest
 from kvstore.node.metadata.access import ACCESS_NEEDS_LEVEL
+from kvstore.node.metadata.state import check_founded
 from kvstore.node.requests import AdminResult, Request, RingRequest
 from kvstore.placement.ring import Ring
 from kvstore.server.access.admin_rules import check_admin_call
@@ -90,7 +91,7 @@ class AccessChange:
         otherwise add a user.
         """
         ends_at = self._runtime.now().monotonic + deadline_ms
-        self._runtime.node.check_founded()
+        check_founded(self._runtime.node.groups.metadata)
         if self._runtime.node.groups.metadata.level < GROUPS_LEVEL:  # the leader may be a version that drops it
             raise NotYetAvailable(ACCESS_NEEDS_LEVEL)
         token = format_token(secrets.token_bytes(RANDOM_BYTES)) if request.HasField("create_token") else ""

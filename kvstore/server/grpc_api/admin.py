@@ -32,7 +32,7 @@ from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.cluster_requests import ChangeReplicasRequest, JoinRequest, PlanRequest
 from kvstore.node.metadata.keyspace_planning import default_partitions
-from kvstore.node.metadata.state import ALTERING_NEEDS_LEVEL
+from kvstore.node.metadata.state import ALTERING_NEEDS_LEVEL, check_founded
 from kvstore.node.requests import (
     LEADERS_EPOCH,
     AdminResult,
@@ -133,7 +133,7 @@ class AdminApi(AccessApi, BackupApi):
     async def get_ring(self, request: pb.GetRingRequest, deadline_ms: int) -> ring_pb2.Ring:
         if request.latest:
             await self._wait_for_latest_ring(deadline_ms)
-            self._host.node.check_founded()
+            check_founded(self._host.node.groups.metadata)
         encode = encode_compact if request.compact else encode_ring
         return encode(self._ring(), self._host.node.leader_of, visible_keyspaces(self._caller))
 
@@ -145,11 +145,11 @@ class AdminApi(AccessApi, BackupApi):
 
     def _settled_level(self) -> int:
         """Return the format level. Raises NotReady during the founding, in which it rises."""
-        self._host.node.check_founded()
+        check_founded(self._host.node.groups.metadata)
         return self._ring().level
 
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
-        self._host.node.check_founded()
+        check_founded(self._host.node.groups.metadata)
         settings = _decode_settings(
             request, tuple(node for node in self._ring().nodes.values() if node.may_hold_replicas)
         )
@@ -177,7 +177,7 @@ class AdminApi(AccessApi, BackupApi):
         return self._ring()
 
     async def drop_keyspace(self, request: pb.DropKeyspaceRequest, deadline_ms: int) -> None:
-        self._host.node.check_founded()
+        check_founded(self._host.node.groups.metadata)
         await self._submit(DropKeyspaceRequest(request.name), deadline_ms)
         await self.wait_for_ring(lambda ring: ring.keyspaces.get(request.name) is None, deadline_ms)
         await self._wait_for_all_nodes(deadline_ms)

@@ -143,6 +143,7 @@ def test_a_fallback_node_keeps_its_hints_across_a_restart() -> None:
     assert five.kept(five.c) == 0 and five.kept(five.b) == 20
 
 
+@pytest.mark.usefixtures("late_keyspace_flush")
 def test_a_fallback_node_keeps_hints_of_a_keyspace_that_its_metadata_on_disk_lacks() -> None:
     five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.c)
