@@ -94,10 +94,8 @@ class Tombstones:
         """Where the scan over all records continues; None: it is complete."""
         self._scans_again = False
         """Whether another scan follows. One that began again before its end might never reach the last keys."""
-        self._written = 0
-        """Tombstones that were recorded since the last step of the scan."""
-        self._recorded = 0
-        """Those since the last call of `pop_due`, including those that the scan found."""
+        self._since_scan = self._since_pop = 0
+        """Tombstones that were recorded since the last `scan_some`, and since the last `pop_due`."""
         self._all_before = NEVER
         """Tombstones due from then on may be missing, because there were too many."""
 
@@ -119,7 +117,8 @@ class Tombstones:
         """Record the present versions of a key."""
         due = self._due_at(versions)
         if due is not None:
-            self._written, self._recorded = self._written + 1, self._recorded + 1
+            self._since_scan += 1
+            self._since_pop += 1
             self._put(due, key)
 
     def retry_at(self, keys: Iterable[bytes], at: Millis) -> None:
@@ -152,22 +151,22 @@ class Tombstones:
         """Scan some more records."""
         if self._cursor is None:
             return
-        count = min(SCAN_RECORDS_MAX, SCAN_RECORDS + SCANNED_PER_WRITE * self._written)
+        count = min(SCAN_RECORDS_MAX, SCAN_RECORDS + SCANNED_PER_WRITE * self._since_scan)
         records, upto, _ = readable_page(self._table, self._cursor, b"", count, SCAN_BYTES)
         for key, record in records:
             self.record(key, decode(record))
-        self._cursor, self._written = upto or None, 0
+        self._cursor, self._since_scan = upto or None, 0
         if self._cursor is None and self._scans_again:
             self._cursor, self._scans_again = b"", False
 
     def keys_to_keep_up(self, least: int) -> int:
         """Return how many keys the next `pop_due` should take, so that they are removed faster than they come."""
-        return min(POPPED_MAX, least + 2 * self._recorded)
+        return min(POPPED_MAX, least + 2 * self._since_pop)
 
     def pop_due(self, wall: Millis, most: int) -> dict[bytes, bytes]:
         """Remove and return keys that may be collected now, with the digests of their records."""
         found: dict[bytes, bytes] = {}
-        self._recorded = 0
+        self._since_pop = 0
         for _ in range(max(most, EXAMINED_MAX)):
             if not self._due or self._due[0][0] > wall or len(found) == most:
                 break

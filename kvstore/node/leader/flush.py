@@ -153,9 +153,9 @@ def load_applied(reader: Reader, data: int) -> LogPosition:
 class Flush:
     """One flush in progress: moves a frozen memory table into the rows of `data`.
 
-    Readers look into the table before the engine. `keys` are its keys, sorted; `before` and
-    `after` the metadata of the old and the new state. `versions` is how many of a key are kept, with the current one.
-    `expiring`: the disk may have values that expire.
+    Readers look into the table before the engine. `keys` are its keys, sorted; `before` and `after` the metadata of the
+    old and the new state. `versions` is how many of a key are kept, with the current one. `expiring`: the disk may have
+    values that expire.
     """
 
     def __init__(

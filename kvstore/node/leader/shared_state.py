@@ -90,6 +90,7 @@ class SharedState:
         self._flush: GroupFlush | None = None
         self._to_reclaim: deque[GroupId] = deque()
         self._with_many_outdated: dict[GroupId, None] = {}
+        """Partitions whose last turn has ended at a limit."""
         for partition in rows:
             try:
                 self._redo_until = max(self._redo_until, partitions.open_if_unfinished(partition))

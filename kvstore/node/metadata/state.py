@@ -522,5 +522,5 @@ def _replace_keyspace(state: Metadata, keyspace: Keyspace) -> Metadata:
 
 def check_founded(state: Metadata) -> None:
     """Raise NotReady until the default keyspace was created, which happens only if it is the first one."""
-    if state.next_keyspace == 1:
+    if state.next_keyspace == 1:  # the simulator also passes states of other versions, without `is_being_founded`
         raise NotReady("the node has not received the keyspaces yet, or the cluster is being founded")

@@ -8,7 +8,7 @@ of about the same size as soon as there are two, like the digits of a binary cou
 times, by a sort that finds two runs and merges them (Timsort does so at 40 ns a key), and never many at once.
 """
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterator
 from typing import Any
@@ -51,7 +51,7 @@ class DeferredFree:
 
 
 class SortedRuns:
-    """Keys that were added, sorted; some may be repeated."""
+    """Keys that were added, sorted."""
 
     __slots__ = ("_runs", "count")
 
@@ -80,12 +80,12 @@ class SortedRuns:
         return found[:count]
 
     def between(self, start: bytes, end: bytes) -> list[Iterator[bytes]]:
-        """Return the distinct keys of each run from `start` to before `end` (b"": no end), valid until `add`."""
+        """Return the keys of each run from `start` to before `end` (b"": no end), valid until `add`."""
         found: list[Iterator[bytes]] = []
         for run in self._runs:
             low, high = bisect_left(run, start), bisect_left(run, end) if end else len(run)
             if low < high:
-                found.append(_distinct(run, low, high))
+                found.append(map(run.__getitem__, range(low, high)))
         return found
 
     def merged(self) -> list[bytes]:
@@ -95,15 +95,6 @@ class SortedRuns:
             keys = _merged(self._runs.pop(), keys)
         self._runs.append(keys)
         return keys
-
-
-def _distinct(run: list[bytes], place: int, end: int) -> Iterator[bytes]:
-    while place < end:
-        key = run[place]
-        yield key
-        place += 1
-        if place < end and run[place] == key:
-            place = bisect_right(run, key, place, end)
 
 
 def _merged(one: list[bytes], other: list[bytes]) -> list[bytes]:

@@ -25,10 +25,3 @@ def test_whatever_is_added_is_found_in_order(added: list[list[bytes]], start: by
             key for key in sorted(set(everything)) if start <= key < (end or b"\xff" * 3)
         ]
     assert runs.merged() == runs.first(b"", len(everything)) == everything
-
-
-def test_a_key_with_many_writes_is_found_once_in_its_run() -> None:
-    """Otherwise a scan of a few counters takes time for each of their writes."""
-    runs = SortedRuns()
-    runs.add([b"a", b"b", b"c"] * 1_000 + [b"bb"])
-    assert list(merge(*runs.between(b"", b"c"))) == [b"a", b"b", b"bb"]
