@@ -114,8 +114,9 @@ def test_the_replica_with_the_newest_log_continues():
         cluster.kill("n1")
         db.keyspace("leader").put(b"late", b"value")
         cluster.sleep(1)
-        cluster.kill("n2", "n3", "n4")
+        cluster.kill("n2", "n3", "n4", "n5")  # as a leader, n5 would bring n1 up to date
         cluster.start("n1", wait=False)
+        cluster.start("n5", wait=False)
         cluster.sleep(3)
         cluster.client().cluster.recover("n2", "n3", "n4")
         assert check_service(cluster).keyspace("leader").get(b"late") == b"value"

@@ -281,7 +281,7 @@ def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None
     _check_rows(replica)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(40))
 def test_a_crash_changes_nothing_if_the_log_has_retries_of_forgotten_operations(seed: int) -> None:
     """No leader admits them. They are executed again, so an operation has two answers, and a replay needs both."""
     rng = Random(seed)

@@ -233,6 +233,7 @@ def test_a_cluster_that_was_founded_without_the_volumes_does_not_mix_with_the_fi
     assert not any(node.refused_peers for node in cluster.nodes.values())
 
 
+@pytest.mark.usefixtures("late_keyspace_flush")
 def test_a_node_knows_its_cluster_after_a_restart_soon_after_the_founding() -> None:
     cluster = SteppedCluster()
     cluster.run(3_000)
