@@ -57,7 +57,7 @@ RUNS: Final = (
     ),  # with this seed all nodes are killed at once
     AgreementRun("updates-take-dots", "leaderless", "counter"),
     AgreementRun("causes-first", "multileader", "register", "isolate", seconds=6),
-    AgreementRun("applied-once", "multileader", "register", "duplicate", seconds=5),
+    AgreementRun("applied-once", "multileader", "register", "duplicate", seconds=10),
 )
 EXPECTED: Final = {("sim", True): Answer.INVALID, ("live", True): Answer.INVALID,
                  ("sim", False): Answer.VALID, ("live", False): Answer.VALID}  # fmt: skip
