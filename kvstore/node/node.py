@@ -48,6 +48,7 @@ from kvstore.node.member_tracker import MemberTracker, create_liveness
 from kvstore.node.metadata.group import EpochWaiters
 from kvstore.node.metadata.leader import MetadataLeader, Report
 from kvstore.node.metadata.level_raise import LevelRaise
+from kvstore.node.metadata.state import is_being_founded
 from kvstore.node.multileader.commit_backlog import CommitBacklog
 from kvstore.node.node_reports import NodeReporter
 from kvstore.node.open_requests import OpenRequests
@@ -583,7 +584,7 @@ class Node:
         Until then the ring is that of the rows, and the log may have a newer one.
         """
         group = self.groups.metadata_group
-        if self.groups.metadata.is_being_founded or group.raft.leader is None:
+        if is_being_founded(self.groups.metadata) or group.raft.leader is None:
             return False
         return group.state is None or group.state.applied.term == group.raft.term
 

@@ -21,7 +21,7 @@ from kvstore.node.member_status import (
     partitions_lacking_replicas,
 )
 from kvstore.node.metadata.level_raise import LevelStatus
-from kvstore.node.metadata.state import Metadata
+from kvstore.node.metadata.state import Metadata, is_being_founded
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.storage.scrubber import ScrubStatus
 from kvstore.placement.keyspace_table import Place
@@ -531,7 +531,7 @@ def problems_of(node: "Node") -> list[str]:
         problems.append(
             f"waiting for the founding: no message of {', '.join(missing) or 'a peer that knows this node'} yet"
         )
-    elif node.groups.metadata.is_being_founded:
+    elif is_being_founded(node.groups.metadata):
         problems.append("this node has not received the keyspaces yet, or the cluster is being founded")
     problems += [f"{name} is down" for name, peer in node.liveness.peers.items() if not peer.up]
     without = sum(host.raft.leader is None for host in node.groups.settled_raft_groups())

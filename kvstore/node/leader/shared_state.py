@@ -292,7 +292,8 @@ class SharedState:
             if state is None:
                 continue
             state.advance_flushed(*self.partitions.flushed[:3])
-            before, meta, state.collected_bytes = len(batch.operations), meta_key(state.data), 0
+            state.collected_bytes = 0
+            before, meta = len(batch.operations), meta_key(state.data)
             waits_for_time |= state.reclaim(batch, everything=everything, wall=wall)
             if everything and any(key != meta for key, _, _ in batch.operations[before:]):
                 unfinished.append(partition)

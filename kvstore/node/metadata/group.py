@@ -61,6 +61,7 @@ from kvstore.node.metadata.state import (
     apply_change,
     decode_change,
     encode_change,
+    is_being_founded,
     plan_alteration,
 )
 from kvstore.node.open_requests import OpenRequests
@@ -454,7 +455,7 @@ class MetadataGroup(RaftGroup):
         if self._latest.epoch == 0:
             timeline = TimelineId(self._rng.randrange(1, 1 << 32))
             self._propose(out, 0, FormCluster(self._cluster, timeline, self._founders))
-        elif self._latest.is_being_founded and self._has_settled_level:
+        elif is_being_founded(self._latest) and self._has_settled_level:
             settings = with_defaults(Settings(DEFAULT_KEYSPACE, replicas=0), self._latest.nodes)
             self.change(out, 0, CreateKeyspaceRequest(settings, if_absent=True))
         elif self._latest.voters or raft.configurations.latest.payload:  # it may be the voter that was forced

@@ -84,11 +84,6 @@ class Metadata(msgspec.Struct, frozen=True):
     access: Access = Access()
     """Users, roles and tokens. The ring does not have them."""
 
-    @property
-    def is_being_founded(self) -> bool:
-        """Whether the first keyspace is still to be created. That is the last step of the founding."""
-        return self.next_keyspace == 1
-
     def view(self) -> MetadataView:
         return MetadataView(self.hand_over, self.next_hand_over, self.next_group, self.keyspaces)
 
@@ -520,7 +515,12 @@ def _replace_keyspace(state: Metadata, keyspace: Keyspace) -> Metadata:
     return msgspec.structs.replace(state, epoch=state.epoch + 1, keyspaces=state.keyspaces.with_keyspace(keyspace))
 
 
+def is_being_founded(state: Metadata) -> bool:
+    """Return whether the first keyspace is still to be created. That is the last step of the founding."""
+    return state.next_keyspace == 1
+
+
 def check_founded(state: Metadata) -> None:
     """Raise NotReady until the default keyspace was created, which happens only if it is the first one."""
-    if state.next_keyspace == 1:  # the simulator also passes states of other versions, without `is_being_founded`
+    if is_being_founded(state):
         raise NotReady("the node has not received the keyspaces yet, or the cluster is being founded")
