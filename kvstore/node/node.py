@@ -221,7 +221,8 @@ class Node:
             self.feeds.finish(out, groups)
         if out.now.monotonic >= self.scrubber.wake_at:
             self.scrubber.step(out, groups)
-        self.flush_scheduler.step(out, groups)
+        if flushed := self.flush_scheduler.step(out, groups):
+            self.quota_meter.on_flush(flushed)
         if heartbeats:  # after the flusher: its rows of a dropped replica are written before they are deleted
             is_full = self.disk_space.is_full or self.disk_space.was_short
             is_verified = any(map(self.liveness.is_up, self.liveness.peers)) and not self.open_requests.is_clock_ahead

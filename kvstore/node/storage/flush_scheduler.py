@@ -115,8 +115,11 @@ class FlushScheduler:
         """Whether no group waits for its flush, or is being flushed."""
         return not (self._waiting or self._due or self._slice_groups or self._being_written)
 
-    def step(self, out: StepOutput, groups: Replicas) -> None:
-        """Schedule the groups that have applied something in this step, and continue the flushes that are due."""
+    def step(self, out: StepOutput, groups: Replicas) -> DiskBatch | None:
+        """Schedule the groups that have applied something in this step, and continue the flushes that are due.
+
+        Return the slice that this step writes, if any.
+        """
         for group, host in groups.touched.items():
             if host.dirty_since is not None:
                 self._unflushed.add(group)
@@ -126,7 +129,8 @@ class FlushScheduler:
                     self._schedule(host, is_large=is_large)
         now = out.now.monotonic
         if not self._is_active and now < self.wake_at:
-            return
+            return None
+        begun = self._slice
         self._advance(out, groups)
         self.wake_at = now if self._slice_groups else next(iter(self._waiting.values()), NEVER)
         is_pausing = bool(self._due) and not self._being_written and now < self._pauses.pause_until
@@ -134,6 +138,7 @@ class FlushScheduler:
             self.wake_at = min(self.wake_at, self._pauses.pause_until)
         can_build = not (self._being_written or is_pausing) and (self._due or self._pauses.is_busy)
         self._is_active = bool(can_build or self._slice_groups or self._groups_to_free or self._is_short_of_space)
+        return None if begun is self._slice else begun
 
     def _advance(self, out: StepOutput, groups: Replicas) -> None:
         """Build the next piece of what is due, and write the slice when it is complete."""

@@ -1,12 +1,15 @@
 """Measures the keyspaces that have a quota, so that the node refuses writes to those that have reached it.
 
-Each node reads the current values of its own replicas, a slice at each heartbeat. Keys are hashed, so these show the
-size of the other partitions, too. A quota is therefore soft: writes count after their flush, when a pass has read them.
+Each node reads the current values of its own replicas in passes, a slice at each heartbeat. Keys are hashed, so these
+show the size of the other partitions, too. A pass can take minutes, and clients can write faster than it reads, so the
+meter also counts what each flush adds and replaces. The next pass corrects for all other changes, such as snapshots.
+
+Expired values do not count: they stay as long as old versions, or until all replicas are up.
 """
 
+from collections import defaultdict, deque
 from collections.abc import Iterator
 from contextlib import suppress
-from functools import partial
 from typing import Final
 
 from kvstore.core.causality import decode, fully_expired_at, may_expire
@@ -16,15 +19,94 @@ from kvstore.core.ids import Instant, KeyspaceId, Millis
 from kvstore.core.watch_groups import quota_of
 from kvstore.node.leader.row_format import expiry_of
 from kvstore.node.replicas import Replicas
-from kvstore.node.storage.row_sizes import SCAN_ROWS, continue_pass, measure_rows
+from kvstore.node.storage.row_sizes import SCAN_ROWS, TableScan, continue_pass
 from kvstore.node.storage.scrubber import data_of
 from kvstore.placement.keyspace_table import NO_KEYSPACES
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.storage.engine import Engine
-from kvstore.storage.keys import VALUE
+from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.keys import VALUE, value_prefix
 
 PAUSE_MS: Final = 1_000
-"""Between the end of a pass and the next one."""
+"""Between the end of a keyspace's pass and its next one."""
+EXPIRY_BITS: Final = 6
+"""Significant bits of the time until a value expires. Rounding it down keeps the number of sums small."""
+_PREFIX_BYTES: Final = len(value_prefix(0))
+
+
+class RowBytes:
+    """The size of rows, summed by the time at which they expire.
+
+    >>> rows = RowBytes(Millis(1_000))
+    >>> rows.add(100, expires=0)
+    >>> rows.add(20, expires=3_000)
+    >>> rows.at(Millis(2_000)), rows.at(Millis(3_000))
+    (120, 100)
+    """
+
+    def __init__(self, wall: Millis) -> None:
+        self._began = wall
+        self._lasting = 0
+        self._expiring: defaultdict[int, int] = defaultdict(int)
+
+    def add(self, size_bytes: int, expires: int) -> None:
+        """Add a row, or remove one with a negative size. `expires` is 0 if it does not."""
+        if not expires:
+            self._lasting += size_bytes
+        elif (left_ms := expires - self._began) > 0:
+            shift = max(0, left_ms.bit_length() - EXPIRY_BITS)
+            self._expiring[self._began + (left_ms >> shift << shift)] += size_bytes
+
+    def at(self, wall: Millis) -> int:
+        return self._lasting + sum(size for expires, size in self._expiring.items() if expires > wall)
+
+
+class KeyspaceSize:
+    """The size of one keyspace's rows on this node."""
+
+    def __init__(self, keyspace: Keyspace, wall: Millis) -> None:
+        self.keyspace = keyspace
+        self.scans: dict[bytes, TableScan] = {}
+        """The partitions of the latest pass, by the prefix of their rows."""
+        self._measured, self._measured_partitions = RowBytes(wall), 0
+        """The result of the last complete pass, and all changes since."""
+        self._counted = RowBytes(wall)
+        """The rows that the pass in progress has read, or will not read."""
+
+    def begin_pass(self, scans: dict[bytes, TableScan], wall: Millis) -> None:
+        self.scans, self._counted = scans, RowBytes(wall)
+
+    def end_pass(self) -> None:
+        self._measured, self._measured_partitions = self._counted, len(self.scans)
+
+    def on_read(self, key: bytes, row: bytes) -> None:
+        self._counted.add(len(key) + len(row), self._expiry_of(row))
+
+    def on_flushed(self, key: bytes, before: bytes | None, after: bytes | None) -> None:
+        is_counted = self._counted is not self._measured and not self.scans[key[:_PREFIX_BYTES]].will_read(key)
+        for sign, row in ((-1, before), (1, after)):
+            if row is not None:
+                size_bytes, expires = sign * (len(key) + len(row)), self._expiry_of(row)
+                self._measured.add(size_bytes, expires)
+                if is_counted:
+                    self._counted.add(size_bytes, expires)
+
+    def of_one_copy(self, wall: Millis) -> int:
+        """Return the size of all partitions. Until the first pass has ended, it may be too small."""
+        here = len(self.scans)
+        sizes = ((self._measured, max(here, self._measured_partitions)), (self._counted, here))
+        return max(max(0, rows.at(wall)) * len(self.keyspace.partitions) // partitions for rows, partitions in sizes)
+
+    def _expiry_of(self, row: bytes) -> int:
+        if self.keyspace.settings.mode == "leader":
+            return expiry_of(row)
+        if may_expire(record := row[CHECKSUM_BYTES:]):
+            with suppress(Corruption):
+                return fully_expired_at(decode(record)) or 0
+        return 0
+
+
+Pass = Iterator[tuple[int, int]]
+"""Yields the rows and the bytes that each part has read."""
 
 
 class QuotaMeter:
@@ -34,59 +116,95 @@ class QuotaMeter:
         """`used_bytes` gets the size of one copy of each such keyspace that has a replica here."""
         self._engine, self._replicas, self._used_bytes = engine, replicas, used_bytes
         self._known = NO_KEYSPACES
-        self._limited: dict[KeyspaceId, Keyspace] = {}
-        self._pass: Iterator[tuple[int, int]] | None = None
-        self._pass_at = Millis(0)
+        self._sizes: dict[KeyspaceId, KeyspaceSize] = {}
+        self._by_prefix: dict[bytes, KeyspaceSize] = {}
+        self._passes: deque[tuple[KeyspaceSize, Pass]] = deque()
+        """They take turns, so that a large keyspace does not delay the others."""
+        self._pausing: deque[tuple[int, KeyspaceSize]] = deque()
+        """With the time of the next pass."""
+        self._changed: dict[KeyspaceSize, None] = {}
+        self._now = Instant(Millis(0), Millis(0))
 
-    def on_heartbeat(self, instant: Instant) -> None:
-        now, wall = instant
+    def on_heartbeat(self, now: Instant) -> None:
+        self._now = now
         if self._replicas.metadata.keyspaces is not self._known:
             self._follow_keyspaces()
-        if self._pass is None and self._limited and now >= self._pass_at:
-            self._pass = (part for keyspace in list(self._limited.values()) for part in self._measure(keyspace, wall))
-        if self._pass is not None and continue_pass(self._pass):
-            self._pass, self._pass_at = None, Millis(now + PAUSE_MS)
+        while self._pausing and self._pausing[0][0] <= now.monotonic:
+            size = self._pausing.popleft()[1]
+            self._passes.append((size, self._measure(size)))
+        if self._passes:
+            continue_pass(self._take_turns())
+            self._publish()
+
+    def on_flush(self, batch: DiskBatch) -> None:
+        """Count the changes of a slice that is not on disk yet. All earlier slices must be on disk."""
+        by_prefix = self._by_prefix
+        if not by_prefix:
+            return
+        rows = {key: row for key, row, _ in batch.operations if key[:_PREFIX_BYTES] in by_prefix}
+        with suppress(Corruption):  # the scrubber handles damage
+            for (key, after), before in zip(rows.items(), self._engine.get_many(list(rows)), strict=True):
+                size = by_prefix[key[:_PREFIX_BYTES]]
+                size.on_flushed(key, before, after)
+                self._changed[size] = None
+        self._publish()
 
     def usage(self) -> dict[str, tuple[int, int]]:
         """Return the size and the quota of each measured keyspace, by its name."""
-        measured = ((self._limited[number], used) for number, used in self._used_bytes.items())
+        measured = ((self._sizes[number].keyspace, used) for number, used in self._used_bytes.items())
         return {each.name: (used, quota_of(each.name, each.settings.quota_bytes)) for each, used in measured}
 
     def _follow_keyspaces(self) -> None:
         keyspaces = self._replicas.metadata.keyspaces
         for before, after in keyspaces.changes_since(self._known):
-            if after is not None and quota_of(after.name, after.settings.quota_bytes):
-                self._limited[after.id] = after
-            elif before is not None:
-                self._limited.pop(before.id, None)
-                self._used_bytes.pop(before.id, None)
+            if after is None or not quota_of(after.name, after.settings.quota_bytes):
+                if before is not None and before.id in self._sizes:
+                    self._stop_counting(self._sizes.pop(before.id))
+                    self._used_bytes.pop(before.id, None)
+            elif after.id in self._sizes:
+                self._sizes[after.id].keyspace = after
+            else:
+                size = self._sizes[after.id] = KeyspaceSize(after, self._now.wall)
+                self._passes.append((size, self._measure(size)))
         self._known = keyspaces
 
-    def _measure(self, keyspace: Keyspace, wall: Millis) -> Iterator[tuple[int, int]]:
-        """Expired values do not count: they stay as long as old versions, or until all replicas are up."""
-        has_expired = partial(_value_has_expired if keyspace.settings.mode == "leader" else _record_has_expired, wall)
-        size = measured = 0
-        for partition in keyspace.partitions:
-            data = data_of(self._replicas, partition.group)
-            measured += data is not None
+    def _take_turns(self) -> Pass:
+        while self._passes:
+            size, parts = turn = self._passes.popleft()
+            if self._sizes.get(size.keyspace.id) is not size:
+                continue  # it has no quota any more
+            part = next(parts, None)
+            self._changed[size] = None
+            if part is None:
+                self._pausing.append((self._now.monotonic + PAUSE_MS, size))
+            else:
+                self._passes.append(turn)
+                yield part
+
+    def _measure(self, size: KeyspaceSize) -> Pass:
+        scans = {}
+        for partition in size.keyspace.partitions:
+            if (data := data_of(self._replicas, partition.group)) is not None:
+                scans[value_prefix(data)] = TableScan(self._engine, VALUE, data)
             yield 1, 0
-            for rows, more_bytes in () if data is None else measure_rows(self._engine, VALUE, data, has_expired):
-                size += more_bytes
-                if size > self._used_bytes.get(keyspace.id, 0) and keyspace.id in self._limited:
-                    self._used_bytes[keyspace.id] = size  # counts at once: a pass can take minutes
-                yield SCAN_ROWS + rows, more_bytes
-        if measured and keyspace.id in self._limited:
-            self._used_bytes[keyspace.id] = size * len(keyspace.partitions) // measured
-        else:
-            self._used_bytes.pop(keyspace.id, None)
+        self._stop_counting(size)
+        size.begin_pass(scans, self._now.wall)
+        self._by_prefix |= dict.fromkeys(scans, size)
+        for scan in scans.values():
+            for rows, size_bytes in scan:
+                for key, row in rows:
+                    size.on_read(key, row)
+                yield SCAN_ROWS + len(rows), size_bytes
+        size.end_pass()
 
+    def _stop_counting(self, size: KeyspaceSize) -> None:
+        for prefix in size.scans:
+            self._by_prefix.pop(prefix, None)
 
-def _value_has_expired(wall: Millis, row: bytes) -> bool:
-    return 0 < expiry_of(row) <= wall
-
-
-def _record_has_expired(wall: Millis, row: bytes) -> bool:
-    if may_expire(record := row[CHECKSUM_BYTES:]):
-        with suppress(Corruption):
-            return 0 < (fully_expired_at(decode(record)) or 0) <= wall
-    return False
+    def _publish(self) -> None:
+        for size in self._changed:
+            if size.scans:
+                self._used_bytes[size.keyspace.id] = size.of_one_copy(self._now.wall)
+            else:
+                self._used_bytes.pop(size.keyspace.id, None)
+        self._changed.clear()

@@ -1,11 +1,11 @@
 """Measures the rows of a state in slices, between which no reader of the engine is open."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
 from kvstore.core.errors import Corruption
-from kvstore.storage.engine import Engine
+from kvstore.storage.engine import Engine, Row
 from kvstore.storage.keys import table_range
 
 SLICE_ROWS: Final = 1_000
@@ -14,33 +14,44 @@ SCAN_ROWS: Final = 10
 """What a heartbeat reads at most, and the number of rows that the start of a scan counts for."""
 
 
-RowTest = Callable[[bytes], bool]
-
-
-def measure_rows(engine: Engine, table: bytes, data: int, is_free: RowTest | None = None) -> Iterator[tuple[int, int]]:
-    """Yield the number and the bytes of the rows in each slice of a table. Rows that are free count with 0 bytes.
+class TableScan:
+    """Yields the rows and the bytes of each slice of a state's table. Damage ends it: the scrubber handles that.
 
     The scan stops at the key that is last when it begins. It might never catch up with a writer of ascending keys.
     """
-    start, end = table_range(table, data)
-    with suppress(Corruption):
-        end = next((key + b"\0" for key, _ in engine.scan(start, end, reverse=True)), end)
-    while start < end:
-        rows, size, start = _scan(engine, start, end, is_free)
-        yield rows, size
+
+    def __init__(self, engine: Engine, table: bytes, data: int) -> None:
+        self._engine = engine
+        self._start, self._end = table_range(table, data)
+
+    def will_read(self, key: bytes) -> bool:
+        return self._start <= key < self._end
+
+    def __iter__(self) -> Iterator[tuple[list[Row], int]]:
+        with suppress(Corruption):
+            self._end = self._after_last_key()
+        while self._start < self._end:
+            yield self._read_slice()
+
+    def _after_last_key(self) -> bytes:
+        return next((key + b"\0" for key, _ in self._engine.scan(self._start, self._end, reverse=True)), self._end)
+
+    def _read_slice(self) -> tuple[list[Row], int]:
+        rows: list[Row] = []
+        size, start, self._start = 0, self._start, self._end
+        with suppress(Corruption):
+            for key, row in self._engine.scan(start, self._end):
+                if len(rows) >= SLICE_ROWS or size >= SLICE_BYTES:
+                    self._start = key
+                    break
+                rows.append((key, row))
+                size += len(key) + len(row)
+        return rows, size
 
 
-def _scan(engine: Engine, start: bytes, end: bytes, is_free: RowTest | None) -> tuple[int, int, bytes]:
-    """Return the rows and bytes of a slice, and the key to continue at. The scrubber handles damage."""
-    rows = size = free = 0
-    with suppress(Corruption):
-        for key, row in engine.scan(start, end):
-            if rows >= SLICE_ROWS or size >= SLICE_BYTES:
-                return rows, size - free, key
-            rows, size = rows + 1, size + len(key) + len(row)
-            if is_free is not None and is_free(row):
-                free += len(key) + len(row)
-    return rows, size - free, end
+def measure_rows(engine: Engine, table: bytes, data: int) -> Iterator[tuple[int, int]]:
+    """Yield the number and the bytes of the rows in each slice of a table."""
+    return ((len(rows), size) for rows, size in TableScan(engine, table, data))
 
 
 def continue_pass(slices: Iterator[tuple[int, int]]) -> bool:

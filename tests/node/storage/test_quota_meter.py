@@ -1,6 +1,7 @@
 """Quotas while clients write faster than the meter reads."""
 
 from itertools import count
+from random import Random
 
 import pytest
 
@@ -9,14 +10,20 @@ from kvstore.node.storage import row_sizes
 from kvstore.testing import SimCluster
 
 QUOTA = 100_000
+MODES = ("leader", "leaderless", "multileader")
 
 
 @pytest.fixture
-def cluster(monkeypatch):
+def mode():
+    return "leader"
+
+
+@pytest.fixture
+def cluster(monkeypatch, mode):
     """The meter reads 100 rows a second."""
     monkeypatch.setattr(row_sizes, "SLICE_ROWS", 10)
     with SimCluster(1, settings={"storage": {"flush_interval_ms": 200}}) as started:
-        started.client().create_keyspace("limited", partitions=1, quota_bytes=QUOTA, history_seconds=1)
+        started.client().create_keyspace("limited", mode=mode, partitions=1, quota_bytes=QUOTA)
         yield started
 
 
@@ -24,22 +31,59 @@ def keys_of(turn):
     return [f"{turn:06}:{number:02}" for number in range(30)]
 
 
-def test_a_steady_writer_of_ascending_keys_reaches_the_quota(cluster):
+def used_bytes(cluster):
+    return cluster._machine("n1").node.quota_meter.usage()["limited"][0]
+
+
+@pytest.mark.parametrize("ttl", [None, 3_600])
+@pytest.mark.parametrize("mode", MODES)
+def test_a_fast_writer_exceeds_the_quota_only_by_unflushed_writes(cluster, ttl):
     db = cluster.client(keyspace="limited")
     with pytest.raises(StorageFull):
         for turn in count():
-            assert turn * 30 * 130 < 10 * QUOTA
-            db.put_many(dict.fromkeys(keys_of(turn), bytes(100)))
+            db.put_many(dict.fromkeys(keys_of(turn), bytes(100)), ttl=ttl)
             cluster.sleep(0.1)
-    assert turn * 30 * 140 > QUOTA
+    assert QUOTA / 200 < 30 * turn < QUOTA / 120 + 4 * 30
 
 
+@pytest.mark.parametrize("mode", MODES)
 def test_a_queue_that_stays_small_is_not_refused(cluster):
     db = cluster.client(keyspace="limited")
     for turn in range(300):
         db.put_many(dict.fromkeys(keys_of(turn), bytes(100)), ttl=1)
         cluster.sleep(0.1)
-    assert cluster._machine("n1").node.quota_meter.usage()["limited"][0] < QUOTA
+    assert used_bytes(cluster) < QUOTA
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_size_is_right_after_each_flush_while_a_pass_reads(cluster, seed):
+    """Overwrites, deletes and new keys come before and behind the position of the pass."""
+    db, rng = cluster.client(keyspace="limited"), Random(seed)
+    db.put("k", b"")
+    cluster.sleep(2)
+    row_bytes, sizes = used_bytes(cluster) - 1, {"k": 0}
+    for _ in range(60):
+        written = {f"{rng.randrange(400)}": rng.randrange(200) for _ in range(30)}
+        db.put_many({key: bytes(size) for key, size in written.items()})
+        sizes |= written
+        for key in rng.sample(sorted(sizes), 3):
+            db.delete(key)
+            sizes[key] = 0  # the tombstone stays as long as the history
+        cluster.sleep(0.5)
+        assert used_bytes(cluster) == pytest.approx(sum(row_bytes + len(k) + n for k, n in sizes.items()), rel=0.02)
+
+
+def test_a_large_keyspace_does_not_delay_the_measuring_of_another(cluster):
+    db = cluster.client()
+    db.create_keyspace("large", quota_bytes=1 << 30)
+    db.create_keyspace("small")
+    db.keyspace("large").put_many({f"{number}": b"" for number in range(5_000)})
+    db.keyspace("small").put("key", bytes(2 * QUOTA))
+    cluster.sleep(5)
+    db.alter_keyspace("small", quota_bytes=QUOTA)
+    cluster.sleep(5)
+    with pytest.raises(StorageFull):
+        db.keyspace("small").put("more", b"")
 
 
 def test_values_that_change_their_partition_count_once():
@@ -50,4 +94,4 @@ def test_values_that_change_their_partition_count_once():
             db.delete(f"{number - 20}")
             db.put(f"{number}", bytes(500_000))
             cluster.sleep(0.2)
-        assert cluster._machine("n1").node.quota_meter.usage()["limited"][0] < 25 * 500_000
+        assert used_bytes(cluster) < 25 * 500_000
