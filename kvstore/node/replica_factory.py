@@ -29,7 +29,7 @@ from kvstore.placement.keyspace_table import Place
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.hedging import Hedging
-from kvstore.replication.leaderless.settings import ExchangeSettings, LeaderlessSettings, Throttle
+from kvstore.replication.leaderless.settings import BATCH_BYTES, ExchangeSettings, LeaderlessSettings, Throttle
 from kvstore.replication.multileader.conflict_policies import policy_of
 from kvstore.replication.multileader.settings import MultileaderSettings
 from kvstore.replication.raft.effects import Damaged, VoterStatus
@@ -72,6 +72,7 @@ class ReplicaFactory:
             interval_ms=Millis(config.leaderless.exchange_interval_ms),
             keys_per_s=config.leaderless.exchange_keys_per_s,
             bytes_per_s=config.leaderless.exchange_bytes_per_s,
+            batch_bytes=min(BATCH_BYTES, config.leaderless.exchange_bytes_per_s // 8),  # a slow link gets no bursts
         )
         self.throttle = Throttle(self._exchanges)
         self.hedging = Hedging(config.leaderless.hedged_reads_percent, Millis(config.leaderless.retry_ms))

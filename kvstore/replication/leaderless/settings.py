@@ -13,6 +13,7 @@ SIBLINGS_WARNED: Final = 25
 SIBLINGS_MAX: Final = 100
 RECORD_BYTES_MAX: Final = 8 << 20
 """Bytes of all siblings of a key together; half of what a message may contain."""
+BATCH_BYTES: Final = 1 << 20
 
 
 class LeaderlessSettings(NamedTuple):
@@ -80,7 +81,7 @@ class ExchangeSettings(msgspec.Struct, frozen=True, kw_only=True):
     hashes_max: int = 8_192
     """Hashes in one response, from 256 to 65,536."""
     pull_keys: int = 1_000
-    batch_bytes: int = 1 << 20
+    batch_bytes: int = BATCH_BYTES
     """Bytes of records in one message; a larger record is sent alone."""
 
     def __post_init__(self) -> None:
