@@ -7,7 +7,9 @@ from typing import Any
 import msgspec
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
-from kvstore.replication.leaderless.messages import Voted
+from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Comparison, Steps
+from kvstore.replication.leaderless.anti_entropy.scheduler import ExchangeScheduler
+from kvstore.replication.leaderless.messages import Repair, Voted
 from kvstore.replication.leaderless.reads import QuorumReads
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.leaderless.tombstone_gc import GcEpochs, TombstoneCollector
@@ -37,6 +39,20 @@ def _keep_old_records(self: ReplicatedRecords, replica: LeaderlessReplica) -> No
     self.tag = replica.gc_epochs.tag
 
 
+def _renew_tag_only(send: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: ExchangeScheduler, now: Any, exchange: Any, request: Any, out: Any) -> None:
+        if isinstance(request, Repair):
+            request = msgspec.structs.replace(request, tag=self._ours.tag)
+        send(self, now, exchange, request, out)
+
+    return broken
+
+
+def _read_all_first(self: Comparison, keys: list[bytes]) -> Steps[None]:
+    for each in [(key, record) for key in keys if (record := self._ours.record(key))]:
+        yield from self._send([each])
+
+
 _leaderless_rule = partial(Rule, mode="leaderless")
 
 RULES = (
@@ -59,6 +75,16 @@ RULES = (
         "sent-again-is-read-again",
         "Records that are sent again after a vote are read from the store again.",
         replace_with(ReplicatedRecords, "renew", _keep_old_records),
+    ),
+    _leaderless_rule(
+        "repeated-repairs-are-checked",
+        "A repair that is repeated with a newer tag has only records that are still current.",
+        wrap_with(ExchangeScheduler, "_send_request", _renew_tag_only),
+    ),
+    _leaderless_rule(
+        "repairs-are-read-late",
+        "Each message of a repair has records that were read after the previous one was answered.",
+        replace_with(Comparison, "_push", _read_all_first),
     ),
     _leaderless_rule(
         "answers-do-not-outlast-rounds",

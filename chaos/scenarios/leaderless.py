@@ -21,6 +21,7 @@ from kvstore.sim.scheduler import MILLI, SECOND, Micros
 
 ROUND_MAX: Micros = SECOND
 COLLECTION_TIMEOUTS: tuple[Micros, ...] = (0, SECOND, 8 * SECOND, 8 * SECOND)
+REPAIR_TIMEOUT: Micros = 8 * SECOND
 
 
 class KeyScenarioContext(ScenarioContext):
@@ -39,12 +40,14 @@ class KeyScenarioContext(ScenarioContext):
         self._round = min(config.cluster.leaderless.exchange_interval_ms * MILLI, ROUND_MAX)
         self.key = rng.choice((*QUIET_KEYS, *QUIET_KEYS, *traffic.keys))
         self.set_group(traffic.group_of(self.key))
+        self.neighbours = [key for key in QUIET_KEYS if key != self.key and traffic.group_of(key) == self.group]
+        """Further keys of the partition."""
         self.nodes_without_replica = [name for name in cluster.names if name not in self.voters]
         """Nodes without a replica of the key, which may keep hints."""
 
-    def perform(self, kind: str, node: NodeId, quorum: int = 1) -> None:
-        """Write, sweep, delete or read the key through this node."""
-        self._recorder.apply(ScenarioRequest(kind, node, self.key, number=quorum))
+    def perform(self, kind: str, node: NodeId, quorum: int = 1, key: str = "") -> None:
+        """Write, sweep, delete or read the key, or another one, through this node."""
+        self._recorder.apply(ScenarioRequest(kind, node, key or self.key, number=quorum))
 
     def delete(self, node: NodeId, quorum: int) -> None:
         """Delete the key, with the context of its current versions or without any."""
@@ -137,6 +140,31 @@ def delayed_write(context: KeyScenarioContext) -> ScenarioSteps:
     yield from _deliver_after_delete(context, writer, others[0], receiver, deliver)
 
 
+def late_repair(context: KeyScenarioContext) -> ScenarioSteps:
+    """Values are deleted while anti-entropy sends them to a replica, because a message is lost or delayed."""
+    rng, count, keys = context.rng, len(context.voters), [context.key, *context.neighbours]
+    writer, *_, away = sorted(context.voters)  # the replica with the smaller name begins an exchange
+    recover = context.one_way([(node, away) for node in context.others(away)], holds=False)
+    for key in keys:
+        context.perform("write", writer, count - 1, key)
+    yield Trigger(3 * SECOND // 2)  # until the coordinator stops sending them
+    recover()
+    repair = yield Trigger(REPAIR_TIMEOUT, lambda event: event.name == "repair sent" and event.group == context.group)
+    if repair is None:
+        return
+    is_delayed = rng.random() < 0.5
+    mend = context.one_way([(repair.node, away)], holds=is_delayed)
+    yield Trigger(context.round_trip_max + MILLI)
+    if not is_delayed:
+        mend()
+    for key in keys:
+        context.perform("sweep", writer, rng.randint(1, count), key)
+    yield from context.until_collected()
+    mend()
+    yield Trigger(3 * SECOND)  # until the message was repeated
+    context.read_everywhere()
+
+
 def _deliver_after_delete(
     context: KeyScenarioContext, writer: NodeId, other: NodeId, receiver: NodeId, deliver: Callable[[], None]
 ) -> ScenarioSteps:
@@ -160,4 +188,5 @@ LEADERLESS_SCENARIOS: dict[str, Callable[[KeyScenarioContext], ScenarioSteps]] =
     "missed-delete": missed_delete,
     "late-hint": late_hint,
     "delayed-write": delayed_write,
+    "late-repair": late_repair,
 }

@@ -22,6 +22,7 @@ at every step       oracle.py                   the committed log of each group,
                     spanning.py                 splits requests that span partitions, so that each part is checked
                     leaderless_invariants.py, multileader_invariants.py
                                                 invariants of these modes
+                    tombstone_invariants.py     no value comes back after the removal of its tombstone
                     leaderless_disk_state.py, multileader_disk_state.py
                                                 read the state of a group from a disk
 

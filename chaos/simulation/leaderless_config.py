@@ -21,6 +21,7 @@ from chaos.simulation.run_config import (
 from kvstore.node.config import LeaderlessConfig, LimitsConfig
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
+from kvstore.sim.faults import NetworkFaults
 
 LEADERLESS_FAULT_KINDS = (
     "partition",
@@ -60,6 +61,34 @@ QUORUMS = {
 
 def draw_leaderless_config(seed: int) -> RunConfig:
     """Draw the configuration of a seed."""
+    config, rng = draw_causal_config(seed), Random(f"{seed}/late repairs")
+    return _with_late_repairs(config, rng) if config.cluster.nodes > 1 and rng.random() < 0.1 else config
+
+
+def _with_late_repairs(config: RunConfig, rng: Random) -> RunConfig:
+    """Let a repair take several messages, and tombstones be collected before a lost one is repeated."""
+    leaderless = replace(
+        config.cluster.leaderless,
+        hints_max=0,
+        collect_after_ms=rng.choice((0, 300)),
+        exchange_interval_ms=500,
+        exchange_keys_per_s=1_000,
+        exchange_bytes_per_s=16 << 10,
+    )
+    return replace(
+        config,
+        cluster=replace(config.cluster, leaderless=leaderless, network=NetworkFaults()),  # a reset ends an exchange
+        keyspace=structs.replace(config.keyspace, partitions=1),
+        load=replace(config.load, value_bytes=1_500, keys=min(3, config.load.keys)),
+        fault_kinds=("scenario",),
+        scenarios=("late-repair",),
+        fault_gap_ms=100,
+        concurrent_faults=1,
+    )
+
+
+def draw_causal_config(seed: int) -> RunConfig:
+    """Draw what the modes without a leader have in common."""
     rng = Random(f"{seed}/leaderless day")
     nodes = rng.choice((1, 3, 3, 3, 3, 3, 3, 5, 5, 5))
     raft = draw_raft(rng)
@@ -98,7 +127,7 @@ def draw_leaderless_config(seed: int) -> RunConfig:
 
 def draw_crdt_config(seed: int) -> RunConfig:
     """Draw the same configuration for a keyspace of counters and sets. It has no scenarios: these use plain values."""
-    config = draw_leaderless_config(seed)
+    config = draw_causal_config(seed)
     kinds = tuple(kind for kind in config.fault_kinds if kind != "scenario") or ("kill",)
     return replace(config, keyspace=structs.replace(config.keyspace, conflicts="crdt"), fault_kinds=kinds, scenarios=())
 

@@ -11,12 +11,14 @@ import msgspec
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.leaderless_disk_state import DiskView, is_leaderless
 from chaos.simulation.oracle import Violation
+from chaos.simulation.tombstone_invariants import TombstoneInvariants
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode
 from kvstore.core.commands import Status, decode_batch, decode_results
 from kvstore.core.crdt.state import EMPTY_EXPIRES
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import ClientId, GroupId, NodeId, OperationId
+from kvstore.node.effects import Effects
 from kvstore.node.requests import Acks, Answer, Found, ReadRequest, Receipt, Request, Sloppy, WriteRequest, Written
 from kvstore.placement.keyspaces import REPLICAS_MAX
 from kvstore.placement.replica_change import ReplicaSet
@@ -34,6 +36,7 @@ class LeaderlessInvariants(Invariants):
     def __init__(self) -> None:
         super().__init__()
         self.cluster: Simulator
+        self._tombstones: TombstoneInvariants
         self._views: dict[tuple[NodeId, GroupId], DiskView] = {}
         self.alters_quorums = False
         self._first_answers: dict[bytes, Written] = {}
@@ -43,6 +46,12 @@ class LeaderlessInvariants(Invariants):
     def set_cluster(self, cluster: Simulator) -> None:
         super().set_cluster(cluster)
         self.cluster = cluster
+        self._tombstones = TombstoneInvariants(cluster, self._view)
+
+    def stepped(self, machine: Machine, effects: Effects) -> None:
+        if effects.batch is not None:
+            self._tombstones.check_batch(machine, effects.batch)
+        super().stepped(machine, effects)
 
     def replied(self, machine: Machine, request: Request, answer: Answer, asked_at: Micros) -> None:
         if not is_leaderless(self.cluster, request.group):

@@ -3,7 +3,7 @@
 from dataclasses import replace
 from random import Random
 
-from chaos.simulation.leaderless_config import draw_leaderless_config
+from chaos.simulation.leaderless_config import draw_causal_config
 from chaos.simulation.run_config import KEYSPACE, RunConfig
 from kvstore.node.config import KIB, MIB, MultileaderConfig
 from kvstore.placement.keyspaces import STAR, TOPOLOGIES, Settings
@@ -20,7 +20,7 @@ only the offline leader has accepted.
 def draw_multileader_config(seed: int) -> RunConfig:
     """Draw the configuration of a seed. Network, faults and load are those of leaderless runs."""
     rng = Random(f"{seed}/multileader day")
-    config = draw_leaderless_config(seed)
+    config = draw_causal_config(seed)
     replicas = config.keyspace.replicas
     partitions = rng.choice((1, 1, 2, 4))
     write_quorum = rng.choice((0, 0, 0, 1, replicas // 2 + 1, replicas))

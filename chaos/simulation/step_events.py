@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.effects import NODE_LEVEL, Effects
+from kvstore.replication.leaderless.messages import Repair
 from kvstore.replication.raft.messages import Heartbeat, TermQuery, TimeoutNow, VoteRequest
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
@@ -37,6 +38,8 @@ def events_in(effects: Effects, node: NodeId) -> Iterator[StepEvent]:
                 yield StepEvent("vote requested", node, group)
             elif type(message) is TermQuery:
                 yield StepEvent("recovery started", node, group)
+            elif type(message) is Repair:
+                yield StepEvent("repair sent", node, group)
     if effects.rows is not None:
         yield StepEvent("rows written", node, NODE_LEVEL)
     if effects.batch is not None:

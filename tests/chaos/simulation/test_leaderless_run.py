@@ -7,6 +7,7 @@ from click.testing import CliRunner
 from msgspec.msgpack import encode
 
 from chaos.__main__ import main
+from chaos.mutations.rules import RULES
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.leaderless_config import LEADERLESS_FAULT_KINDS, QUORUMS, draw_leaderless_config
 from chaos.simulation.leaderless_invariants import LeaderlessInvariants
@@ -96,3 +97,10 @@ def test_the_command_runs_leaderless_seeds() -> None:
     assert result.output.splitlines()[-1].startswith("valid")
     result = CliRunner().invoke(main, ["sim", "--mode", "leaderless", "--seed", "1000", "--seconds", "1", "--trace"])
     assert result.exit_code == 0 and " -> " in result.output
+
+
+def test_a_repair_that_outlasts_a_tombstone_is_noticed() -> None:
+    assert draw_leaderless_config(22).scenarios == ("late-repair",)
+    assert play(22, 8).valid
+    with RULES["repeated-repairs-are-checked"].broken():
+        assert "deleted values stay deleted" in play(22, 8).message
