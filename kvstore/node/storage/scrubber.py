@@ -70,12 +70,12 @@ class Scrubber:
     """Scrubs at intervals and on request. A request during a pass is answered at the end of that pass."""
 
     def __init__(self, config: StorageConfig, engine: Engine, now: Millis, boot: int) -> None:
-        """The first pass begins at a time that depends on the random number `boot`, in the first interval. So a node
-        that restarts more often than that scrubs, too.
+        """The first pass begins at a time that depends on the random number `boot`, in the first interval, and each
+        pass at such a partition. So a node that restarts more often than it completes a pass scrubs everything, too.
         """
         self._interval_ms = config.scrub_interval_s * 1000
         self._bytes_per_ms = config.scrub_bytes_per_s / 1000
-        self._engine = engine
+        self._engine, self._boot = engine, boot
         first_ms = self._interval_ms * (1 + boot % 100) // 100
         self.wake_at = Millis(now + first_ms) if self._interval_ms else NEVER
         """When to call `step`."""
@@ -98,8 +98,9 @@ class Scrubber:
         """At `wake_at`: begin a pass, or read the next slice."""
         now = out.now.monotonic
         if self._pass is None:
-            partitions = (each.group for keyspace in groups.metadata.keyspaces for each in keyspace.partitions)
-            self._pass = _ScrubPass(chain([METADATA_GROUP], partitions), now)
+            partitions = [each.group for keyspace in groups.metadata.keyspaces for each in keyspace.partitions]
+            first = self._boot // 100 % max(1, len(partitions))
+            self._pass = _ScrubPass(chain([METADATA_GROUP], partitions[first:], partitions[:first]), now)
         size = self._slice(out, groups, self._pass)
         self._free_at = max(self._free_at, float(now)) + size / self._bytes_per_ms
         self.wake_at = Millis(int(self._free_at) + 1)

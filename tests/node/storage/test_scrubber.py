@@ -8,9 +8,11 @@ from kvstore.node.config import StorageConfig
 from kvstore.node.effects import Persisted
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.requests import AdminResult, DropKeyspaceRequest, Failure, Scrubbed, ScrubRequest
+from kvstore.node.storage import scrubber
 from kvstore.node.storage.scrubber import ScrubStatus
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import META, OUTCOME, VALUE, table_range
+from kvstore.testing import SimCluster
 from tests.node.leaderless.test_partition import N1, N2, N3, Carts
 from tests.node.three_nodes import SteppedCluster
 
@@ -165,6 +167,20 @@ def test_passes_run_periodically() -> None:
     idle = SteppedCluster(1, storage=StorageConfig(scrub_interval_s=0))
     idle.run(9_000)
     assert state(idle, N1) == ScrubStatus(False, 0, 0, 0, 0)
+
+
+def test_passes_that_restarts_interrupt_begin_at_different_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
+    first, read = set(), []
+    monkeypatch.setattr(scrubber, "data_of", lambda groups, partition: read.append(partition))
+    with SimCluster(1, settings={"storage": {"scrub_interval_s": 2}}) as cluster:
+        cluster.client().list_keyspaces()
+        for _ in range(8):
+            cluster.kill("n1")
+            cluster.start("n1")
+            read.clear()
+            cluster.sleep(3)
+            first.add(read[1])  # after the metadata
+    assert len(first) > 2
 
 
 def test_a_keyspace_dropped_during_a_pass_does_no_harm() -> None:
