@@ -18,6 +18,7 @@ from kvstore.core.errors import ConfigError
 from kvstore.node.config_schema import (
     as_table,
     build,
+    check_distinct,
     check_known,
     check_value,
     describe_value,
@@ -124,6 +125,9 @@ class NodeConfig:
                 f"node.zone: expected {format_value(member.zone)} as in cluster.nodes, got "
                 f"{format_value(self.node.zone)}"
             )
+        if self.listen is not None and self.framed.enabled and self.framed.port:
+            framed = f"{self.listen.client.rpartition(':')[0]}:{self.framed.port}"
+            check_distinct("framed", [*self.listen.addresses, ("port", framed)])
 
     @property
     def is_embedded(self) -> bool:

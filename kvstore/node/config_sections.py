@@ -59,7 +59,12 @@ class ListenConfig(Section):
     def check_section(self) -> None:
         if self.redis:
             check_value("listen.redis", self.redis, Address)
-        check_distinct(self.TABLE, [(name, getattr(self, name)) for name in ("client", "peer", "http", "redis")])
+        check_distinct(self.TABLE, self.addresses)
+
+    @property
+    def addresses(self) -> list[tuple[str, str]]:
+        """Each with the name of its setting."""
+        return [(name, getattr(self, name)) for name in ("client", "peer", "http", "redis")]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -103,6 +103,12 @@ def test_zone_and_addresses_come_from_the_list_of_nodes() -> None:
     assert config_from(short, "n1.toml") == parse_config(FILE, "n1.toml")
 
 
+def test_the_framed_endpoint_needs_a_port_of_its_own() -> None:
+    with pytest.raises(ConfigError, match=r"framed: expected an address of its own for port, got .*:7601. as for peer"):
+        config_from(tables() | {"framed": {"port": 7601}}, "n1.toml")
+    assert config_from(tables() | {"framed": {"port": 7601, "enabled": False}}, "n1.toml")
+
+
 def test_a_node_may_listen_elsewhere_than_it_is_reached() -> None:
     behind_a_proxy = tables()
     behind_a_proxy["listen"] = {"client": "0.0.0.0:9000"}
