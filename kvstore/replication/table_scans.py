@@ -159,14 +159,13 @@ class Tombstones:
         if self._cursor is None and self._scans_again:
             self._cursor, self._scans_again = b"", False
 
-    def keys_to_keep_up(self, least: int) -> int:
-        """Return how many keys the next `pop_due` should take, so that they are removed faster than they come."""
-        return min(POPPED_MAX, least + 2 * self._since_pop)
+    def pop_due(self, wall: Millis, count: int) -> dict[bytes, bytes]:
+        """Remove and return keys that may be collected now, with the digests of their records.
 
-    def pop_due(self, wall: Millis, most: int) -> dict[bytes, bytes]:
-        """Remove and return keys that may be collected now, with the digests of their records."""
+        They are up to `count`, and more after many writes, so that they are removed faster than they come.
+        """
         found: dict[bytes, bytes] = {}
-        self._since_pop = 0
+        most, self._since_pop = min(POPPED_MAX, count + 2 * self._since_pop), 0
         for _ in range(max(most, EXAMINED_MAX)):
             if not self._due or self._due[0][0] > wall or len(found) == most:
                 break

@@ -120,7 +120,7 @@ class PartitionRows:
         self._purged_to = b""
         """Up to where all history was dropped before its time, for lack of space; later history comes after it."""
         self.collected_bytes = 0
-        """Size of the rows that were read to remove them, since the caller has reset it."""
+        """Size of the rows that were read to remove them. Only differences have a meaning."""
         self.expired_rows = 0
         """Rows of expired values that were removed since this was opened."""
         self._prefix = value_prefix(data)

@@ -292,14 +292,14 @@ class SharedState:
             if state is None:
                 continue
             state.advance_flushed(*self.partitions.flushed[:3])
-            state.collected_bytes = 0
-            before, meta = len(batch.operations), meta_key(state.data)
+            before, bytes_before, meta = len(batch.operations), state.collected_bytes, meta_key(state.data)
             waits_for_time |= state.reclaim(batch, everything=everything, wall=wall)
+            read_bytes = state.collected_bytes - bytes_before
             if everything and any(key != meta for key, _, _ in batch.operations[before:]):
                 unfinished.append(partition)
-            elif len(batch.operations) - before >= COLLECTED_ROWS_MIN or state.collected_bytes >= COLLECTED_BYTES_MIN:
+            elif len(batch.operations) - before >= COLLECTED_ROWS_MIN or read_bytes >= COLLECTED_BYTES_MIN:
                 self._with_many_outdated[partition] = None
-            if (bytes_left := bytes_left - state.collected_bytes) <= 0:
+            if (bytes_left := bytes_left - read_bytes) <= 0:
                 break
         self._to_reclaim.extendleft(unfinished)
         return waits_for_time

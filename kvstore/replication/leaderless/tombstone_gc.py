@@ -194,7 +194,7 @@ class TombstoneCollector:
         if objections:
             self.objections, self._next_at = objections, Millis(now.monotonic + _RETRY_DELAY_MS)
             return
-        keys = self.tombstones.pop_due(now.wall, self.tombstones.keys_to_keep_up(_KEYS_PER_ROUND))
+        keys = self.tombstones.pop_due(now.wall, _KEYS_PER_ROUND)
         if keys:
             self._propose(replica, now, keys, None, out)
 

@@ -70,7 +70,7 @@ class TombstoneCollector:
             self.tombstones.retry_at(self._waiting, now.wall)
             self._waiting = []
         if self._is_due(now):
-            due_keys = self.tombstones.pop_due(now.wall, self.tombstones.keys_to_keep_up(KEYS_PER_TICK))
+            due_keys = self.tombstones.pop_due(now.wall, KEYS_PER_TICK)
             self._waiting += [key for key in due_keys if not self._collect(replica, key, now.wall)]
         if self._waiting:
             self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)

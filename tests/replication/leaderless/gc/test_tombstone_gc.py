@@ -105,7 +105,7 @@ def test_the_scan_and_the_rounds_grow_with_the_writes(monkeypatch):
             table.put(key, encode(versions))
             found.record(key, versions)
         found.scan_some()
-        due = found.pop_due(wall, found.keys_to_keep_up(4))
+        due = found.pop_due(wall, 4)
         for key in due:
             table.remove(key)
         stored += 10 - len(due)
