@@ -212,7 +212,11 @@ class SyncStream:
             return
         ring = self._runtime.node.ring
         assert ring is not None, "a replica sent messages, so there is a ring"
-        for message in encode_sync(ring.keyspace(self._keyspace), messages):
+        keyspace = ring.keyspaces.get(self._keyspace)
+        if keyspace is None:
+            return  # dropped while the messages waited for the disk, or later in their step
+        groups = {partition.group for partition in keyspace.partitions}  # the name may have been used again
+        for message in encode_sync(keyspace, [each for each in messages if each[0] in groups]):
             self._waiting.append(message)
             self._waiting_bytes += message.ByteSize()
         self._has_output.set()

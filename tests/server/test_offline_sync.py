@@ -21,7 +21,9 @@ from kvstore.core.errors import (
     WrongTimeline,
 )
 from kvstore.core.hybrid_clock import stamp_at
-from kvstore.core.ids import Millis
+from kvstore.core.ids import Millis, NodeId
+from kvstore.replication.multileader.messages import Truncated
+from kvstore.server.offline_sync import SyncStream
 from kvstore.v1 import admin_pb2, peer_pb2, sync_pb2_grpc
 from kvstore.v1 import sync_pb2 as pb
 from kvstore.wire.client_messages import decode_failure
@@ -131,3 +133,16 @@ async def test_messages_of_nodes_and_invalid_messages_are_refused(
     assert type(error) is MalformedFrame
     await until(lambda: "laptop" not in cluster.one.sync_streams, "the stream went on")
     assert not cluster.one.ended.done()
+
+
+@pytest.mark.parametrize("is_created_again", [False, True])
+async def test_messages_of_a_dropped_keyspace_are_not_sent(cluster: InProcessCluster, is_created_again: bool) -> None:
+    ring, timeout = cluster.one.node.ring, DEADLINE_MS / 1000
+    assert ring is not None
+    stream = SyncStream(cluster.one, NodeId("laptop"), "notes")
+    await cluster.admin().DropKeyspace(admin_pb2.DropKeyspaceRequest(name="notes"), timeout=timeout)
+    if is_created_again:
+        again = admin_pb2.CreateKeyspaceRequest(name="notes", mode="multileader", partitions=2)
+        await cluster.admin().CreateKeyspace(again, timeout=timeout)
+    stream.send([(ring.keyspace("notes").partitions[0].group, Truncated(b""))])
+    assert not stream._waiting
