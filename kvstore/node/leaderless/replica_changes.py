@@ -24,7 +24,8 @@ def configuration_of(replicas: ReplicaSet) -> Configuration:
     if change is None:
         return settled
     floor = max((int.from_bytes(value, "big") for value in change.values.values()), default=0)
-    return settled._replace(before=change.before, after=change.after, step=ChangeStep(change.step), floor=floor)
+    step = ChangeStep(change.step)
+    return settled._replace(before=change.before, after=change.after, step=step, floor=floor, number=change.number)
 
 
 def encode_round(number: int) -> bytes:

@@ -52,6 +52,8 @@ class Configuration(NamedTuple):
     """False while a node that has lost its disk recovers the metadata. It may have confirmed later steps than this, so
     its replica takes part in nothing.
     """
+    number: int = 0
+    """The number of the change. It is larger than those of all earlier changes."""
 
     @property
     def is_changing(self) -> bool:

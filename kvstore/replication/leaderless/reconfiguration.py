@@ -12,6 +12,7 @@ from kvstore.replication.leaderless.catch_up import CatchUp
 from kvstore.replication.leaderless.configuration import ChangeStep, Configuration
 from kvstore.replication.leaderless.effects import Effects, PageRequested, ReadRequested, Reconfigured, Refused
 from kvstore.replication.leaderless.range_reads import ReplicaRebuild
+from kvstore.replication.leaderless.tombstone_gc import CHANGE_ROUND_BITS
 
 if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
@@ -51,6 +52,7 @@ def plan_recovery(replica: "LeaderlessReplica", old: Configuration | None) -> No
         return
     if new.has_floor:
         replica.gc_epochs.set_floor(new.floor)
+        replica.gc_epochs.vote(new.number << CHANGE_ROUND_BITS)
     if new.replaces_lost_copies:
         if replica.me in new.after and (old is None or not old.replaces_lost_copies):
             replica.catch_up = CatchUp([node for node in new.before if node not in new.after], None)

@@ -40,6 +40,8 @@ replica's own last vote.
 While the replicas change, no round is proposed, agreed to or completed. Each old replica confirms the first step with
 the last round that it has completed, and the largest of these becomes the floor of all replicas, old and new. So a new
 replica accepts no record that is older than a removed tombstone, and any replica can be the next collector.
+Old replicas may have voted in later rounds that failed, and hints with such tags may wait on a node that is no fallback
+node any more. So all replicas skip to a round that is derived from the number of the change, and is above all those.
 """
 
 from collections.abc import Iterator
@@ -62,6 +64,8 @@ from kvstore.replication.table_scans import SCAN_INTERVAL_MS, Tombstones
 
 if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
+CHANGE_ROUND_BITS: Final = 36
+"""The rounds after a change begin at its number, shifted by this many bits."""
 _KEYS_PER_ROUND: Final = 500
 _RETRY_DELAY_MS: Final = 5_000
 """Delay after a round without agreement."""

@@ -210,3 +210,27 @@ def test_a_write_that_only_a_leaving_replica_has_survives_the_death_of_the_new_o
         moving.client.cluster.commit(force=True)
         moving.client.cluster.wait(timeout=60)
         assert moving.db.get("k") == b"v"
+
+
+def test_a_hint_from_before_a_move_does_not_restore_a_deleted_value():
+    with Moving(5, 2, sloppy=True, conflicts="lww") as moving:
+        cluster, db = moving.cluster, moving.db
+        if moving.old != ["n1", "n2"]:
+            moving.move("n1", "n2")
+        db.put("other", b"v")
+        db.delete("other")
+        cluster.kill("n2")
+        cluster.sleep(5)
+        assert "n2 is down" in str(db.why_not_gc("other"))  # n1 votes in a round that fails
+        cluster.sleep(0.1)
+        db.put("k", b"old")
+        assert moving.node("n3").groups.hint_stores.hints() == {"n2": 1}
+        cluster.kill("n3")
+        cluster.start("n2")
+        moving.move("n4", "n5")  # n1 and n2 are the fallback nodes now
+        db.delete("k")
+        db.why_not_gc("k")
+        moving.wait(lambda: not moving.host("n5").state.record(b"k"))
+        cluster.start("n3")
+        moving.wait(lambda: not moving.node("n3").groups.hint_stores.hints())
+        assert db.get("k", read="all") is None
