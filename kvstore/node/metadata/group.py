@@ -438,7 +438,9 @@ class MetadataGroup(RaftGroup):
             if handle and (error or term != entry.term):
                 out.reply(handle, Failure.of(error or self._not_leader()))
             elif handle:
-                has_epoch = isinstance(change, BeginHandOver | BeginChange | AlterKeyspace | ChangeAccess)
+                has_epoch = isinstance(
+                    change, BeginHandOver | BeginChange | AlterKeyspace | ChangeAccess | DropKeyspace
+                )
                 out.reply(handle, AdminResult(b"%d" % self._latest.epoch if has_epoch else result))
         self._notify_if_changed(out)
 

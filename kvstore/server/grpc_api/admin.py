@@ -178,8 +178,10 @@ class AdminApi(AccessApi, BackupApi):
 
     async def drop_keyspace(self, request: pb.DropKeyspaceRequest, deadline_ms: int) -> None:
         check_founded(self._host.node.groups.metadata)
-        await self._submit(DropKeyspaceRequest(request.name), deadline_ms)
-        await self.wait_for_ring(lambda ring: ring.keyspaces.get(request.name) is None, deadline_ms)
+        epoch = int(await self._submit(DropKeyspaceRequest(request.name), deadline_ms) or 0)  # 0: an older leader
+        await self.wait_for_ring(  # the name may be in use again by then
+            lambda ring: ring.epoch >= epoch if epoch else ring.keyspaces.get(request.name) is None, deadline_ms
+        )
         await self._wait_for_all_nodes(deadline_ms)
 
     async def transfer_leader(self, request: pb.TransferLeaderRequest, deadline_ms: int) -> None:
