@@ -46,11 +46,11 @@ def _put_applied(addressed: pb.Addressed, message: Applied) -> None:
     to = addressed.applied
     to.id, to.vector = message.id, message.vector
     to.wants_reply, to.catching_up, to.actor = message.wants_reply, message.catching_up, message.actor
-    to.stable = message.stable
+    to.stable, to.offline_digest = message.stable, message.offline_digest
 
 
 def _applied_of(it: pb.Applied) -> Applied:
-    return Applied(it.id, it.vector, it.wants_reply, it.catching_up, it.actor, it.stable)
+    return Applied(it.id, it.vector, it.wants_reply, it.catching_up, it.actor, it.stable, it.offline_digest)
 
 
 def _put_truncated(addressed: pb.Addressed, message: Truncated) -> None:

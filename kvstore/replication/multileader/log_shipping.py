@@ -121,6 +121,7 @@ class Link:
         self.vector: Context = {}
         """The vector on its disk, according to its last message."""
         self.catching_up = False
+        self._offline_digest = 0
         self.stable: tuple[Context, Context] | None = None
         """If it belongs to the home cluster: the vector that all leaders have applied, and the vector that this
         leader must have applied to rely on it.
@@ -162,6 +163,10 @@ class Link:
     def _copies_first_state(self) -> bool:
         """Whether it has nothing, and fetches the state. It applies no commit meanwhile, and the state has them all."""
         return self.catching_up and self.offline_relation is None and not any(self.vector.values())
+
+    def knows_other_leaders(self, replica: "MultileaderReplica") -> bool:
+        """Return whether it may have given its state to an offline leader that this leader does not know yet."""
+        return self.offline_relation is None and self._offline_digest not in (0, replica.offline_digest)
 
     def lag(self, replica: "MultileaderReplica") -> int:
         """Return the number of writes that this leader has applied and the peer has not."""
@@ -221,7 +226,7 @@ class Link:
         """Handle the message with its vector."""
         was_copying = self._copies_first_state
         self.vector, self.catching_up = decode_context(message.vector), message.catching_up
-        self._answered_id = max(self._answered_id, message.id)
+        self._answered_id, self._offline_digest = max(self._answered_id, message.id), message.offline_digest
         if message.stable:
             self.stable = (decode_context(message.stable), self.vector)
         if self._state_fetch is not None and not self.catching_up and descends(self.vector, self._state_fetch[1]):

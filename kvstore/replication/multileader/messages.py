@@ -37,6 +37,8 @@ class Applied(msgspec.Struct, frozen=True, gc=False):
     catching_up: bool = False
     actor: int = 0
     stable: bytes = b""
+    offline_digest: int = 0
+    """A digest of the names of the offline leaders that the sender knows; 0: none."""
 
 
 class Truncated(msgspec.Struct, frozen=True, gc=False):

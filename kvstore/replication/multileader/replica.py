@@ -14,6 +14,7 @@ from kvstore.core.errors import Corruption, KvError, NotReady, QuorumUnreachable
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
+from kvstore.placement.hashing import key_hash
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.multileader.actors import draw_actor
 from kvstore.replication.multileader.causal_buffer import COMMITS_PER_STEP, CausalBuffer
@@ -190,6 +191,8 @@ class MultileaderReplica:
         for peer in [peer for peer in offline_relations if peer not in self.links]:
             self.links[peer] = Link(peer, offline_relations[peer])
             self.down.add(peer)
+        names = sorted(peer for peer, relation in offline_relations.items() if not relation.is_home)
+        self.offline_digest = key_hash(" ".join(names).encode()) | 1 if names else 0
 
     def _set_membership(self, membership: Membership, out: Effects) -> None:
         """Link to the leaders of another membership. A new one counts as up."""
@@ -241,7 +244,8 @@ class MultileaderReplica:
 
     def applied(self, number: int = 0, *, wants_reply: bool = False) -> Applied:
         """Return a message with this leader's vector. It must be sent after fsync, never at once."""
-        return Applied(number, encode_context(self.vector), wants_reply, self.is_recovering, self.actor)
+        vector = encode_context(self.vector)
+        return Applied(number, vector, wants_reply, self.is_recovering, self.actor, offline_digest=self.offline_digest)
 
     def must_serve_first(self) -> bool:
         """Return whether all leaders are up, all are catching up, and this one must be the first to serve again."""

@@ -75,8 +75,9 @@ class TombstoneCollector:
         if self._waiting:
             self._next_at = Millis(now.monotonic + RETRY_DELAY_MS)
             for peer in replica.sources:
-                if replica.links[peer].offline_relation is not None:  # the cluster
-                    replica.links[peer].request_vector(replica, out)
+                link = replica.links[peer]
+                if link.offline_relation is not None or link.knows_other_leaders(replica):  # the first: the cluster
+                    link.request_vector(replica, out)
 
     def _collect(self, replica: "MultileaderReplica", key: bytes, wall: Millis) -> bool:
         """Remove the deleted and expired values of a key that are stable. Return False if some are not stable yet."""
@@ -106,7 +107,9 @@ class TombstoneCollector:
             for link in homes:
                 if link.stable is not None and descends(replica.vector, link.stable[1]):
                     self._stable = joined(self._stable, link.stable[0])
-        elif replica.membership.is_settled and all(link.has_sent_vector for link in replica.links.values()):
+        elif replica.membership.is_settled and all(
+            link.has_sent_vector and not link.knows_other_leaders(replica) for link in replica.links.values()
+        ):
             self._update_stable(replica)
         return self._stable
 

@@ -6,6 +6,7 @@ from kvstore.core.change_feed import decode_records
 from kvstore.core.errors import OperationExpired
 from kvstore.core.hybrid_clock import stamp_at
 from kvstore.node.requests import FeedRequest, OutcomeRequest
+from kvstore.sim.faults import Mend, Partition, between
 from kvstore.sim.machine import NullObserver
 from kvstore.sim.offline_machine import OfflineMachine
 from tests.node.leaderless.moving import Moving
@@ -183,3 +184,29 @@ def test_a_closed_leader_serves_again_if_the_only_new_one_is_dead():
         moving.client.cluster.commit(force=True)
         moving.client.cluster.wait(timeout=60)
         assert moving.db.get("k") == b"v"
+
+
+def test_a_leader_that_lacks_the_admission_of_an_offline_leader_keeps_its_tombstones():
+    with moving_leaders(3, 2, conflicts="lww") as moving:
+        leader = moving.leader().me
+        lagging, other = [name for name in moving.cluster.nodes if name != leader]
+        if leader in moving.old:
+            moving.move(lagging, other)
+        moving.db.put("k", b"v", write="all")
+        cut = Partition("link", tuple(between([leader], [lagging])))
+        moving.cluster.inject(cut)
+        laptop = OfflineMachine(moving.simulator, "laptop", NullObserver())
+        laptop.start()
+        moving.wait(lambda: laptop.node.is_ready)
+        laptop.join("moving")
+        moving.wait(lambda: laptop.has_joined)
+        moving.wait(lambda: laptop.node.groups.causal_partition(laptop.own_group(0)).state.record(b"k"))
+        laptop.is_offline = True
+        moving.cluster.sleep(0.1)
+        moving.db.delete("k")
+        moving.cluster.sleep(3)
+        assert not moving.node(lagging).ring.keyspace("moving").offline_leaders
+        assert moving.host(lagging).state.record(b"k")
+        moving.cluster.inject(Mend(cut))
+        laptop.is_offline = False
+        moving.wait(lambda: not any(moving.host(name).state.record(b"k") for name in (lagging, other)))
