@@ -154,6 +154,11 @@ RULES = (
         wrap_with(GcEpochs, "set_floor", _floor_zero),
     ),
     _rule(
+        "rounds-are-not-reused",
+        "The rounds of collection after a change are above those in which the old replicas have voted.",
+        replace_with(Configuration, "number", 0),
+    ),
+    _rule(
         "old-rings-are-not-used",
         "A replica that lost its disk takes no part until its node has recovered the metadata.",
         wrap_with(LeaderlessPartition, "_read_ring", _always_current),

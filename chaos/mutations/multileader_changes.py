@@ -9,6 +9,7 @@ from kvstore.node.multileader import partition, replica_change
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.placement.nodes import HomeCluster
 from kvstore.replication.multileader import membership
+from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.membership import Membership
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
@@ -68,6 +69,11 @@ RULES = (
         "new-vectors-after-changes",
         "After a change of leaders, only new vectors make a tombstone stable.",
         replace_with(TombstoneCollector, "require_new_vectors", do_nothing),
+    ),
+    _rule(
+        "tombstones-wait-for-admissions",
+        "No tombstone becomes stable while another leader knows other offline leaders.",
+        replace_with(Link, "knows_other_leaders", return_false),
     ),
     _rule(
         "new-leader-observes-clocks",
