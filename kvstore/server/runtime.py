@@ -37,7 +37,7 @@ from kvstore.node.node import Node
 from kvstore.node.replicas import can_serve
 from kvstore.node.request_router import read_key
 from kvstore.node.requests import Answer, Request
-from kvstore.node.storage.rollback import recover_if_older
+from kvstore.node.storage.rollback import check_rows_owner, recover_if_older
 from kvstore.server.access.gate import Gate
 from kvstore.server.clock import Clock
 from kvstore.server.cpu_load import CpuMeter
@@ -68,7 +68,7 @@ Reply = Callable[[Answer], None]
 class NodeRuntime:
     """One real node on the running event loop, on an open data directory. `main.py` opens the listeners.
 
-    Raises Corruption or ConfigError for data that cannot be used with this configuration; then nothing was started.
+    Raises Corruption, ForeignData or ConfigError for data that cannot be used; then nothing was started.
     """
 
     def __init__(
@@ -101,6 +101,7 @@ class NodeRuntime:
             directory.place,
             manifest.member_list or None,
         )
+        check_rows_owner(engine, self.identity, str(directory.path))
         recover_if_older(engine, manifest.incarnation)
         self.node = Node(config, self.identity, engine, self.now(), Random(secrets.randbits(64)), functions)
         self.node.call_durations = {

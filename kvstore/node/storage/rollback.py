@@ -76,12 +76,12 @@ from collections.abc import Mapping
 import msgspec
 
 from kvstore.core.checksummed import seal, unseal
-from kvstore.core.errors import Corruption
-from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, Millis, NodeId, Term
+from kvstore.core.errors import Corruption, ForeignData
+from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, Millis, NodeId, Term, has_same_origin
 from kvstore.core.log_entries import LOG_START, HardState
 from kvstore.node.effects import REPLACED, DiskSeen
 from kvstore.node.leaderless.hint_stores import HINTS_ONLY
-from kvstore.node.liveness import Peer
+from kvstore.node.liveness import Identity, Peer
 from kvstore.node.metadata.group import MetadataState
 from kvstore.placement.ring import Ring
 from kvstore.replication.raft.recovery import VOTE_USED
@@ -97,6 +97,7 @@ from kvstore.storage.group_metadata import (
     delete_metadata,
     kept_number,
     load_all_metadata,
+    load_metadata,
     next_data_id,
     put_metadata,
 )
@@ -125,6 +126,28 @@ def describe_rollback(history: DiskHistory, peer: NodeId, seen: DiskSeen) -> str
 
 
 # ── recovery of the replicas ──────────────────────────────────────────────────────────────────────────────────────────
+
+
+def check_rows_owner(engine: Engine, identity: Identity, where: str) -> None:
+    """Check that rows which another incarnation wrote are not those of another node or cluster.
+
+    `recover_if_older` would continue with them, and Raft cannot tell the logs of two clusters apart. Raises ForeignData
+    or Corruption.
+    """
+    if owner_of(engine) in (0, identity.incarnation):
+        return
+    advice = "put this node's own files there, or start it with an empty data directory"
+    if identity.me in _load(engine):  # no node is its own peer
+        raise ForeignData(f"the data file in {where} belongs to another node than its manifest: {advice}")
+    listed, zero = identity.member_list, load_metadata(engine, METADATA_GROUP)
+    if listed is None or zero is None:
+        return  # without a list, heartbeats have the timeline of the rows, and the peers refuse them
+    try:
+        timeline = MetadataState(engine, zero.data).now.timeline
+    except Corruption:  # the node will get the metadata from a peer
+        return
+    if timeline and not has_same_origin(timeline, listed.timeline):
+        raise ForeignData(f"the data file in {where} belongs to another cluster than its manifest: {advice}")
 
 
 def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
