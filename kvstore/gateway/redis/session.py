@@ -55,6 +55,8 @@ class Session:
         """That of their client."""
         self.written: dict[str, dict[int, bytes]] = {}
         """`Database.written` of each keyspace."""
+        self.waited_for: dict[str, None] = {}
+        """The keyspaces with writes before a WAIT. They limit later results, although it empties their `written`."""
         self.multi: OpenMulti | None = None
         self.watched: dict[tuple[str, bytes], WatchedKey] = {}
         """By keyspace and key."""

@@ -301,6 +301,13 @@ def test_metrics(nodes, redis):
     assert 'kvstore_redis_errors_total{code="ERR"} 0' not in text and 'kvstore_redis_errors_total{code="OOM"} 0' in text
 
 
+def test_wait_counts_the_keyspace_with_the_fewest_replicas_each_time(nodes, redis):
+    with nodes.client() as db:
+        db.create_keyspace("single", replicas=1, partitions=1)
+    commands = ["SELECT single", "SET a 1", "SELECT 0", "SET a 1", "WAIT 1 0", "WAIT 2 0"]
+    assert redis.pipeline(commands)[-2:] == [0, 0]
+
+
 def test_cluster_clients_and_wait_while_a_node_stops(nodes, redis, monkeypatch):
     assert redis.pipeline(["SET a 1", "WAIT 1 0", "WAIT 2 0", "WAITAOF 1 2 0"]) == [b"OK", 1, 2, [1, 2]]
     assert redis("CLUSTER KEYSLOT {user1000}.following") == 3443

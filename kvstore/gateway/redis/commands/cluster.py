@@ -200,13 +200,15 @@ async def _disks_of(call: Call, database: Database, wanted: int, deadline: float
 async def _written_databases(session: Session) -> list[Database]:
     """Return those that the connection has written to, unless they were dropped since."""
     found = []
-    for name in [name for name, keys in session.written.items() if keys]:
+    session.waited_for |= {name: None for name, keys in session.written.items() if keys}
+    for name in list(session.waited_for):
         database = await session.database_named(name)
         try:
             await database.route()
             found.append(database)
         except UnknownKeyspace:
             database.written.clear()
+            del session.waited_for[name]
     return found
 
 
