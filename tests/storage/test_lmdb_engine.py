@@ -247,6 +247,12 @@ def test_pages_that_a_snapshot_pins_fill_the_map_and_come_back(open_engine: Open
     assert engine.file_bytes() <= 5 * MIB
 
 
+def test_deletes_have_a_part_of_the_reserve_that_peers_cannot_use(open_engine: Open) -> None:
+    engine = open_engine(map_bytes_max=4 * MIB, reserve_bytes=8 * MIB, disk_reserve_bytes=0)
+    assert not engine.is_exhausted(5 * MIB) and engine.is_exhausted(6 * MIB + 1)
+    assert not engine.is_exhausted(6 * MIB + 1, share_left=4) and engine.is_exhausted(7 * MIB + 1, share_left=4)
+
+
 def test_without_views_rewriting_does_not_grow_the_file(open_engine: Open) -> None:
     engine = open_engine(map_bytes_max=64 * MIB, disk_reserve_bytes=0)
     for _ in range(50):

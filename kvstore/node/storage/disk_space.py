@@ -9,6 +9,7 @@ a group continues if it has a majority without this replica.
 
 from typing import TYPE_CHECKING, Final
 
+from kvstore.core.causality import decode
 from kvstore.core.errors import KvError, Overloaded, StorageFull
 from kvstore.core.ids import KeyspaceId
 from kvstore.core.log_entries import Entry, batches_of
@@ -16,7 +17,7 @@ from kvstore.core.transaction_messages import decode_logged
 from kvstore.core.watch_groups import quota_of
 from kvstore.node.effects import PeerMessage
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.replication.leaderless.messages import Store
+from kvstore.replication.leaderless.messages import Pulled, Repair, Store
 from kvstore.replication.multileader.messages import Commits, StateFetched
 from kvstore.replication.raft.messages import AppendRequest
 
@@ -93,7 +94,10 @@ class DiskSpace:
         if frees_space:
             if self.is_reserve_low:  # each delete needs a log entry: it waits until earlier ones were compacted
                 self.was_short = True
-                raise Overloaded("the disk is full: deletes wait until space was reclaimed", retry_after_ms=100)
+                raise Overloaded(
+                    "the disk is full: deletes wait until space was reclaimed; if that lasts, give the node more room",
+                    retry_after_ms=100,
+                )
             return
         used = self.quota_used_bytes.get(keyspace.id)
         if used and used >= (quota := quota_of(keyspace.name, keyspace.settings.quota_bytes)) > 0:
@@ -118,7 +122,18 @@ def needs_disk_space(message: PeerMessage) -> bool:
     """Return whether the disk has to store more data because of this message. Snapshots are checked by their size."""
     if isinstance(message, AppendRequest):
         return not all(map(_frees, message.entries))
-    return isinstance(message, Store | Commits | StateFetched)
+    if isinstance(message, Store | Repair):
+        return any(_has_value(record) for _, record in message.records)
+    if isinstance(message, Pulled):
+        return any(map(_has_value, filter(None, message.records)))
+    return isinstance(message, Commits | StateFetched)
+
+
+def _has_value(record: bytes) -> bool:
+    try:
+        return not decode(record).is_deleted
+    except KvError:
+        return True
 
 
 def _frees(entry: Entry) -> bool:

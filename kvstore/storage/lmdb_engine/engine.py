@@ -382,7 +382,7 @@ class LmdbEngine:
     def is_exhausted(self, more_bytes: int, share_left: int = 2) -> bool:
         """See `Engine.is_exhausted`."""
         size_bytes = self._live_bytes + self.deferred_bytes + more_bytes
-        if size_bytes > self.map_bytes_max + self.reserve_bytes // 4:  # `capacity` gives urgent batches half of it
+        if size_bytes > self.capacity(urgent=True) - self.reserve_bytes // 2 // share_left:
             return True
         if self._disk is None:
             return False

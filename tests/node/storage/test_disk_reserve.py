@@ -2,16 +2,18 @@
 
 import pytest
 
+from kvstore.core.causality import Sibling, encode_single
 from kvstore.core.commands import Command, EntryPayload, Kind, batch_of, encode
 from kvstore.core.ids import Index, Millis, Term
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.effects import PeerMessage
 from kvstore.node.storage.disk_space import needs_disk_space
-from kvstore.replication.leaderless.messages import Store, Stored
+from kvstore.replication.leaderless.messages import Pulled, Repair, Store, Stored
 from kvstore.replication.multileader.messages import Commits
 from kvstore.replication.raft.messages import AppendRequest, VoteRequest
 
 START = LogPosition(Term(1), Index(1))
+VALUE, TOMBSTONE = (encode_single(Sibling(1, 1, 1, value)) for value in (b"value", None))
 
 
 def append(*payloads: bytes) -> AppendRequest:
@@ -31,7 +33,12 @@ def logged(kind: Kind) -> bytes:
         (append(b"a change of the ring"), False),
         (append(logged(Kind.DELETE), logged(Kind.PUT)), True),
         (VoteRequest(Term(2), START), False),
-        (Store(1, []), True),
+        (Store(1, [(b"a", TOMBSTONE), (b"b", VALUE)]), True),
+        (Store(1, [(b"a", TOMBSTONE)]), False),
+        (Repair(1, [(b"a", VALUE)]), True),
+        (Repair(1, [(b"a", TOMBSTONE)]), False),
+        (Pulled(1, [b"", VALUE]), True),
+        (Pulled(1, [b"", TOMBSTONE]), False),
         (Stored(1), False),
         (Commits(1, [b""]), True),
     ],
