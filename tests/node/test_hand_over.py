@@ -53,7 +53,7 @@ def cluster(request):
     """A cluster with a value, in which the next hand-over moves the partition of KEY."""
     cluster = founded(single_groups=request.param == "from a single group")
     if cluster.single_groups:
-        assert cluster.answer("n1", DropKeyspaceRequest("default")) == AdminResult()
+        assert isinstance(cluster.answer("n1", DropKeyspaceRequest("default")), AdminResult)
         assert cluster.answer("n1", CreateKeyspaceRequest(Settings("default", partitions=1))) == AdminResult()
         cluster.run(3_000)
     cluster.first = cluster.put(KEY, b"before")
@@ -256,7 +256,7 @@ def test_a_keyspace_can_be_dropped_in_every_stage(cluster, stage):
     begin(cluster)
     run_until_stage(cluster, stage)
     cluster.cut.add("n3")  # so that the stage lasts
-    assert write(cluster, DropKeyspaceRequest("default")) == AdminResult()
+    assert isinstance(write(cluster, DropKeyspaceRequest("default")), AdminResult)
     cluster.cut.clear()
     cluster.run(5_000)
     assert metadata(cluster).hand_over is None

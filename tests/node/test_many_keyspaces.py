@@ -63,7 +63,7 @@ def assert_rows_follow_the_metadata(stepped):
 def test_the_work_for_a_change_and_for_idling_does_not_grow_with_the_keyspaces():
     def work(stepped):
         create(stepped, ["new"])
-        assert stepped.answer("n1", DropKeyspaceRequest("knew")) == AdminResult()
+        assert isinstance(stepped.answer("n1", DropKeyspaceRequest("knew")), AdminResult)
         stepped.run(3_000)
 
     few, many = cluster(20, 16), cluster(250, 16)
@@ -95,7 +95,7 @@ def test_a_leader_that_returns_drops_what_was_created_and_dropped_while_another_
     assert stepped.nodes[second].ring.keyspace("brief").partitions[0].carrier == group.carrier
     for node in stepped.nodes.values():  # the drop does not reach the log under the other leader
         node.groups.host(group.carrier)._has_left = lambda partition, row: False
-    assert stepped.answer(second, DropKeyspaceRequest("brief")) == AdminResult()
+    assert isinstance(stepped.answer(second, DropKeyspaceRequest("brief")), AdminResult)
     for number in range(40):  # so that the returning leader needs a snapshot
         stepped.answer(second, stepped.put(b"key", b"%d" % number))
     stepped.run(6_000)
@@ -117,7 +117,7 @@ def test_a_partition_is_removed_if_its_keyspace_was_dropped_before_the_adoption(
     stepped.answer("n1", HandOverRequest(partition.group, partition.replicas[1]))
     stepped.run(3_000)
     assert stepped.nodes["n1"].groups.hand_over.stage == Stage.ADOPTING
-    assert stepped.answer("n1", DropKeyspaceRequest("k0")) == AdminResult()
+    assert isinstance(stepped.answer("n1", DropKeyspaceRequest("k0")), AdminResult)
     stepped.run(100)
     for group in groups:
         del group.changes._missing_adoption
@@ -152,6 +152,6 @@ def test_a_node_keeps_no_counts_of_a_dropped_keyspace():
     usage = stepped.nodes[leader].usage
     stepped.answer(leader, ReadRequest(stepped.group_of(b"key", "k0"), [b"key"]))
     assert usage.totals().total() == 1
-    assert stepped.answer("n1", DropKeyspaceRequest("k0")) == AdminResult()
+    assert isinstance(stepped.answer("n1", DropKeyspaceRequest("k0")), AdminResult)
     stepped.run(500)
     assert not usage.totals()

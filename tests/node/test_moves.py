@@ -41,7 +41,7 @@ def founded(count=4, replicas=3, *, single_groups=False, values=20, mode="leader
         storage=StorageConfig(flush_interval_ms=300),
     )
     cluster.run(1_500)
-    assert write(cluster, DropKeyspaceRequest("default")) == AdminResult()
+    assert isinstance(write(cluster, DropKeyspaceRequest("default")), AdminResult)
     settings = Settings("default", mode, replicas=replicas, partitions=1)
     assert write(cluster, CreateKeyspaceRequest(settings)) == AdminResult()
     cluster.run(200)

@@ -355,7 +355,7 @@ def test_keyspaces_come_and_go_at_run_time(cluster: SteppedCluster) -> None:
     cluster.run(2_000)
     assert cluster.nodes[cluster.names[0]].ring.keyspace("carts").settings.replicas == 2  # type: ignore[union-attr]
     group = cluster.group_of(b"k", "carts")
-    assert cluster.answer("n2", DropKeyspaceRequest("carts")) == AdminResult()
+    assert isinstance(cluster.answer("n2", DropKeyspaceRequest("carts")), AdminResult)
     cluster.run(10_000)
     assert code(cluster.answer("n1", DropKeyspaceRequest("carts"))) == "UnknownKeyspace"
     read = ReadRequest(group, [b"k"])  # type: ignore[arg-type]

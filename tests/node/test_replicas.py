@@ -48,7 +48,7 @@ def test_a_node_that_dies_right_after_a_metadata_snapshot_opens_its_groups_after
     cluster.run(FOUNDED_MS)
     for _ in range(12):
         assert cluster.answer("n1", CreateKeyspaceRequest(Settings("come-and-go", partitions=1))) == AdminResult()
-        assert cluster.answer("n1", DropKeyspaceRequest("come-and-go")) == AdminResult()
+        assert isinstance(cluster.answer("n1", DropKeyspaceRequest("come-and-go")), AdminResult)
     cluster.run(1_000)
     name = cluster.names[2]
     cluster.wipe(name)
@@ -121,7 +121,7 @@ def dropped(cluster: SteppedCluster) -> GroupId:
     assert cluster.answer("n1", CreateKeyspaceRequest(Settings("gone", partitions=1))) == AdminResult()
     cluster.run(1_000)
     (group,) = groups_of(cluster, "gone", cluster.names[0])
-    assert cluster.answer("n1", DropKeyspaceRequest("gone")) == AdminResult()
+    assert isinstance(cluster.answer("n1", DropKeyspaceRequest("gone")), AdminResult)
     step_until(cluster, lambda: all(node.groups.get(group) is None for node in cluster.nodes.values()))
     return group
 

@@ -121,7 +121,7 @@ def test_a_dropped_keyspace_leaves_no_rows_and_no_entry_for_it(cluster: SteppedC
     assert isinstance(written, Written)
     cluster.run(500)
     data = {row.data for _, row in load_partitions(cluster.engines[cluster.names[0]])}
-    assert cluster.answer(cluster.names[0], DropKeyspaceRequest("brief")) == AdminResult()
+    assert isinstance(cluster.answer(cluster.names[0], DropKeyspaceRequest("brief")), AdminResult)
     cluster.run(5_000)
     failed = cluster.answer(cluster.names[0], type(put)(partition, put.commands))
     assert isinstance(failed, Failure) and failed.code == "UnknownKeyspace"
@@ -239,7 +239,7 @@ def test_a_damaged_meta_row_of_an_idle_partition_is_repaired(cluster: SteppedClu
 def test_the_rows_of_many_dropped_partitions_go_soon(cluster: SteppedCluster) -> None:
     create(cluster, "many", 256)
     cluster.run(500)
-    assert cluster.answer(cluster.names[0], DropKeyspaceRequest("many")) == AdminResult()
+    assert isinstance(cluster.answer(cluster.names[0], DropKeyspaceRequest("many")), AdminResult)
     cluster.run(8_000)
     assert not list(cluster.engines[cluster.names[0]].scan(DELETING, DELETING + b"\xff"))
 

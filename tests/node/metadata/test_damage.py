@@ -56,7 +56,7 @@ def test_the_copy_is_not_older_than_the_damaged_rows() -> None:
     name = next(each for each in cluster.names if each != leader)
     scheduler = cluster.nodes[leader].flush_scheduler
     scheduler.step = lambda out, groups: None
-    assert cluster.answer(leader, DropKeyspaceRequest("gone")) == AdminResult()
+    assert isinstance(cluster.answer(leader, DropKeyspaceRequest("gone")), AdminResult)
     cluster.run(1_000)
     assert load_metadata(cluster.engines[name], group) is None
     restart_damaged(cluster, name)

@@ -201,7 +201,7 @@ def test_a_keyspace_dropped_during_its_flush_stops_no_other_flushes() -> None:
     nodes.slow.add(N1)
     while not any(event for _, event in nodes.held) or not (host.state is not None and host.state.is_flushing):
         nodes.run(10)
-    assert nodes.answer(nodes.names[1], DropKeyspaceRequest("brief")) == AdminResult()
+    assert isinstance(nodes.answer(nodes.names[1], DropKeyspaceRequest("brief")), AdminResult)
     nodes.run(100)
     assert nodes.nodes[N1].groups.get(host.group) is None, "n1 received it while its own disk was stalled"
     nodes.release()
@@ -304,7 +304,7 @@ def test_nothing_is_left_of_a_state_that_was_dropped_during_a_slice() -> None:
         nodes.run(10)
     assert not nodes.rows_of, "all its rows are in the slice, which others are filling"
     data = host.group_metadata.data
-    assert nodes.answer(N1, DropKeyspaceRequest("brief")) == AdminResult()
+    assert isinstance(nodes.answer(N1, DropKeyspaceRequest("brief")), AdminResult)
     nodes.run(5_000)
     assert unflushed(host_of(nodes, N1, b"k0")) == 0
     start, end = table_range(VALUE, data)
