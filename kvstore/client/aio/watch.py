@@ -77,7 +77,7 @@ class AsyncWatch(KeyspaceView[V]):
         self._events: deque[Event[V]] = deque()
         self._last_event: Event[V] | None = None
         self._scan: ScanCursor | None = None
-        self._is_scan_next = True
+        self._is_scan_next, self._is_closed = True, False
         self._changed_keys: set[bytes] = set()
         """Keys that the snapshot skips, because they have changed."""
         self._lagging: set[Source] = set()
@@ -98,7 +98,7 @@ class AsyncWatch(KeyspaceView[V]):
 
     async def begin(self) -> None:
         """Determine the start position; `async with` does this first. Raises the errors of reads."""
-        client = self._runtime.operation_ids.client
+        client, self._is_closed = self._runtime.operation_ids.client, False
         if self._polls is not None and self._client == client:
             return
         self._route_found = route = await self._route(self._deadline(None))
@@ -128,14 +128,18 @@ class AsyncWatch(KeyspaceView[V]):
         route = self._route_found
         return Cursor(route.timeline, route.info.id, await polls.current_positions(), scanned)
 
-    async def wait_for_event(self) -> None:
-        """Wait until `pop_event` returns an event."""
+    async def wait_for_event(self) -> bool:
+        """Wait until `pop_event` returns an event. Return False if the watch is closed."""
         self._runtime.check_loop()
+        if self._is_closed:
+            return False
         await self.begin()
         polls = self._polls
         assert polls is not None, "it has begun"
         began = self._runtime.clock()
         while not self._events:
+            if self._is_closed:
+                return False
             assert self._cursor is not None, "it has begun"
             polls.request_all(self._cursor)
             is_scanning = self._cursor.scanned is not None
@@ -149,6 +153,7 @@ class AsyncWatch(KeyspaceView[V]):
                 silent_s = polls.unavailable_s()
                 kind = EventKind.LAGGING if silent_s else EventKind.PROGRESS
                 self._events.append(Event(kind, behind=silent_s, place=partial(_return_cursor, self._cursor)))
+        return True
 
     def pop_event(self) -> Event[V] | None:
         """Return the next event; None if there is none yet."""
@@ -277,7 +282,8 @@ class AsyncWatch(KeyspaceView[V]):
     async def __anext__(self) -> Event[V]:
         event = self.pop_event()
         while event is None:
-            await self.wait_for_event()
+            if not await self.wait_for_event():
+                raise StopAsyncIteration
             event = self.pop_event()
         return event
 
@@ -291,8 +297,9 @@ class AsyncWatch(KeyspaceView[V]):
         self.close()
 
     def close(self) -> None:
-        """Stop the watch. `cursor` keeps its value."""
+        """Stop the watch. `cursor` keeps its value. The loop ends after the events that have arrived."""
         self._runtime.check_loop()
+        self._is_closed = True
         self._stop_scan()
         if self._polls is not None:
             self._polls.close()

@@ -248,10 +248,11 @@ class LongPolls:
         self._changed.set()
 
     def close(self) -> None:
-        """Cancel all requests."""
+        """Cancel all requests, and end `wait`."""
         pending, self._pending = self._pending, {}
         self._ready.clear()
         self._unread = 0
+        self._changed.set()
         for future in pending.values():
             future.cancel()
 

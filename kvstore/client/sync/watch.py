@@ -40,7 +40,8 @@ class Watch(Handle, Generic[V]):
     def __next__(self) -> Event[V]:
         event = self._inner.pop_event()
         while event is None:
-            self._thread.run(self._inner.wait_for_event())
+            if not self._thread.run(self._inner.wait_for_event()):
+                raise StopAsyncIteration
             event = self._inner.pop_event()
         return event
 
@@ -54,5 +55,5 @@ class Watch(Handle, Generic[V]):
         self.close()
 
     def close(self) -> None:
-        """Stop the watch. `cursor` keeps its value."""
+        """Stop the watch. `cursor` keeps its value. The loop ends after the events that have arrived."""
         self._thread.post(self._inner.close)

@@ -32,6 +32,18 @@ def pairs(events: list[Event[Any]]) -> list[tuple[bytes, Any]]:
     return [(event.key, event.value) for event in events]
 
 
+def test_close_ends_a_loop_that_waits_and_the_watch_can_be_entered_again() -> None:
+    async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
+        async with db.watch() as events:
+            asyncio.get_running_loop().call_later(1, events.close)
+            assert [event async for event in events] == []
+        cluster.write((b"a", b"1"))
+        async with events:
+            assert pairs(await take(events, 1)) == [(b"a", b"1")]
+
+    play(scenario)
+
+
 def test_writes_after_the_start_are_delivered() -> None:
     async def scenario(cluster: FeedCluster, db: AsyncClient) -> None:
         cluster.write((b"a", b"before"))
