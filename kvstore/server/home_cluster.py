@@ -118,7 +118,8 @@ class HomeClusterClient:
         ring = self._runtime.node.ring
         assert ring is not None, "only called for a keyspace of the ring"
         keyspace = ring.keyspace(name)
-        assert keyspace.home is not None, "a keyspace keeps its home cluster"
+        if keyspace.home is None:
+            raise InvalidRequest(f"{name!r} was dropped and created again, and has not joined a cluster")
         return keyspace, keyspace.home
 
     async def _run_leader(self, name: str) -> None:

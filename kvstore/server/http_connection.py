@@ -266,6 +266,7 @@ class HttpConnection:
                     await asyncio.sleep(0)
             finally:
                 watcher.cancel()
+                await asyncio.wait([watcher])  # only one task may read
 
     async def _write_piece(self, piece: bytes) -> None:
         """Send a piece of a stream. If the client stalls, reserve the memory of the stream, or else disconnect."""

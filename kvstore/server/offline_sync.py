@@ -243,10 +243,12 @@ class SyncStream:
             self._runtime.sync_streams.remove(self)
             self.end()
             _, writing, _ = tasks  # a stream that is being written to cannot send the reason of its end
-            await asyncio.wait([writing], timeout=_LAST_WRITE_S_MAX)
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            try:
+                await asyncio.wait([writing], timeout=_LAST_WRITE_S_MAX)
+            finally:
+                for task in tasks:
+                    task.cancel()
+                await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _read(self, read: Callable[[], Awaitable[Any]]) -> None:
         while (message := await read()) is not grpc.aio.EOF:

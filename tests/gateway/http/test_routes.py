@@ -343,6 +343,19 @@ async def test_a_watch_has_a_snapshot_keeps_alive_and_ends_with_a_problem(api, m
         assert await next_event() is None
 
 
+async def test_a_watch_that_the_node_ends_leaves_no_exception(api):
+    connections = api.cluster.listeners["n1"]._http._connections
+    await api.put("brief", json={"partitions": 1})
+    before = set(connections)
+    async with api.socket() as (reader, writer):
+        writer.write(b"GET /v1/keyspaces/brief/watch HTTP/1.1\r\n\r\n")
+        await reader.readuntil(b"event: progress")
+        (task,) = (task for connection, task in connections.items() if connection not in before)
+        await api.db.drop_keyspace("brief")
+        assert b"UnknownKeyspace" in await reader.read()
+    await task
+
+
 async def test_a_watch_may_include_expirations(api):
     async with api.watch("default/watch?key=brief&expirations=true") as next_event:
         await api.put("default/keys/brief?ttl=10ms", b"v")
