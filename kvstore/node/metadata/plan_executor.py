@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from kvstore.core.ids import METADATA_GROUP, KeyspaceId, Millis, NodeId
 from kvstore.node.cluster_requests import NodeReport
 from kvstore.node.metadata.plan_actions import goal_of
-from kvstore.node.metadata.plan_state import Activity, DropGroup, PlanState, SetPlan
+from kvstore.node.metadata.plan_state import Activity, DropGroup, PlanState, SetPlan, lost_empty_groups
 from kvstore.node.metadata.plan_tasks import OutdatedPlanError, TaskList
 from kvstore.node.metadata.replica_state import CancelChange
 from kvstore.node.metadata.state import Change, Metadata
@@ -73,7 +73,8 @@ class PlanExecutor:
         self.waits_for = []
         self._is_interrupted &= metadata.plan.activity is Activity.BALANCE
         command = (
-            _futile_change(metadata)
+            _removal_of_lost_group(metadata)
+            or _futile_change(metadata)
             or self._next_node_state(now, metadata, down)
             or self._next_activity(now, metadata, down)
             or _removal_of_fragile_group(metadata)
@@ -217,6 +218,13 @@ def _futile_change(metadata: Metadata) -> CancelChange | None:
         if each.present_step.can_cancel and (departing.intersection(each.arriving) or each.lacks_new_majority(dead))
     )
     return next((CancelChange(change.number) for change in futile), None)
+
+
+def _removal_of_lost_group(metadata: Metadata) -> DropGroup | None:
+    """Return the removal of a group whose move waits for dead nodes, and whose keyspaces were dropped."""
+    if not metadata.changes or metadata.hand_over:
+        return None
+    return next(map(DropGroup, lost_empty_groups(metadata)), None)
 
 
 def _removal_of_fragile_group(metadata: Metadata) -> DropGroup | None:

@@ -92,11 +92,20 @@ def without_group(state: "Metadata", group: GroupId) -> "Metadata":
     """Return the state without an empty shared group. Raises InvalidRequest if the group is in use."""
     hand_over = state.hand_over
     is_empty = any(each.id == group and not each.size for each in state.groups)
-    if not is_empty or change_of(state.changes, group) or (hand_over and group in (hand_over.source, hand_over.target)):
+    is_moving = change_of(state.changes, group) is not None and group not in lost_empty_groups(state)
+    if not is_empty or is_moving or (hand_over and group in (hand_over.source, hand_over.target)):
         raise InvalidRequest(f"group {group} is in use")
     return replace(
         state,
         epoch=state.epoch + 1,
         groups=tuple(each for each in state.groups if each.id != group),
+        changes=tuple(each for each in state.changes if each.group != group),
         lineages={number: each for number, each in state.lineages.items() if number != group},
     )
+
+
+def lost_empty_groups(state: "Metadata") -> list[GroupId]:
+    """Return the empty shared groups whose change cannot end, because the majority of their replicas is dead."""
+    dead = {node.id for node in state.nodes if not node.is_member}
+    lost = {each.group for each in state.changes if 2 * len(dead.intersection(each.before)) >= len(each.before)}
+    return [group.id for group in state.groups if group.id in lost and not group.size]

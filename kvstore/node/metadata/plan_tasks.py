@@ -95,6 +95,7 @@ class TaskList:
                 command = BeginChange(task.group, task.after)
                 obstacle = unsafe_because(ring, task, down) or _refusal(metadata, command)
                 partitions = [item.partition for item in task.items] if obstacle else ()
+                _expect(not partitions or any(map(ring.place_of, partitions)))  # dropped: a new plan removes the group
                 return None if self._waits(ring, task.group, partitions, obstacle) else command
             case RemoveGroup():
                 return DropGroup(task.group)
