@@ -182,7 +182,10 @@ class DecisionQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
 
 
 class DecisionForgotten(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=5):
-    """Every participant of these transactions has applied the decision, which can be deleted."""
+    """Every participant of these transactions has applied the decision, which can be deleted.
+
+    Without any transaction it changes nothing, and its answer shows whether decisions are left.
+    """
 
     transactions: list[tuple[int, int]]
 
@@ -297,7 +300,7 @@ def check_client_batch(data: bytes) -> None:
     if data[:1] in _SHORT_ARRAYS and data[1:2] in _CLIENT_TAGS:
         return  # the usual case
     batch = decode_any(data)
-    if isinstance(batch, Decision | DecisionQuery | DecisionForgotten):
+    if isinstance(batch, Decision | DecisionQuery) or (isinstance(batch, DecisionForgotten) and batch.transactions):
         raise MalformedFrame("only nodes may send the decision of a transaction")
     if isinstance(batch, PrepareRequest) and (batch.anchor or batch.participants or batch.prepared_at):
         raise InvalidRequest(

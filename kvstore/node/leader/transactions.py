@@ -169,6 +169,9 @@ def apply_decision_query(state: "PartitionState", query: DecisionQuery, stamp: i
 
 
 def apply_decision_forgotten(state: "PartitionState", forgotten: DecisionForgotten, stamp: int) -> Answer:
+    """Delete decisions. An entry without any is a query: ABORTED has the stamp of the oldest one that is left."""
+    if not forgotten.transactions and state.open.decided:
+        return (_ABORTED, min(each.committed for each in state.open.decided.values()), stamp)
     for transaction in forgotten.transactions:
         state.open.decided.pop(TransactionId(*transaction), None)
     return (_WRITTEN, stamp)

@@ -80,5 +80,5 @@ def _batch_with_ids(user: str, batch: Batch) -> Batch:
         transactions = [{n: _batch_with_ids(user, share) for n, share in each.items()} for each in batch.transactions]
         return replace(batch, transactions=transactions)
     if isinstance(batch, DecisionForgotten):
-        return batch  # the node refuses it
+        return batch  # it has no client
     return replace(batch, client=client_id_of(user, batch.client))

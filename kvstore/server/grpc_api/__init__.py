@@ -6,6 +6,7 @@ many calls per message. Clients in other languages use the unary and streaming c
 
     admin.py        administration
     maintenance.py  administration requests for which several nodes are queried
+    decisions.py    the wait for open transactions before the drop of a keyspace
     health.py       health checks
     draining.py     shutdown without failed calls
     errors.py       gRPC statuses, error details and deadlines

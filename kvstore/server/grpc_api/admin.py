@@ -57,12 +57,14 @@ from kvstore.server.access.views import restrict_reply, unknown_keyspace_for, vi
 from kvstore.server.grpc_api.access import AccessApi
 from kvstore.server.grpc_api.alter_keyspace import KeyspaceAlteration
 from kvstore.server.grpc_api.backup import BackupApi
+from kvstore.server.grpc_api.decisions import wait_for_decisions
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
 from kvstore.server.grpc_api.maintenance import (
     NodeHandle,
     count_conflicts,
     hold_level,
     list_conflicts,
+    now,
     repair,
     scrub,
     why_not_gc,
@@ -79,6 +81,8 @@ ELECTION_MS_MAX = 3_000
 """Milliseconds to wait for the leaders of a new keyspace before `create_keyspace` returns."""
 PROPAGATION_MS_MAX = 3_000
 """Milliseconds to wait until all running nodes have the ring with a created or dropped keyspace."""
+DECISIONS_MS_MAX = 5_000
+"""Milliseconds for a keyspace to deliver its decisions of transactions before it is dropped."""
 STATUS_MS_MAX = 1_500
 """Milliseconds for other nodes to report their status."""
 CATCH_UP_MS_MAX = 2_000
@@ -178,6 +182,10 @@ class AdminApi(AccessApi, BackupApi):
 
     async def drop_keyspace(self, request: pb.DropKeyspaceRequest, deadline_ms: int) -> None:
         check_founded(self._host.node.groups.metadata)
+        keyspace, began = self._ring().keyspaces.get(request.name), now()
+        if keyspace is not None and keyspace.settings.mode == "leader":
+            await wait_for_decisions(self._host, keyspace, min(DECISIONS_MS_MAX, deadline_ms // 2))
+            deadline_ms -= int((now() - began) * 1000)
         epoch = int(await self._submit(DropKeyspaceRequest(request.name), deadline_ms) or 0)  # 0: an older leader
         await self.wait_for_ring(  # the name may be in use again by then
             lambda ring: ring.epoch >= epoch if epoch else ring.keyspaces.get(request.name) is None, deadline_ms

@@ -1,0 +1,47 @@
+"""Waits until a keyspace has delivered its decisions of two-phase commits, before it is dropped.
+
+The anchor's log is the only record that a transaction has committed. Without it, a participant in another keyspace
+would abort its share (`node/leader/transaction_coordinator.py`).
+"""
+
+import asyncio
+from typing import Final
+
+from msgspec.msgpack import encode
+
+from kvstore.core.commands import Status, decode_results
+from kvstore.core.ids import GroupId
+from kvstore.core.transaction_messages import DecisionForgotten
+from kvstore.node.requests import Acks, Failure, WriteRequest, Written
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.server.grpc_api.maintenance import NodeHandle, now
+
+PARTITIONS_AT_ONCE: Final = 128
+PAUSE_S: Final = 0.05
+_QUERY: Final = encode(DecisionForgotten([]))
+
+
+async def wait_for_decisions(host: NodeHandle, keyspace: Keyspace, wait_ms: int) -> None:
+    """Wait for the transactions that were decided before this call, or for `wait_ms`: a keyspace that has lost its
+    majority must be droppable.
+    """
+    ends_at, partitions = now() + wait_ms / 1000, iter(keyspace.partitions)
+
+    async def wait_for_each() -> None:
+        for partition in partitions:
+            await _wait_for_partition(host, partition.group, ends_at)
+
+    await asyncio.gather(*(wait_for_each() for _ in keyspace.partitions[:PARTITIONS_AT_ONCE]))
+
+
+async def _wait_for_partition(host: NodeHandle, partition: GroupId, ends_at: float) -> None:
+    began = 0  # a stamp after those of all earlier decisions
+    while (left_ms := int((ends_at - now()) * 1000)) > 0:
+        answer = await host.request(WriteRequest(partition, _QUERY, Acks.MAJORITY), left_ms)
+        if isinstance(answer, Written):
+            (oldest,), began = decode_results(answer.results), began or answer.receipt.stamp
+            if oldest.status == Status.WRITTEN or oldest.stamp > began:
+                return
+        elif isinstance(answer, Failure) and not answer.error().retryable:
+            return
+        await asyncio.sleep(PAUSE_S)
