@@ -3,9 +3,11 @@
 The causes of a commit are not taken from its own metadata: they are everything that its leader had applied when the
 commit was made. The rows that a leader reads from its disk at a start must be exactly the result of the writes that it
 counts as applied. A write that is acknowledged must be on as many disks as the receipt states, and a version that a
-read returns on that of its leader. The metadata group is checked as in mode leader.
+read returns on that of its leader. With last writer wins, a late write never replaces a newer one whose tombstone was
+collected. The metadata group is checked as in mode leader.
 """
 
+from bisect import insort
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import reduce
@@ -72,6 +74,8 @@ class CommitIndex:
         """By origin and last number."""
         self.operations: dict[tuple[int, int, int], list[Dot]] = {}
         """By (client, sequence, stamp): the dots of the writes. Two tries may have the same stamp by chance."""
+        self._by_order: dict[bytes, list[tuple[Sibling, int]]] = {}
+        """The writes of each key with the bits of their commits, in the order of last writer wins."""
         self._count = 0
         self._outcome: tuple[int, dict[bytes, bytes]] = (0, {})
 
@@ -82,7 +86,13 @@ class CommitIndex:
         for change in changes:
             operation = (*change.sibling.operation, change.sibling.stamp)
             self.operations.setdefault(operation, []).append(change.sibling.dot)
+            writes = self._by_order.setdefault(change.key, [])
+            insort(writes, (change.sibling, known.bit), key=lambda write: write_order(write[0]))
         return known
+
+    def last_write(self, key: bytes, applied: int) -> Sibling:
+        """Return the write that wins among those of a key in these commits. There must be one."""
+        return next(sibling for sibling, bit in reversed(self._by_order[key]) if bit & applied)
 
     def covered(self, vector: Context) -> int:
         """Return the commits that a vector covers, as bits."""
@@ -216,6 +226,17 @@ class MultileaderInvariants(Invariants):
             if known.causes & ~leader.applied and not host.replica.is_recovering:
                 raise Violation("causal order", f"{what} before its causes")
             leader.applied |= known.bit
+            if host.replica.settings.policy is LAST_WRITER_WINS and not host.replica.is_recovering:
+                self._check_winners(machine, leader, known)
+
+    def _check_winners(self, machine: Machine, leader: Leader, known: KnownCommit) -> None:
+        for change in known.changes:
+            winner = self._commits[leader.group].last_write(change.key, leader.applied)
+            if winner is change.sibling or change.sibling.value is None or machine.had_bit_rot:
+                continue
+            if change.sibling in leader.host.state.known(change.key).siblings:
+                what = f"{machine.name} keeps {change.sibling.dot} of {change.key!r}, but has applied {winner.dot}"
+                raise Violation("deleted values stay deleted", f"group {leader.group}: {what}")
 
     # --- responses ----------------------------------------------------------------------------------------------------
 
