@@ -156,6 +156,8 @@ class BodyTranslator(ast.NodeTransformer):
         return node if is_own else self.generic_visit(node)
 
     def visit_Name(self, node: ast.Name) -> ast.AST:
+        if node.id == "StopAsyncIteration":
+            return ast.Name("StopIteration")
         return expression("self._inner") if node.id == "self" else node
 
     def visit_Return(self, node: ast.Return) -> ast.AST:
@@ -255,6 +257,8 @@ class ClassTranslator:
         call = self.call(method, ", ".join(forwarded(method.args)))
         if method.name == "__aexit__":
             return f"with suppress(ClientClosed):\n    {call}"
+        if method.name == "__anext__":
+            return f"try:\n    return {call}\nexcept StopAsyncIteration:\n    raise StopIteration from None"
         if return_type(method) == "Self":
             return f"{call}\nreturn self"
         if direct := DIRECT.get((self._node.name, method.name)):

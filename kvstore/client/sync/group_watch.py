@@ -30,7 +30,10 @@ class GroupWatch(Watch[V]):
     _inner: AsyncGroupWatch[V]
 
     def __next__(self) -> Event[V]:
-        return self._thread.run(self._inner.__anext__())
+        try:
+            return self._thread.run(self._inner.__anext__())
+        except StopAsyncIteration:
+            raise StopIteration from None
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None

@@ -41,7 +41,7 @@ class Watch(Handle, Generic[V]):
         event = self._inner.pop_event()
         while event is None:
             if not self._thread.run(self._inner.wait_for_event()):
-                raise StopAsyncIteration
+                raise StopIteration
             event = self._inner.pop_event()
         return event
 
