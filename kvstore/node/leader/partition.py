@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
+from kvstore.core.commands import Command, Kind
 from kvstore.core.errors import Corruption, KvError, OperationExpired, WrongPartition
-from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at
+from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import Run
 from kvstore.core.transaction_messages import (
@@ -73,7 +74,14 @@ def _is_unconditional_write(batch: LogBatch) -> bool:
     return isinstance(batch, PLAIN_BATCHES) and batch.is_unconditional_write
 
 
-def _with_writes(write: QueuedWrite, state: PartitionState) -> QueuedWrite:
+def _aged(command: Command, age_ms: int) -> Command:
+    """Shorten the ttl of a put that is written later than it was committed: the ttl counts from the commit."""
+    if command.kind != Kind.PUT or not command.ttl_ms or age_ms <= 0:
+        return command
+    return replace(command, ttl_ms=max(1, command.ttl_ms - age_ms))
+
+
+def _with_writes(write: QueuedWrite, state: PartitionState, wall: Millis) -> QueuedWrite:
     """Add its writes to a decision, because the log must contain them."""
     decision = write.batch
     if not isinstance(decision, Decision) or not decision.committed:
@@ -81,7 +89,8 @@ def _with_writes(write: QueuedWrite, state: PartitionState) -> QueuedWrite:
     prepared = state.open.locks.prepared.get(TransactionId(decision.client, decision.sequence))
     if prepared is None:
         return write
-    commands = [replace(command, sequence=place) for place, command in enumerate(prepared.writes)]
+    age_ms = wall - wall_of(Stamp(decision.committed))
+    commands = [replace(_aged(command, age_ms), sequence=place) for place, command in enumerate(prepared.writes)]
     decision = replace(decision, commands=commands)
     return write._replace(data=encode(decision), batch=decision, stamps=len(decision))
 
@@ -165,7 +174,7 @@ class LeaderPartition(LeaderPartitionReads):
             batch = write.batch
             try:
                 if not isinstance(batch, PLAIN_BATCHES):
-                    write = write if state is None else _with_writes(write, state)
+                    write = write if state is None else _with_writes(write, state, out.now.wall)
                 elif write.runs:
                     check_spanning_write(self.carrier, batch, write.runs, stamp_at(out.now.wall))
                 elif state is None:
