@@ -50,12 +50,13 @@ ByPartition = dict[GroupId, Positions]
 
 class PartitionLease(msgspec.Struct, array_like=True, frozen=True):
     """Owner and position of a partition. `owner` is empty if the partition is free. `beat` changes with every
-    renewal.
+    renewal. The positions are valid only on their `timeline`; 0: an older client has written them.
     """
 
     owner: str
     positions: list[tuple[str, bytes]]
     beat: int = 0
+    timeline: int = 0
 
 
 _LEASE_DECODER = msgspec.msgpack.Decoder(PartitionLease)
@@ -84,7 +85,7 @@ async def _complete_all(writes: Iterable[Awaitable[object]]) -> None:
 
 class PartitionAssignment:
     """The partitions of one consumer. `handled` returns the positions of the owned partitions, `here` the start of a
-    new one.
+    new one, and `present` its end.
     """
 
     def __init__(
@@ -96,7 +97,12 @@ class PartitionAssignment:
         lease_s: float,
         handled: Callable[[], ByPartition],
         here: Callable[[GroupId], Awaitable[Positions]],
+        present: Callable[[GroupId], Awaitable[Positions]],
+        timeline: int,
     ) -> None:
+        self._present_position, self._timeline = present, timeline
+        self.restarted: set[GroupId] = set()
+        """Partitions that were taken at their end, because their positions were from before a recovery."""
         self._rows, self._clock, self._groups = rows, clock, groups
         self._consumer, self._lease_s, self._handled_positions, self._start_position = me, lease_s, handled, here
         self.owned: dict[GroupId, Renewal] = {}
@@ -119,7 +125,11 @@ class PartitionAssignment:
         taken: dict[GroupId, tuple[Positions, Renewal]] = {}
 
         async def claim(group: GroupId, record: Record[bytes] | None) -> None:
-            positions = self._positions_in(group, record) or await self._start_position(group)
+            if self._is_of_other_timeline(record):
+                positions = await self._present_position(group)
+                self.restarted.add(group)
+            else:
+                positions = self._positions_in(group, record) or await self._start_position(group)
             before = None if record is None else record.version
             if renewal := await self._write(group, self._consumer, positions, before):
                 taken[group] = positions, renewal
@@ -192,6 +202,11 @@ class PartitionAssignment:
             self._observed[group] = seen = ObservedLease(record.version, now)
         return now - seen.since >= self._lease_s
 
+    def _is_of_other_timeline(self, record: Record[bytes] | None) -> bool:
+        if record is None or record.value is None:
+            return False
+        return _LEASE_DECODER.decode(record.value).timeline not in (0, self._timeline)
+
     @staticmethod
     def _owner(record: Record[bytes]) -> str:
         return _LEASE_DECODER.decode(record.value).owner if record.value is not None else ""
@@ -209,7 +224,7 @@ class PartitionAssignment:
         """Write a partition's row. Returns None if another consumer has changed it."""
         began = self._clock()
         claim = PartitionLease(
-            owner, [(node, position) for (_, node), position in positions.items()], int(began * 1_000)
+            owner, [(node, position) for (_, node), position in positions.items()], int(began * 1_000), self._timeline
         )
         data = msgspec.msgpack.encode(claim)
         try:
@@ -276,7 +291,10 @@ class AsyncGroupWatch(AsyncWatch[V]):
         rows = await self._open_group_state(f"{route.info.id}/{self._group_name}/")
         me = token_hex(8)
         here = partial(self._start_position, polls)
-        claims = PartitionAssignment(rows, self._runtime.clock, groups, me, self.lease_s, self._handled_positions, here)
+        handled, present = self._handled_positions, polls.current_positions
+        claims = PartitionAssignment(
+            rows, self._runtime.clock, groups, me, self.lease_s, handled, here, present, route.timeline
+        )
         self._polls = polls
         try:
             await self._renew(claims)
@@ -293,6 +311,9 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._renewal = asyncio.create_task(claims.renew(self._add_partitions, self._remove_partitions))
         await asyncio.wait([self._renewal])  # which continues if this is cancelled
         self._drop_overdue(claims)
+        if claims.restarted and (cursor := self._cursor) is not None:
+            claims.restarted.clear()
+            self._events.append(Event(EventKind.COMPACTED, place=lambda: cursor))
         self._renewal.result()
 
     def _drop_overdue(self, claims: PartitionAssignment) -> None:
