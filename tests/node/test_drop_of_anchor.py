@@ -2,6 +2,8 @@
 
 import pytest
 
+from kvstore.core.errors import ChangeIncomplete
+from kvstore.sim.faults import NetworkFaults, Weather
 from kvstore.testing import SimCluster
 
 
@@ -27,3 +29,25 @@ def test_participants_commit_after_the_anchor_was_dropped(drops):
             db.drop_keyspace("scratch", if_exists=True)
         cluster.sleep(5)
         assert [db.keyspace(name).get("key") for name in ("checking", "savings")] == [b"value", b"value"]
+
+
+def test_a_drop_is_refused_while_a_participant_is_down():
+    with SimCluster(3) as cluster:
+        db = cluster.client()
+        for name in "ab":
+            db.create_keyspace(name, partitions=1, replicas=1)
+        cluster.sleep(1)
+        anchor, participant = (db.keyspace(name).partitions()[0].leader for name in "ab")
+        cluster.inject(Weather(NetworkFaults(delay_us_min=50_000, delay_us_max=51_000), ((anchor, participant),)))
+        with db.transaction() as transaction:
+            for name in "ab":
+                transaction.keyspace(name).put("key", b"value")
+        cluster.partition([participant])
+        cluster.kill(participant)
+        cluster.sleep(3)
+        cluster.heal()
+        with pytest.raises(ChangeIncomplete, match="nothing was dropped"):
+            db.drop_keyspace("a")
+        cluster.start(participant)
+        db.drop_keyspace("a", timeout=10)
+        assert db.keyspace("b").get("key") == b"value"

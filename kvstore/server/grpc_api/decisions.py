@@ -10,7 +10,9 @@ from typing import Final
 from msgspec.msgpack import encode
 
 from kvstore.core.commands import Status, decode_results
+from kvstore.core.errors import ChangeIncomplete
 from kvstore.core.ids import GroupId
+from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import DecisionForgotten
 from kvstore.node.requests import Acks, Failure, WriteRequest, Written
 from kvstore.placement.keyspaces import Keyspace
@@ -22,26 +24,36 @@ _QUERY: Final = encode(DecisionForgotten([]))
 
 
 async def wait_for_decisions(host: NodeHandle, keyspace: Keyspace, wait_ms: int) -> None:
-    """Wait for the transactions that were decided before this call, or for `wait_ms`: a keyspace that has lost its
-    majority must be droppable.
+    """Wait up to `wait_ms` for the transactions that were decided before this call.
+
+    Raises ChangeIncomplete if some are left, unless a partition did not answer: a keyspace that has lost its majority
+    must be droppable, and that partition may be the missing participant.
     """
     ends_at, partitions = now() + wait_ms / 1000, iter(keyspace.partitions)
+    found: set[bool | None] = set()
 
     async def wait_for_each() -> None:
         for partition in partitions:
-            await _wait_for_partition(host, partition.group, ends_at)
+            found.add(await _has_delivered(host, partition.group, ends_at))
 
     await asyncio.gather(*(wait_for_each() for _ in keyspace.partitions[:PARTITIONS_AT_ONCE]))
+    if False in found and None not in found:
+        raise ChangeIncomplete(
+            f"nothing was dropped: transactions that {quoted(keyspace.name)} has committed have not reached another "
+            "keyspace yet. Try again when that has a leader, or recover or drop it first"
+        )
 
 
-async def _wait_for_partition(host: NodeHandle, partition: GroupId, ends_at: float) -> None:
+async def _has_delivered(host: NodeHandle, partition: GroupId, ends_at: float) -> bool | None:
+    """Return whether the partition has delivered its earlier decisions by this time; None if it never answered."""
     began = 0  # a stamp after those of all earlier decisions
     while (left_ms := int((ends_at - now()) * 1000)) > 0:
         answer = await host.request(WriteRequest(partition, _QUERY, Acks.MAJORITY), left_ms)
         if isinstance(answer, Written):
             (oldest,), began = decode_results(answer.results), began or answer.receipt.stamp
             if oldest.status == Status.WRITTEN or oldest.stamp > began:
-                return
+                return True
         elif isinstance(answer, Failure) and not answer.error().retryable:
-            return
+            break
         await asyncio.sleep(PAUSE_S)
+    return False if began else None
