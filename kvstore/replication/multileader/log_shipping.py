@@ -134,6 +134,8 @@ class Link:
         """Whether that is all writes and the log has all that it needs."""
         self.has_sent_vector = self.ever_sent_vector = False
         """Whether it has sent its vector since it came up, or ever. The vector shows where to continue."""
+        self.is_vector_outdated = False
+        """Whether it may have got writes since its last vector that their writer has lost (`tombstone_gc.py`)."""
         self._is_truncated = False
         """Whether it lacks writes that are not in the log any more."""
         self._state_fetch: tuple[Index, Context] | None = None
@@ -182,7 +184,8 @@ class Link:
 
     def _is_behind(self, replica: "MultileaderReplica") -> bool:
         """Return whether it lacks commits, or needs this leader's vector to find a source while it is catching up."""
-        return not self.has_sent_vector or self.catching_up or not descends(self.vector, replica.vector)
+        is_unknown = not self.has_sent_vector or self.is_vector_outdated
+        return is_unknown or self.catching_up or not descends(self.vector, replica.vector)
 
     def needs_from(self, replica: "MultileaderReplica", upto: Index) -> Index:
         """Return the entry after which it needs the log, at most `upto`. Raise Corruption."""
@@ -224,7 +227,9 @@ class Link:
 
     def on_applied(self, replica: "MultileaderReplica", message: Applied, out: Effects) -> None:
         """Handle the message with its vector."""
-        was_copying = self._copies_first_state
+        if self.actor != message.actor and (self.actor or self.offline_relation is None):  # perhaps on another disk
+            replica.tombstone_collector.on_writer_ended(replica, self)
+        was_copying, self.is_vector_outdated = self._copies_first_state, False
         self.vector, self.catching_up = decode_context(message.vector), message.catching_up
         self._answered_id, self._offline_digest = max(self._answered_id, message.id), message.offline_digest
         if message.stable:

@@ -208,7 +208,7 @@ class MultileaderReplica:
 
     def _unlink(self, peer: NodeId) -> None:
         """Remove a link, and the commits that wait: leaders that have applied them send them again."""
-        del self.links[peer]
+        self.tombstone_collector.on_writer_ended(self, self.links.pop(peer))
         self.down.discard(peer)
         self.causal_buffer.clear()
         self.tree_build.on_unlinked(peer)

@@ -19,6 +19,7 @@ from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.table_scans import SCAN_INTERVAL_MS, TOMBSTONES_MAX, Tombstones
 
 if TYPE_CHECKING:
+    from kvstore.replication.multileader.log_shipping import Link
     from kvstore.replication.multileader.replica import MultileaderReplica
 
 KEYS_PER_TICK: Final = 1_000
@@ -108,7 +109,8 @@ class TombstoneCollector:
                 if link.stable is not None and descends(replica.vector, link.stable[1]):
                     self._stable = joined(self._stable, link.stable[0])
         elif replica.membership.is_settled and all(
-            link.has_sent_vector and not link.knows_other_leaders(replica) for link in replica.links.values()
+            link.has_sent_vector and not link.is_vector_outdated and not link.knows_other_leaders(replica)
+            for link in replica.links.values()
         ):
             self._update_stable(replica)
         return self._stable
@@ -118,6 +120,15 @@ class TombstoneCollector:
         self._floor_requires = None
         for link in replica.links.values():
             link.has_sent_vector = False
+
+    def on_writer_ended(self, replica: "MultileaderReplica", ended: "Link") -> None:
+        """Handle that a leader was removed, or may have lost its disk. Writes that it announced may never arrive.
+        Others may have reached a leader after that one's last vector; those of an offline leader only reach the nodes.
+        """
+        self._floor_requires = None
+        for link in replica.links.values():
+            if link.offline_relation is None or ended.offline_relation is None:
+                link.is_vector_outdated = True
 
     def _update_stable(self, replica: "MultileaderReplica") -> None:
         if self._floor_requires is not None and descends(replica.vector, self._floor_requires):
