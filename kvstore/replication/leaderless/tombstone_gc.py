@@ -66,6 +66,8 @@ if TYPE_CHECKING:
     from kvstore.replication.leaderless.replica import LeaderlessReplica
 CHANGE_ROUND_BITS: Final = 36
 """The rounds after a change begin at its number, shifted by this many bits."""
+_LOST_ROUNDS_MAX: Final = 1 << 20
+"""A collector that lost its disk skips this many rounds: hints may have the tags of rounds that only it voted in."""
 _KEYS_PER_ROUND: Final = 500
 _RETRY_DELAY_MS: Final = 5_000
 """Delay after a round without agreement."""
@@ -321,6 +323,9 @@ class TombstoneCollector:
             case GcFloorReply(id=id_, round=number):
                 if id_ == self._floor_id and replica.gc_epochs.needs_floor:
                     replica.gc_epochs.set_floor(number)
+                    if self.is_collector:
+                        replica.gc_epochs.vote(number + _LOST_ROUNDS_MAX)
+                        out.send += [(peer, Propose(0, replica.gc_epochs.voted, [], [])) for peer in replica.up]
 
     def _on_propose(
         self, replica: "LeaderlessReplica", now: Instant, sender: NodeId, message: Propose, out: Effects

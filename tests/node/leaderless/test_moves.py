@@ -234,3 +234,20 @@ def test_a_hint_from_before_a_move_does_not_restore_a_deleted_value():
         cluster.start("n3")
         moving.wait(lambda: not moving.node("n3").groups.hint_stores.hints())
         assert db.get("k", read="all") is None
+
+
+def test_a_collector_that_lost_its_disk_does_not_repeat_the_number_of_a_round():
+    with Moving(3, 2, sloppy=True) as moving:
+        cluster, (collector, other) = moving.cluster, moving.old
+        moving.db.put("k", b"v")
+        moving.db.delete("k")
+        cluster.kill(other)
+        cluster.sleep(5)
+        assert f"{other} is down" in str(moving.db.why_not_gc("k"))  # hints may have this round as their tag
+        lost_round = moving.host(collector).replica.gc_epochs.voted
+        cluster.start(other)
+        cluster.kill(collector)
+        cluster.wipe(collector)
+        cluster.start(collector)
+        moving.wait(lambda: not moving.host(collector).replica.is_recovering)
+        assert moving.host(collector).replica.gc_epochs.voted >= lost_round
