@@ -97,6 +97,7 @@ async def join(runtime: NodeRuntime, links: HomeClusterClient, options: JoinOpti
         )
     elif options.rejoin or (not existing.home.before and options.name not in ("", existing.home.name)):
         await links.rejoin(existing.name, name_of(options))
+    await links.wait_for_admission(options.keyspace)
 
 
 async def _create_keyspace(runtime: NodeRuntime, options: JoinOptions) -> None:

@@ -338,6 +338,19 @@ class HomeClusterClient:
         )
         self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
 
+    async def wait_for_admission(self, name: str) -> None:
+        """Where the last writer wins, wait until the cluster has accepted or refused this leader once. It keeps no
+        tombstones for one that it does not know, whose writes would undo later deletes. Raises NotConnected.
+        """
+        ends_at = self._runtime.loop.time() + WELCOME_S_MAX
+        while name not in self.refused:
+            keyspace, home = self._keyspace(name)
+            if home.before or keyspace.settings.conflicts != "lww":
+                return
+            if self._runtime.loop.time() >= ends_at:
+                raise NotConnected(f"the cluster has not admitted {home.name} yet: open it again with `join=`")
+            await asyncio.sleep(SYNC_POLL_S)
+
     async def sync(self, name: str) -> None:
         """Wait until the cluster has all local writes and this database has all writes that the cluster had at the
         call.

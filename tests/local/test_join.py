@@ -130,3 +130,17 @@ async def test_a_recreated_cluster_is_refused(cluster: InProcessCluster, tmp_pat
         [report] = (await db.status()).nodes
         assert any("no longer synchronized" in problem for problem in report["problems"])
         assert await db.get("1") == b"sent" and await db.get("2") == b"written alone"
+
+
+async def test_tombstones_wait_for_a_leader_that_goes_offline_right_after_joining(
+    cluster: InProcessCluster, tmp_path: Path
+) -> None:
+    async with kvstore.AsyncClient(url(cluster), keyspace="plans", timeout=TIMEOUT_S) as client:
+        await client.create_keyspace("plans", mode="multileader", conflicts="lww", partitions=1)
+        await client.put("1", b"first", write="all")
+        async with await kvstore.open_async(tmp_path / "laptop", join=f"{url(cluster)}/plans", name="laptop") as db:
+            async with db.offline():
+                await db.put("1", b"old")
+                assert await client.delete("1")
+                assert "laptop" in (await client.why_not_gc("1")).objections
+            await db.sync(timeout=TIMEOUT_S)
