@@ -33,6 +33,7 @@ from kvstore.core.crdt import state as crdt
 from kvstore.core.errors import KvError, Unavailable
 from kvstore.core.hybrid_clock import last_stamp_at
 from kvstore.core.ids import Millis, NodeId
+from kvstore.node.leader.proposals import AHEAD_MS
 from kvstore.placement.hashing import partition_of
 from kvstore.sim.faults import ClockJump
 from kvstore.testing.sim_cluster import SimCluster
@@ -111,7 +112,8 @@ class Chain:
     def check(self, found: dict[bytes, list[bytes]], instant: float, skew_s: float, *, has_all: bool) -> Iterator[str]:
         """Yield the violations of a restored state. `has_all`: all replicas could be read."""
         numbers = {key: _numbers_in(values) for key, values in found.items()}
-        least = sum(each.acknowledged < instant - skew_s - 0.002 for each in self.operations)
+        ahead_s = skew_s and skew_s + AHEAD_MS / 1000  # a new leader with a slow clock skips to the closed timestamp
+        least = sum(each.acknowledged < instant - ahead_s - 0.002 for each in self.operations)
         most = sum(each.began <= instant + skew_s + 0.002 for each in self.operations)
         if self.mode == "multileader" and not has_all:
             least = 0

@@ -47,6 +47,8 @@ LEADERLESS_FAULT_KINDS = (
 
 LEADERLESS_SCENARIOS = ("missed-delete", "late-hint", "delayed-write")
 """Scenarios (`chaos/scenarios/leaderless.py`). Some runs have little else, and replicas that compare often."""
+OWN_RUN_SCENARIOS = ("late-repair",)
+"""These need settings of their own, and no other faults."""
 
 NEVER_MS = 1 << 31
 """Delay before tombstones may be collected, in milliseconds, that is longer than any run or clock jump."""
@@ -81,7 +83,7 @@ def _with_late_repairs(config: RunConfig, rng: Random) -> RunConfig:
         keyspace=structs.replace(config.keyspace, partitions=1),
         load=replace(config.load, value_bytes=1_500, keys=min(3, config.load.keys)),
         fault_kinds=("scenario",),
-        scenarios=("late-repair",),
+        scenarios=OWN_RUN_SCENARIOS,
         fault_gap_ms=100,
         concurrent_faults=1,
     )

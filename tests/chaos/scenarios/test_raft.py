@@ -34,7 +34,7 @@ def config_for(name: str) -> RunConfig:
 
 def test_configurations_draw_all_scenarios() -> None:
     assert set(run_config.SCENARIOS) == set(RAFT_SCENARIOS)
-    assert set(leaderless_config.LEADERLESS_SCENARIOS) == set(LEADERLESS_SCENARIOS)
+    assert {*leaderless_config.LEADERLESS_SCENARIOS, *leaderless_config.OWN_RUN_SCENARIOS} == set(LEADERLESS_SCENARIOS)
     assert set(transaction_config.TRANSACTION_SCENARIOS) == set(TRANSACTION_SCENARIOS)
 
 
