@@ -23,6 +23,7 @@ def wait_for_moves(cluster):
         cluster.sleep(0.3)
         if not any(machine.node.ring.changes for machine in cluster._cluster.up()):
             break
+    cluster.sleep(0.3)  # until the client has the ring
 
 
 def move(cluster, db, count=1):

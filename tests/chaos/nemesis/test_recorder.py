@@ -23,7 +23,7 @@ def config_with(mode: str, kinds: tuple[str, ...] = ()) -> RunConfig:
         "leaderless": ("missed-delete", "delayed-write"),
         "transactions": ("next-clock-behind",),
     }
-    cluster = SimSettings(seed="deeds1", raft=config.cluster.raft)
+    cluster = SimSettings(seed="deeds2", raft=config.cluster.raft)
     keyspace = structs.replace(config.keyspace, replicas=3, partitions=2, history_versions=16)
     config = replace(config, cluster=cluster, keyspace=keyspace, faults_from_start=False)
     return replace(config, fault_kinds=kinds, scenarios=scenario_names[mode], fault_gap_ms=50)
