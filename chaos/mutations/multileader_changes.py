@@ -76,6 +76,11 @@ RULES = (
         replace_with(Link, "knows_other_leaders", return_false),
     ),
     _rule(
+        "new-vectors-after-lost-writers",
+        "After a leader was removed or has lost its disk, only new vectors make a tombstone stable.",
+        replace_with(TombstoneCollector, "on_writer_ended", do_nothing),
+    ),
+    _rule(
         "new-leader-observes-clocks",
         "The stamps of a new leader are larger than those of collected tombstones.",
         replace_with(partition, "observe_clocks", do_nothing),

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
+from kvstore.replication.leaderless import tombstone_gc
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import Comparison, Steps
 from kvstore.replication.leaderless.anti_entropy.scheduler import ExchangeScheduler
 from kvstore.replication.leaderless.messages import Repair, Voted
@@ -70,6 +71,11 @@ RULES = (
         "lost-disk-needs-floor",
         "A replica that lost its disk first learns which records are too old.",
         wrap_with(GcEpochs, "__init__", _skip_floor),
+    ),
+    _leaderless_rule(
+        "lost-rounds-are-skipped",
+        "A collector that lost its disk does not repeat the numbers of its rounds.",
+        replace_with(tombstone_gc, "_LOST_ROUNDS_MAX", 0),
     ),
     _leaderless_rule(
         "sent-again-is-read-again",
