@@ -31,12 +31,13 @@ def test_participants_commit_after_the_anchor_was_dropped(drops):
         assert [db.keyspace(name).get("key") for name in ("checking", "savings")] == [b"value", b"value"]
 
 
-def test_a_drop_is_refused_while_a_participant_is_down():
+def test_a_drop_is_refused_while_a_participant_is_down(tmp_path):
     with SimCluster(3) as cluster:
         db = cluster.client()
         for name in "ab":
             db.create_keyspace(name, partitions=1, replicas=1)
         cluster.sleep(1)
+        db.backup(tmp_path, keyspaces=["a"])
         anchor, participant = (db.keyspace(name).partitions()[0].leader for name in "ab")
         cluster.inject(Weather(NetworkFaults(delay_us_min=50_000, delay_us_max=51_000), ((anchor, participant),)))
         with db.transaction() as transaction:
@@ -48,6 +49,8 @@ def test_a_drop_is_refused_while_a_participant_is_down():
         cluster.heal()
         with pytest.raises(ChangeIncomplete, match="nothing was dropped"):
             db.drop_keyspace("a")
+        with pytest.raises(ChangeIncomplete, match=r"no keyspace was created$"):
+            db.restore(tmp_path, replace=True)
         cluster.start(participant)
         db.drop_keyspace("a", timeout=10)
         assert db.keyspace("b").get("key") == b"value"

@@ -346,6 +346,7 @@ class AsyncClient(AsyncSpace[bytes]):
     async def drop_keyspace(self, name: str, *, if_exists: bool = False, timeout: float | str | None = None) -> None:
         """Delete a keyspace with all its data. This cannot be undone. Raises UnknownKeyspace unless `if_exists` is
         set. With `if_exists` the request is retried, so it may also drop a keyspace that gets the name during the call.
+        Raises ChangeIncomplete, and drops nothing, while its transactions have not reached another keyspace.
         """
         request = build_message(admin_pb2.DropKeyspaceRequest, name=name)
         dropped = self._runtime.cluster_map.id_of(name)

@@ -33,7 +33,15 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core import causality
 from kvstore.core.causality import Versions
-from kvstore.core.errors import BackupError, InvalidRequest, KeyspaceExists, KvError, Unavailable, UnknownKeyspace
+from kvstore.core.errors import (
+    BackupError,
+    ChangeIncomplete,
+    InvalidRequest,
+    KeyspaceExists,
+    KvError,
+    Unavailable,
+    UnknownKeyspace,
+)
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Stamp, stamp_at, wall_of
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX, VALUE_BYTES_MAX
@@ -261,9 +269,14 @@ class RestoreRun:
             exists = name in cluster_map.names
             if exists and not (self._options.replace or name in self._created) and await self._has_keys(name):
                 break
-            self._created[name] = None
-            if exists:
-                await self._drop(name, self._deadline)
+            is_own, self._created[name] = name in self._created, None
+            try:
+                if exists:
+                    await self._drop(name, self._deadline)
+            except ChangeIncomplete:  # it still has its keys, so the clean-up must not drop it
+                if not is_own:
+                    del self._created[name]
+                raise
             with suppress(KeyspaceExists):
                 cluster_map.add_keyspace(await call_admin(self._runtime, request, self._deadline, repeatable=True))
                 return

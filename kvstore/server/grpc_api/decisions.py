@@ -33,7 +33,7 @@ async def wait_for_decisions(host: NodeHandle, keyspace: Keyspace, wait_ms: int)
     found: set[bool | None] = set()
 
     async def wait_for_each() -> None:
-        for partition in partitions:
+        while now() < ends_at and (partition := next(partitions, None)) is not None:
             found.add(await _has_delivered(host, partition.group, ends_at))
 
     await asyncio.gather(*(wait_for_each() for _ in keyspace.partitions[:PARTITIONS_AT_ONCE]))
