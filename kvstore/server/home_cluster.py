@@ -339,14 +339,19 @@ class HomeClusterClient:
         self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
 
     async def wait_for_admission(self, name: str) -> None:
-        """Where the last writer wins, wait until the cluster has accepted or refused this leader once. It keeps no
-        tombstones for one that it does not know, whose writes would undo later deletes. Raises NotConnected.
+        """Where the last writer wins, wait until the cluster has accepted this leader once. It keeps no tombstones for
+        one that it does not know, whose writes would undo later deletes. Raises NotConnected, or the cluster's refusal.
+
+        A folder that has writes already does not wait: commit 2c0d979 did not, and its folders must open offline.
         """
+        keyspace, _ = self._keyspace(name)
+        hosts = [self._runtime.node.groups.multileader_partition(partition.group) for partition in keyspace.partitions]
+        if keyspace.settings.conflicts != "lww" or any(host and any(host.replica.vector.values()) for host in hosts):
+            return
         ends_at = self._runtime.loop.time() + WELCOME_S_MAX
-        while name not in self.refused:
-            keyspace, home = self._keyspace(name)
-            if home.before or keyspace.settings.conflicts != "lww":
-                return
+        while not (home := self._keyspace(name)[1]).before:
+            if name in self.refused:
+                raise self.refused[name]
             if self._runtime.loop.time() >= ends_at:
                 raise NotConnected(f"the cluster has not admitted {home.name} yet: open it again with `join=`")
             await asyncio.sleep(SYNC_POLL_S)

@@ -144,3 +144,14 @@ async def test_tombstones_wait_for_a_leader_that_goes_offline_right_after_joinin
                 assert await client.delete("1")
                 assert "laptop" in (await client.why_not_gc("1")).objections
             await db.sync(timeout=TIMEOUT_S)
+
+
+async def test_a_refused_first_join_fails_where_the_last_writer_wins(cluster: InProcessCluster, tmp_path: Path) -> None:
+    async with kvstore.AsyncClient(url(cluster), timeout=TIMEOUT_S) as client:
+        await client.create_keyspace("plans", mode="multileader", conflicts="lww", partitions=1)
+    plans = f"{url(cluster)}/plans"
+    await (await kvstore.open_async(tmp_path / "one", join=plans, name="laptop")).close()
+    with pytest.raises(InvalidRequest, match="choose another name"):
+        await (await kvstore.open_async(tmp_path / "two", join=plans, name="laptop")).close()
+    async with await kvstore.open_async(tmp_path / "two", join=plans, name="other") as db:
+        await db.sync(timeout=TIMEOUT_S)
