@@ -103,6 +103,8 @@ class PartitionAssignment:
         self._present_position, self._timeline = present, timeline
         self.restarted: set[GroupId] = set()
         """Partitions that were taken at their end, because their positions were from before a recovery."""
+        self.unreported: dict[GroupId, int] = {}
+        """Their rows keep the old timeline until the event about that is handled, so that a successor gets it again."""
         self._rows, self._clock, self._groups = rows, clock, groups
         self._consumer, self._lease_s, self._handled_positions, self._start_position = me, lease_s, handled, here
         self.owned: dict[GroupId, Renewal] = {}
@@ -125,9 +127,11 @@ class PartitionAssignment:
         taken: dict[GroupId, tuple[Positions, Renewal]] = {}
 
         async def claim(group: GroupId, record: Record[bytes] | None) -> None:
-            if self._is_of_other_timeline(record):
+            self.unreported.pop(group, None)
+            if timeline := self._other_timeline(record):
                 positions = await self._present_position(group)
                 self.restarted.add(group)
+                self.unreported[group] = timeline
             else:
                 positions = self._positions_in(group, record) or await self._start_position(group)
             before = None if record is None else record.version
@@ -202,10 +206,10 @@ class PartitionAssignment:
             self._observed[group] = seen = ObservedLease(record.version, now)
         return now - seen.since >= self._lease_s
 
-    def _is_of_other_timeline(self, record: Record[bytes] | None) -> bool:
-        if record is None or record.value is None:
-            return False
-        return _LEASE_DECODER.decode(record.value).timeline not in (0, self._timeline)
+    def _other_timeline(self, record: Record[bytes] | None) -> int:
+        """Return the timeline of a row from before a recovery, otherwise 0."""
+        timeline = 0 if record is None or record.value is None else _LEASE_DECODER.decode(record.value).timeline
+        return 0 if timeline == self._timeline else timeline
 
     @staticmethod
     def _owner(record: Record[bytes]) -> str:
@@ -222,9 +226,9 @@ class PartitionAssignment:
 
     async def _write(self, group: GroupId, owner: str, positions: Positions, before: Version | None) -> Renewal | None:
         """Write a partition's row. Returns None if another consumer has changed it."""
-        began = self._clock()
+        began, timeline = self._clock(), self.unreported.get(group, self._timeline)
         claim = PartitionLease(
-            owner, [(node, position) for (_, node), position in positions.items()], int(began * 1_000), self._timeline
+            owner, [(node, position) for (_, node), position in positions.items()], int(began * 1_000), timeline
         )
         data = msgspec.msgpack.encode(claim)
         try:
@@ -269,6 +273,8 @@ class AsyncGroupWatch(AsyncWatch[V]):
         self._group_name = group
         self._last_handled: Event[V] | None = None
         """The last handled event; None: none since `_base_positions`."""
+        self._recovery: tuple[Event[V], list[GroupId]] | None = None
+        """The last event about a recovery, and its partitions."""
         self._base_positions: Positions = {}
         self._since_positions = _by_partition({} if self._since is None else self._since.positions)
         self._assignment: PartitionAssignment | None = None
@@ -314,6 +320,7 @@ class AsyncGroupWatch(AsyncWatch[V]):
         if claims.restarted and (cursor := self._cursor) is not None:
             claims.restarted.clear()
             self._events.append(Event(EventKind.COMPACTED, place=lambda: cursor))
+            self._recovery = self._events[-1], list(claims.unreported)
         self._renewal.result()
 
     def _drop_overdue(self, claims: PartitionAssignment) -> None:
@@ -414,8 +421,14 @@ class AsyncGroupWatch(AsyncWatch[V]):
 
     def pop_event(self) -> Event[V] | None:
         """Return the next event and mark the previous one as handled."""
-        self._last_handled = self._last_event or self._last_handled
+        self._mark_handled()
         return super().pop_event()
+
+    def _mark_handled(self) -> None:
+        self._last_handled = self._last_event or self._last_handled
+        if self._recovery is not None and self._last_event is self._recovery[0] and self._assignment is not None:
+            for group in self._recovery[1]:
+                self._assignment.unreported.pop(group, None)
 
     async def __anext__(self) -> Event[V]:
         if self._assignment is None:
@@ -428,7 +441,8 @@ class AsyncGroupWatch(AsyncWatch[V]):
     ) -> None:
         """Leave the group. Errors are ignored: then others take over after the lease."""
         if kind is None:
-            self._last_handled, self._last_event = self._last_event or self._last_handled, None
+            self._mark_handled()
+            self._last_event = None
         if self._client != self._runtime.operation_ids.client:
             return  # the parent of this process is still a member
         self._stop_renewing()

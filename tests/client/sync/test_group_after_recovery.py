@@ -51,5 +51,7 @@ def test_a_position_beyond_the_recovered_log_is_reported(writes):
         db = cluster.client()
         for n in range(writes):
             db.put(f"new{n}", b"")
+        with pytest.raises(RuntimeError), db.watch(group="mailer") as events:
+            raise RuntimeError(f"the handler has failed at {next(events)}")
         assert consume(cluster, ["last"]) == [EventKind.COMPACTED, b"last"]
         assert consume(cluster, ["later"]) == [b"later"]
