@@ -151,6 +151,12 @@ class TombstoneCollector:
             for link in replica.links.values()
             if not all(covers(link.vector, dot) for dot in dots)
         }
+        if dots and not lacking:
+            lacking = {
+                peer: "is away, and may have older writes of a leader that has ended"
+                for peer, link in replica.links.items()
+                if link.is_vector_outdated and peer in replica.down and not replica.is_offline_leader
+            }
         if dots and not lacking and not replica.membership.is_settled:
             return {replica.me: "waits until the replicas have changed, and none of them is dead"}
         return lacking or ({replica.me: "waits for older writes of other leaders, or until it is due"} if dots else {})

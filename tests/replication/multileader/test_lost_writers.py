@@ -43,3 +43,15 @@ def test_tombstones_are_removed_after_an_offline_leader_with_announced_writes_is
     cluster.write(N1, b"k", None)
     cluster.run(10_000)
     assert not cluster.tables[N1].record(b"k")
+
+
+def test_a_leader_that_is_away_while_a_disk_is_lost_is_named_as_the_reason() -> None:
+    cluster = MultileaderCluster(offline_leaders={LAPTOP: b""}, policy=LAST_WRITER_WINS, collect_after_ms=5_000)
+    cluster.write(N1, b"k", b"v")
+    cluster.write(N1, b"k", None)
+    cluster.run(500)
+    cluster.cut_off(LAPTOP)
+    cluster.wipe(N3)
+    cluster.start(N3)
+    cluster.run(2_000)
+    assert list(cluster.replicas[N1].tombstone_collector.objections(cluster.replicas[N1], b"k")) == [LAPTOP]
