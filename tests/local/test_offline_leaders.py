@@ -146,7 +146,7 @@ def test_a_forgotten_leader_is_refused_and_rejoins_under_another_name(
 
 def test_a_database_whose_name_is_taken_joins_under_another_one(cluster: ProcessCluster, tmp_path: Path) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as client:
-        client.create_keyspace("tills", mode="multileader", conflicts="lww")
+        client.create_keyspace("tills", mode="multileader")
         with kvstore.open(tmp_path / "first", join=cluster.url, keyspace="tills", name="till") as first:
             first.sync(timeout=TIMEOUT_S)
         with kvstore.open(tmp_path / "second", join=cluster.url, keyspace="tills", name="till") as second:
