@@ -5,11 +5,11 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
+from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.client.transactions import attempt
 from kvstore.client.transactions.requests import Commits, TransactionEnd
 from kvstore.core.commands import Result, Status, StoredValue
-from kvstore.core.transaction_messages import DecisionQuery, LogBatch, PrepareRequest
+from kvstore.core.transaction_messages import DecisionQuery, LockRequest, LogBatch, PrepareRequest
 from kvstore.node.leader import joint_commit, partition, reads, state_machine, transactions
 from kvstore.node.leader.client_table import Answer, ClientTable
 from kvstore.node.leader.mvcc_store import PartitionRows
@@ -18,7 +18,7 @@ from kvstore.node.leader.proposals import ClosedTimestamps
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import OpenTransactions
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
-from kvstore.txn.locks import PreparedLocks
+from kvstore.txn.locks import LockTable, PreparedLocks
 
 Validation = Callable[..., Any]
 
@@ -101,6 +101,10 @@ def _drop_earlier_attempts(alone: Callable[..., TransactionEnd]) -> Callable[...
 
 def _admit_everything(shares: Any, unlocked: Any) -> bool:
     return all(number in unlocked for number in shares)
+
+
+def _ignore_writes(self: LeaderPartition, state: PartitionState, key: bytes, lock: LockRequest) -> bool:
+    return self.admission.locks.is_free(lock, key)
 
 
 def _move_stamp_early(apply_batches: Callable[..., Any]) -> Callable[..., Any]:
@@ -231,5 +235,20 @@ RULES = (
         "retries-wait-for-all-replicas",
         "With acks=all, the retry of a commit does not take the result of a resumed coordinator.",
         replace_with(Coordinator, "is_resumed", False),
+    ),
+    _rule(
+        "batched-locks-are-free",
+        "A read in a batch gets its lock only if no other transaction holds it.",
+        replace_with(LockTable, "is_free", return_true),
+    ),
+    _rule(
+        "batched-locks-await-writes",
+        "A read in a batch gets no lock and no value while a write or a prepared transaction changes its key.",
+        replace_with(reads.LeaderPartitionReads, "can_lock_at_once", _ignore_writes),
+    ),
+    _rule(
+        "transactions-have-one-age",
+        "The repeated first request of a transaction gets the age with which it holds its lock.",
+        replace_with(LockTable, "age_of", return_false),
     ),
 )

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterator
+from typing import Any
 
 from msgspec.msgpack import decode, encode
 from msgspec.structs import replace
@@ -25,16 +26,21 @@ def by_partition(
         keys, commands = batch.keys, batch.commands
     else:
         keys = request.keys
-    results = decode_results(answer.results) if isinstance(answer, Written) else decode(answer.versions)
+    results: list[Any] = decode_results(answer.results) if isinstance(answer, Written) else decode(answer.versions)
     positions: defaultdict[GroupId, list[int]] = defaultdict(list)
+    has_locks = isinstance(request, ReadRequest) and bool(request.lock)
     for position, key in enumerate(keys):
+        if has_locks:
+            if results[position] is None:
+                continue  # the client sends it again
+            _, results[position] = results[position]
         positions[place.keyspace.partitions[place.keyspace.partition_of(key)].group].append(position)
     log, index = oracle.group(request.group).locate(answer.receipt.index)
     for partition, some in positions.items():
         receipt = replace(answer.receipt, group=partition, index=oracle.group(partition).position_of(log, index))
         found = encode([results[position] for position in some])
         if isinstance(request, ReadRequest):
-            own = replace(request, group=partition, keys=[keys[position] for position in some], spans=False)
+            own = replace(request, group=partition, keys=[keys[position] for position in some], lock=b"", spans=False)
             yield own, Found(found, receipt)
         else:
             part = encode(CommandBatch(batch.client, 0, False, [commands[position] for position in some]))

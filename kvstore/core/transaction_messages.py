@@ -33,6 +33,7 @@ from kvstore.core.commands import (
     Kind,
     PutBatch,
     Result,
+    StoredValue,
     check_client,
     check_command,
     check_key,
@@ -48,6 +49,8 @@ OPERATIONS_MAX: Final = 10_000
 DURATION_MS_MAX: Final = 60_000
 """Longest duration of a transaction."""
 DIGEST_BYTES: Final = 16
+LOCK_BATCH_BYTES_MAX: Final = 512 << 10
+"""A read with a batch of locks ends when its values have this size. So the largest value still fits into it."""
 
 
 class Check(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -340,7 +343,17 @@ class LockRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """The locks expire after this time."""
 
 
+class LockGrant(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """The result for one key of a read with a batch of locks, if it got its lock (`node/leader/spanning.py`)."""
+
+    started: int
+    """That of the request, or the stamp that the leader has chosen in place of 0."""
+    row: StoredValue | None
+
+
 _LOCK_REQUESTS = msgspec.msgpack.Decoder(LockRequest)
+_LOCK_BATCHES = msgspec.msgpack.Decoder(list[LockRequest])
+_LOCK_GRANTS = msgspec.msgpack.Decoder(list[LockGrant | None])
 
 
 def decode_lock_request(data: bytes) -> LockRequest:
@@ -349,12 +362,41 @@ def decode_lock_request(data: bytes) -> LockRequest:
         request = _LOCK_REQUESTS.decode(data)
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise MalformedFrame(f"not a lock request: {error}") from error
+    _check_lock_request(request)
+    return request
+
+
+def decode_lock_batch(data: bytes) -> list[LockRequest]:
+    """Decode a lock request for each key of a read. Raises MalformedFrame."""
+    try:
+        return _LOCK_BATCHES.decode(data)
+    except (msgspec.DecodeError, msgspec.ValidationError) as error:
+        raise MalformedFrame(f"not a list of lock requests: {error}") from error
+
+
+def check_lock_batch(data: bytes, keys: int) -> None:
+    """Check the lock requests of a read with this many keys. Raises MalformedFrame or InvalidRequest."""
+    requests = decode_lock_batch(data)
+    if not len(requests) == keys <= OPERATIONS_MAX:
+        raise InvalidRequest(f"{len(requests)} locks for {keys} keys: send one for each, and at most {OPERATIONS_MAX}")
+    for request in requests:
+        _check_lock_request(request)
+
+
+def decode_lock_grants(data: bytes) -> list[LockGrant | None]:
+    """Decode the response to a read with a batch of locks. Raises MalformedFrame."""
+    try:
+        return _LOCK_GRANTS.decode(data)
+    except (msgspec.DecodeError, msgspec.ValidationError) as error:
+        raise MalformedFrame(f"not a list of granted locks: {error}") from error
+
+
+def _check_lock_request(request: LockRequest) -> None:
     if not 0 < request.lease_ms <= DURATION_MS_MAX:
         raise InvalidRequest(f"locks for {request.lease_ms} ms: a transaction lasts 1 to {DURATION_MS_MAX} ms")
     check_operation(request.client, request.sequence)
     if not 0 <= request.started <= STAMP_MAX:
         raise InvalidRequest(f"locks for a transaction that began at {request.started}, which is not a valid stamp")
-    return request
 
 
 def digest_of(rows: Iterable[tuple[bytes, int]]) -> bytes:

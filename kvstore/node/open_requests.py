@@ -30,6 +30,7 @@ from kvstore.core.transaction_messages import (
     DecisionForgotten,
     PrepareRequest,
     check_client_batch,
+    check_lock_batch,
     check_operation,
     decode_any,
     decode_lock_request,
@@ -187,7 +188,10 @@ class OpenRequests:
         elif request.as_of:
             raise InvalidRequest("`as_of` requires the read level SNAPSHOT: other reads return the present state")
         if isinstance(request, ReadRequest) and request.lock:
-            decode_lock_request(request.lock)
+            if request.spans:
+                check_lock_batch(request.lock, len(request.keys))
+            else:
+                decode_lock_request(request.lock)
             if request.level > ReadLevel.LINEARIZABLE:
                 raise InvalidRequest("locks require linearizable reads, which return the latest version")
         if isinstance(request, PageRequest):
@@ -200,7 +204,7 @@ class OpenRequests:
                 check_key(key)
         if isinstance(request, ReadRequest) and request.spans:
             needs_leader = request.level not in (ReadLevel.LEADER, ReadLevel.FOLLOWER)
-            _check_may_span(place, is_plain=needs_leader and not request.lock and not request.after)
+            _check_may_span(place, is_plain=needs_leader and not request.after)
         else:
             check_partition(keys, place)
 
@@ -263,8 +267,7 @@ def _check_may_span(place: Place, *, is_plain: bool) -> None:
         raise WrongMode(f"{place.keyspace.name} has no leader: send one request for each partition")
     if not is_plain:
         raise InvalidRequest(
-            "only writes that are not atomic, and linearizable or snapshot reads, may span partitions; without `after` "
-            "and `lock`"
+            "only writes that are not atomic, and linearizable or snapshot reads, may span partitions; without `after`"
         )
 
 

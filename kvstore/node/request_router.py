@@ -43,7 +43,7 @@ from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.read_results import AnyRead
 from kvstore.node.leader.reads import STEP_EFFORT_MAX
 from kvstore.node.leader.shared_group import SharedGroup
-from kvstore.node.leader.spanning import refusal
+from kvstore.node.leader.spanning import groups_of, refusal
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.leader import LeaderRequest
@@ -280,20 +280,28 @@ def _commit_all(
     if not isinstance(group, SharedGroup) or request.acks == Acks.ALL or host.waits_for_all_replicas:
         raise refusal("a batch of commits needs a shared group, and waits only for a majority")
     node.open_requests.check_clock()
-    partitions = {}
-    for number in dict.fromkeys(chain.from_iterable(batch.transactions)):
-        each = node.groups.partition(number)
-        if isinstance(each, LeaderPartition) and each.carrier is group and each.settings.keyspace == keyspace:
-            partitions[number] = each
+    partitions = _partitions_beside(node, host, chain.from_iterable(batch.transactions))
     joint = JointCommit.of_many(out, handle, host, batch.transactions, partitions)
-    if not joint.writes:
+    if not joint.partitions:
         joint.reply(out, Index(0))
         return
     group.joints.add(joint)
     node.groups.touch(group.group)
     node.groups.gathering.commands += len(batch.transactions)
-    node.operations["write"] += sum([write.stamps for write in joint.writes])
+    node.operations["write"] += joint.stamps
     node.usage.operations[keyspace] += len(batch.transactions)
+
+
+def _partitions_beside(
+    node: "Node", host: LeaderPartition, numbers: Iterable[GroupId]
+) -> dict[GroupId, LeaderPartition]:
+    """Return those of the partitions that have the keyspace and the group of `host`."""
+    partitions, keyspace = {}, host.settings.keyspace
+    for number in dict.fromkeys(numbers):
+        each = node.groups.partition(number)
+        if isinstance(each, LeaderPartition) and each.carrier is host.carrier and each.settings.keyspace == keyspace:
+            partitions[number] = each
+    return partitions
 
 
 def _read(node: "Node", out: StepOutput, handle: int, request: AnyRead, forwarded: bool) -> None:
@@ -321,6 +329,8 @@ def _read(node: "Node", out: StepOutput, handle: int, request: AnyRead, forwarde
             node.operations["outcome"] += 1
     if isinstance(host, LeaderPartition):
         node.groups.touch(host.carrier.group)
+        if type(request) is ReadRequest and request.spans and request.lock and host.raft.is_leader:
+            host.carrier.active.update(_partitions_beside(node, host, groups_of(place.keyspace, request.keys)))
         host.read(out, handle, request, forwarded=forwarded)
     else:
         assert not isinstance(request, HistoryRequest), "`check_read` refuses it in this mode"

@@ -103,7 +103,9 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     as_of: int = 0
     """A stamp, see `ReadLevel.SNAPSHOT`."""
     lock: bytes = b""
-    """Leader mode: an encoded `core.transaction_messages.LockRequest`, if the keys are to be locked."""
+    """Leader mode: an encoded `core.transaction_messages.LockRequest`, if the keys are to be locked. With
+    `spans`, a list with one for each key.
+    """
     spans: bool = False
     """Leader mode: whether keys may belong to other partitions of the same group (`leader/spanning.py`)."""
 

@@ -18,7 +18,7 @@ from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Iterable
 from enum import Enum
-from itertools import chain
+from itertools import chain, takewhile
 from typing import NamedTuple
 
 import msgspec
@@ -200,12 +200,29 @@ class LockTable:
                 self.release(other)
         if any(other in self.owners for other in conflicting):
             return LockResult.WAIT
-        owner = self.owners.setdefault(requester, _Owner(request.started))
+        self.grant(request, request.started, requested, now)
+        return LockResult.GRANTED
+
+    def is_free(self, request: LockRequest, key: bytes) -> bool:
+        """Return whether `acquire` would grant the lock without taking it from another transaction."""
+        requester = TransactionId(request.client, request.sequence)
+        if requester in self._wounded or requester in self._ended:
+            return False
+        return key not in self._holders or not self._conflicting_owners(requester, key, exclusive=request.exclusive)
+
+    def grant(self, request: LockRequest, started: int, keys: Iterable[bytes], now: Millis) -> None:
+        """Give free locks to a transaction that began at this stamp."""
+        requester = TransactionId(request.client, request.sequence)
+        owner = self.owners.setdefault(requester, _Owner(started))
         owner.until = Millis(now + request.lease_ms)
-        for key in requested:
+        for key in keys:
             owner.keys[key] = request.exclusive or owner.keys.get(key, False)
             self._holders.setdefault(key, set()).add(requester)
-        return LockResult.GRANTED
+
+    def age_of(self, request: LockRequest) -> int:
+        """Return the stamp with which the transaction of a request holds locks; 0 if it has none."""
+        owner = self.owners.get(TransactionId(request.client, request.sequence))
+        return 0 if owner is None else owner.started
 
     def _conflicting_owners(
         self, requester: TransactionId | None, key: bytes, *, exclusive: bool
@@ -248,6 +265,11 @@ class LockTable:
         return transaction in self.owners
 
     @property
+    def affects_commits(self) -> bool:
+        """Whether any transaction holds a lock, or has lost one."""
+        return bool(self.owners or self._wounded)
+
+    @property
     def may_expire(self) -> bool:
         """Whether there are locks, or notes about transactions, that `expire` will remove."""
         return bool(self.owners or self._wounded or self._ended or self._has_wounded)
@@ -261,8 +283,9 @@ class LockTable:
         for transaction in expired:
             self.release(transaction)
         self._wounded = {transaction: until for transaction, until in self._wounded.items() if until > now}
-        while self._ended and next(iter(self._ended.values())) <= now:
-            del self._ended[next(iter(self._ended))]
+        # In one pass: each new iterator of a dict skips all entries that were deleted at its beginning.
+        for transaction, _ in list(takewhile(lambda ended: ended[1] <= now, self._ended.items())):
+            del self._ended[transaction]
         has_wounded, self._has_wounded = self._has_wounded, False
         return has_wounded or bool(expired)
 

@@ -30,7 +30,7 @@ from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:
     from kvstore.client.rpc.runtime import ClientRuntime
-    from kvstore.client.transactions.requests import Commits
+    from kvstore.client.transactions.requests import Commits, LockBatch
 
 R = TypeVar("R")
 """What the future of an operation gets."""
@@ -173,7 +173,8 @@ class Batchers:
         self._reads: dict[tuple[RouteVersion, ReadMode, bool], ReadBatcher[Any]] = {}
         self._snapshot_reads: dict[tuple[Route, int], ReadBatcher[FullRow]] = {}
         self.open_commits: dict[GroupId, Commits] = {}
-        """The open batch of commits of each target."""
+        self.open_locks: dict[GroupId, LockBatch] = {}
+        """The open batches of commits, and of reads with locks, by target."""
 
     def writes(
         self, route: Route, mode: WriteMode, full: bool = False, batch_type: type[SingleWrites] = SingleWrites

@@ -6,7 +6,7 @@
               │
         ReadWriteSet                    read_write_set.py  versions read, commands to write, remaining limits (pure)
               │ PrepareRequest for each partition
-   Commits, TransactionEnd              requests.py        sent to the leaders by the dispatcher, as are LockedReads
+   Commits, TransactionEnd              requests.py        sent by the dispatcher, as are LockBatch and LockedReads
 
 `lock_turn.py` uses the locks of transactions to queue the clients that wait for a distributed lock.
 

@@ -1,7 +1,7 @@
 """One attempt of a transaction: reads rows, acquires locks, and commits or rolls back."""
 
 from asyncio import Future, TimerHandle, shield
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
@@ -11,9 +11,17 @@ from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, OPERATION_BYTES, co
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range
-from kvstore.client.transactions.read_write_set import ReadWriteSet, TransactionScan, apply_own_write, conflict_error
+from kvstore.client.transactions.read_write_set import (
+    ReadWriteSet,
+    RoutedKey,
+    TransactionScan,
+    apply_own_write,
+    conflict_error,
+)
 from kvstore.client.transactions.requests import (
     Commits,
+    LockBatch,
+    LockedRows,
     OpenOperation,
     commit_request,
     lock_key,
@@ -122,6 +130,8 @@ class Attempt:
         """The pending commit, once it may have been sent."""
         self._operation: OpenOperation | None = None
         self._locked: dict[GroupId, Route] = {}
+        self._exclusive: set[RoutedKey] = set()
+        """The keys that were read with an exclusive lock."""
         self._keyspace_ids: dict[str, int] = {}
         self._timer: TimerHandle | None = None
 
@@ -204,6 +214,8 @@ class Attempt:
                     await self._read(route, key, deadline, False, False)
                 if found > self.as_of:
                     raise conflict_error(key)
+            if locks and exclusive:
+                self._exclusive.add((route, key))
         except HistoryGone:
             raise self._fail(snapshot_gone(key)) from None
         except TransactionConflict as error:
@@ -266,17 +278,20 @@ class Attempt:
         assert self._clock_offset_ms is not None, "the first snapshot has the time"
         return self._clock_offset_ms + int(self.runtime.clock() * 1000)
 
-    def _lock(
-        self, route: Route, key: bytes, deadline: float, weight: int, exclusive: bool
-    ) -> "Future[tuple[Sequence[StoredValue | None], int]]":
+    def _lock(self, route: Route, key: bytes, deadline: float, weight: int, exclusive: bool) -> "Future[LockedRows]":
         """Send a read that locks its key."""
         left_s = max(0.001, self.expires_at - self.runtime.clock())
         lease_ms = int(min(left_s, self.lease_s) * 1000)
         lock = LockRequest(
             self.runtime.operation_ids.client, self._id_for_locks().first, self.started, exclusive, lease_ms
         )
-        self._locked[route.group_of(key)] = route
-        return lock_key(self.runtime, route, key, lock, weight, deadline, left_s)
+        runtime, group = self.runtime, route.group_of(key)
+        self._locked[group] = route
+        target = route.common_target((group,))
+        if target is None:
+            return lock_key(runtime, route, key, lock, weight, deadline, left_s)
+        batch = runtime.batchers.open_locks.get(target) or LockBatch(runtime, route, target, deadline)
+        return batch.add(key, lock, weight, deadline, left_s)
 
     async def scan(self, route: Route, what: Range, until: Callable[[], float]) -> TransactionScan:
         """Scan a range as the transaction sees it now, including its own writes."""
@@ -303,7 +318,7 @@ class Attempt:
         self.read_write_set.add(route, key, amount)
 
     async def _lock_for_write(self, route: Route, key: bytes, deadline: float) -> None:
-        if (route, key) not in self.read_write_set.writes:
+        if (route, key) not in self._exclusive and (route, key) not in self.read_write_set.writes:
             try:
                 await self.get(route, key, deadline, exclusive=True)
             except TransactionConflict:
@@ -370,7 +385,7 @@ class Attempt:
     def _send_commit(self, route: Route, shares: Shares, size: int, deadline: float) -> "Future[Result]":
         """Add the commit to the batch of its Raft group, or send it in a call of its own."""
         runtime, acks = self.runtime, self._mode_of(route).acks
-        is_alone = self._locked or size >= CALL_BYTES_MAX or route.effective_acks(acks) == _ALL
+        is_alone = size >= CALL_BYTES_MAX or route.effective_acks(acks) == _ALL
         target = None if is_alone else route.common_target(shares)
         if target is not None:
             batch: Commits | None = runtime.batchers.open_commits.get(target)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from kvstore.client.options import ReadMode
 from kvstore.client.rpc.batching import LATEST, ReadBatcher
 from kvstore.client.rpc.bulk import acquire_capacity, cancel_all
-from kvstore.client.rpc.read_requests import MultiGetCall, ScanPageCall
+from kvstore.client.rpc.read_requests import MultiGetCall, ReadCall, ScanPageCall
 from kvstore.client.rpc.request_batch import (
     CALL_BYTES_MAX,
     CALL_OPERATIONS_MAX,
@@ -29,6 +29,7 @@ from kvstore.core.commands import Result, StoredValue, decode_results, encode
 from kvstore.core.errors import HistoryGone, KvError, MalformedFrame, TransactionConflict
 from kvstore.core.ids import ClientId, GroupId, OperationId
 from kvstore.core.transaction_messages import (
+    LOCK_BATCH_BYTES_MAX,
     CommitBatch,
     CommitRequest,
     LockRequest,
@@ -36,6 +37,7 @@ from kvstore.core.transaction_messages import (
     Release,
     Shares,
     decode_commit_results,
+    decode_lock_grants,
     digest_of,
 )
 from kvstore.v1 import kv_pb2 as pb
@@ -45,6 +47,8 @@ if TYPE_CHECKING:
 
 RELEASE_S_MAX: Final = 5.0
 """Seconds for which the client tries to release locks."""
+LockedRows = tuple[Sequence[StoredValue | None], int]
+"""The row of a locked key, and the first stamp of its transaction."""
 
 
 class OpenOperation:
@@ -59,13 +63,13 @@ class OpenOperation:
 
 
 class LockedReads(MultiGetCall):
-    """Reads that lock their keys first. The future gets the rows and the stamp of the receipt."""
+    """A read that waits for the lock of its key. The future gets `LockedRows`."""
 
     __slots__ = ("lock", "poll_s")
 
-    def __init__(self, route: Route, group: GroupId, deadline: float, lock: LockRequest, wait_s: float) -> None:
-        super().__init__(route, group, deadline, LATEST)
-        self.lock, self.poll_s = lock, wait_s
+    def __init__(self, route: Route, key: bytes, deadline: float, lock: LockRequest, wait_s: float) -> None:
+        super().__init__(route, route.group_of(key), deadline, LATEST)
+        self.keys, self.lock, self.poll_s = [key], lock, wait_s
 
     def fill(self, call: pb.Call) -> None:
         super().fill(call)
@@ -75,6 +79,88 @@ class LockedReads(MultiGetCall):
         rows = self.rows(reply)
         if self.futures and not self.futures[0].done():
             self.futures[0].set_result((rows, reply.receipt.stamp))
+
+
+class LockBatch(ReadCall):
+    """Reads with locks, of any transactions, in the partitions of one keyspace that one Raft group carries.
+
+    Each future gets what that of `LockedReads` does. A read that would have to wait is sent again in a call of its own,
+    and so are all if the leader refuses the batch.
+    """
+
+    __slots__ = ("_locks", "_runtime", "_waits_s")
+
+    def __init__(self, runtime: ClientRuntime, route: Route, target: GroupId, deadline: float) -> None:
+        """Open the batch of a target (`Route.common_target`), and queue it."""
+        super().__init__(route, target, deadline, LATEST)
+        self._runtime, self.spans = runtime, True
+        self._locks: list[LockRequest] = []
+        self._waits_s: list[float] = []
+        self.open_batches = runtime.batchers.open_locks
+        self.open_batches[target] = self
+        runtime.dispatcher.enqueue(self)
+
+    def add(self, key: bytes, lock: LockRequest, size: int, deadline: float, wait_s: float) -> "Future[LockedRows]":
+        """Add a read. The caller has acquired its size from the in-flight limit."""
+        self.keys.append(key)
+        self._locks.append(lock)
+        self._waits_s.append(wait_s)
+        return _add_operation(self._runtime, self, size, deadline, LOCK_BATCH_BYTES_MAX)
+
+    def keep(self, positions: list[int]) -> None:
+        super().keep(positions)
+        self._take_keys(self, positions)
+        self._locks = [self._locks[position] for position in positions]
+        self._waits_s = [self._waits_s[position] for position in positions]
+
+    def fill(self, call: pb.Call) -> None:
+        super().fill(call)
+        call.read.lock, call.read.spans = encode(self._locks), True
+
+    def settle(self, reply: pb.Reply) -> None:
+        grants = decode_lock_grants(reply.versions)
+        if len(grants) != len(self.futures):
+            raise MalformedFrame(f"{len(grants)} results for {len(self.futures)} locks")
+        for position, (future, grant) in enumerate(zip(self.futures, grants, strict=True)):
+            if future.done():
+                continue
+            if grant is None:
+                self._runtime.dispatcher.enqueue_parts(self, [self._alone(position)])
+            else:
+                future.set_result(((grant.row,), grant.started))
+        if granted := len(grants) - grants.count(None):
+            self.route.update_value_size(len(reply.versions) // granted)
+
+    def split_by_partition(self) -> Sequence[RequestBatch]:
+        return [self._alone(position) for position in range(len(self.futures))]
+
+    def _alone(self, position: int) -> LockedReads:
+        """Return a call for one of the reads, which continues its attempts."""
+        key, deadline = self.keys[position], self.deadlines[position]
+        part = LockedReads(self.route, key, deadline, self._locks[position], self._waits_s[position])
+        part.futures, part.deadlines = [self.futures[position]], [deadline]
+        part.size, part.first_sent, part.failed_attempts = (
+            self.size // self.count,
+            self.first_sent,
+            self.failed_attempts,
+        )
+        return part
+
+
+def _add_operation(
+    runtime: ClientRuntime, batch: RequestBatch, size: int, deadline: float, bytes_max: int
+) -> Future[Any]:
+    """Return the future for a further operation of an open batch, and seal the batch if it is full."""
+    future = runtime.loop.create_future()
+    batch.futures.append(future)
+    batch.deadlines.append(deadline)
+    if deadline < batch.deadline:
+        batch.deadline = deadline
+        runtime.dispatcher.wake_by(deadline)
+    batch.size += size
+    if batch.size >= bytes_max or len(batch.futures) >= CALL_OPERATIONS_MAX:
+        batch.seal()
+    return future
 
 
 class TransactionEnd(RequestBatch):
@@ -113,10 +199,10 @@ def _error_of(operation: OperationId, anchor: GroupId, error: KvError) -> KvErro
 
 def lock_key(
     runtime: ClientRuntime, route: Route, key: bytes, lock: LockRequest, size: int, deadline: float, wait_s: float
-) -> "Future[tuple[Sequence[StoredValue | None], int]]":
+) -> "Future[LockedRows]":
     """Send a read that locks its key. The caller has acquired its size from the in-flight limit."""
-    batch = LockedReads(route, route.group_of(key), deadline, lock, wait_s)
-    batch.keys, batch.size = [key], size
+    batch = LockedReads(route, key, deadline, lock, wait_s)
+    batch.size = size
     future = batch.create_future(runtime.loop)
     runtime.dispatcher.enqueue(batch)
     return future
@@ -167,17 +253,8 @@ class Commits(RequestBatch):
 
     def add(self, shares: Shares, size: int, deadline: float) -> "Future[Result]":
         """Add a commit. The caller has acquired its size from the in-flight limit."""
-        future: Future[Result] = self._runtime.loop.create_future()
         self._transactions.append(shares)
-        self.futures.append(future)
-        self.deadlines.append(deadline)
-        if deadline < self.deadline:
-            self.deadline = deadline
-            self._runtime.dispatcher.wake_by(deadline)
-        self.size += size
-        if self.size >= CALL_BYTES_MAX or len(self.futures) >= CALL_OPERATIONS_MAX:
-            self.seal()
-        return future
+        return _add_operation(self._runtime, self, size, deadline, CALL_BYTES_MAX)
 
     def keep(self, positions: list[int]) -> None:
         super().keep(positions)

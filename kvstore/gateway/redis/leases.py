@@ -4,13 +4,12 @@ A lock that ends too early does no harm: the commit validates all reads, and the
 """
 
 from asyncio import Future
-from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
 from kvstore.client.rpc.routing import Route
 from kvstore.client.transactions.attempt import Attempt
-from kvstore.core.commands import StoredValue
+from kvstore.client.transactions.requests import LockedRows
 from kvstore.core.ids import GroupId
 
 
@@ -20,9 +19,7 @@ class LeasedAttempt(Attempt):
     lease_s = 1.0
     _renewed: frozenset[GroupId] = frozenset()
 
-    def _lock(
-        self, route: Route, key: bytes, deadline: float, weight: int, exclusive: bool
-    ) -> "Future[tuple[Sequence[StoredValue | None], int]]":
+    def _lock(self, route: Route, key: bytes, deadline: float, weight: int, exclusive: bool) -> "Future[LockedRows]":
         granted = super()._lock(route, key, deadline, weight, exclusive)
         granted.add_done_callback(partial(self._on_granted, route, key, weight))
         return granted

@@ -37,14 +37,9 @@ class JointCommit:
         self.handle, self._host, self._by_number = handle, host, partitions
         self._transactions, self._may_wait = admitted, may_wait
         self.partitions = [partitions[number] for number in dict.fromkeys(chain.from_iterable(admitted))]
-        self.writes = [
-            QueuedWrite(partitions[number], 0 if place else handle, encode(share), share, len(share), _MAJORITY, self)
-            for shares in admitted
-            for place, (number, share) in enumerate(shares.items())
-        ]
-        """One for each share. The first of each transaction has the handle."""
-        self.size_bytes = sum([len(write.data) for write in self.writes])
         all_shares = [share for shares in admitted for share in shares.values()]
+        self._encoded = list(map(encode, all_shares))
+        self.size_bytes, self.stamps = sum(map(len, self._encoded)), sum(map(len, all_shares))
         rows = range_rows(all_shares)
         self.turn = Turn(all_shares[0].client, lambda: rows) if rows else None
         self._answers: list[Answer | None] = []
@@ -68,7 +63,7 @@ class JointCommit:
         unlocked: dict[GroupId, PartitionState] = {}
         for number, each in partitions.items():
             each.admission.is_transactional = True
-            state, may_have_locks = each.state, each.admission.locks.may_expire
+            state, may_have_locks = each.state, each.admission.locks.affects_commits
             if state is not None and not (may_have_locks or state.open.locks or each.carrier.is_single_replica):
                 unlocked[number] = state
         if range_rows(chain.from_iterable(map(dict.values, transactions))):
@@ -80,6 +75,18 @@ class JointCommit:
         ]
         return cls(handle, host, partitions, admitted, may_wait=False)
 
+    def writes(self) -> list[QueuedWrite]:
+        """Return a write for each share. The first of each transaction has the handle.
+
+        They refer to this object. If it kept them, their values would stay in memory until a garbage collection.
+        """
+        partitions, handle, encoded = self._by_number, self.handle, iter(self._encoded)
+        return [
+            QueuedWrite(partitions[number], 0 if place else handle, next(encoded), share, len(share), _MAJORITY, self)
+            for shares in self._transactions
+            for place, (number, share) in enumerate(shares.items())
+        ]
+
     def must_wait(self) -> bool:
         """Return whether it has to wait until another transaction releases a key."""
         return self._may_wait and _must_wait(self._transactions[0], self._by_number)
@@ -87,7 +94,7 @@ class JointCommit:
     def on_applied(self, out: StepOutput, index: Index, results: Answers | None) -> bool:
         """Handle the answer to the next share. Return False after the last one if the commit must be repeated."""
         self._answers.append(results[0] if isinstance(results, list) else None)
-        if len(self._answers) < len(self.writes):
+        if len(self._answers) < len(self._encoded):
             return True
         if self._may_wait and None in self._answers:
             self._answers = []
@@ -195,7 +202,7 @@ class JointCommitQueue:
         size = 0
         for joint in collected:
             if not all(each.carrier.changes.accepts_writes(each.group, each.state) for each in joint.partitions):
-                refuse(out, joint.writes[:1])
+                refuse(out, joint.writes()[:1])
                 continue
             if joint.handle in late:
                 self.blocked.append(joint)
@@ -203,7 +210,7 @@ class JointCommitQueue:
             if writes and size + joint.size_bytes > bytes_max:
                 yield writes
                 writes, size = [], 0
-            writes += joint.writes
+            writes += joint.writes()
             size += joint.size_bytes
         if writes:
             yield writes
@@ -219,7 +226,7 @@ class JointCommitQueue:
         self.blocked = [joint for joint in self.blocked if is_open(joint.handle)]
 
     def on_leadership_lost(self, out: StepOutput) -> None:
-        refuse(out, [joint.writes[0] for joint in (*self.ready, *self.blocked)])
+        refuse(out, [joint.writes()[0] for joint in (*self.ready, *self.blocked)])
         self.ready, self.blocked = [], []
 
     def fail_commits_of(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:

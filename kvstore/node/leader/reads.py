@@ -26,7 +26,7 @@ from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
 from kvstore.core.transaction_messages import LockRequest, decode_lock_request
 from kvstore.node.leader.read_results import NO_CLOCK, AnyRead, build_answer, finds_undecided
-from kvstore.node.leader.spanning import SpanningRead
+from kvstore.node.leader.spanning import SpanningRead, read_with_free_locks
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import Admission
 from kvstore.node.requests import (
@@ -239,6 +239,10 @@ class LeaderPartitionReads:
         self, out: StepOutput, handle: int, state: PartitionState, request: ReadRequest, *, by_lease: bool
     ) -> None:
         """Serve a read of several partitions, or let it wait for the next entry. Raises KvError."""
+        if request.lock:
+            grants = read_with_free_locks(out, self.carrier, self._partition_place.keyspace, request)
+            out.reply(handle, Found(grants, self._read_receipt(state, request, 0, by_lease)))
+            return
         read = SpanningRead(self.carrier, self._partition_place.keyspace, request)
         if request.level == _SNAPSHOT:
             if not request.as_of:
@@ -281,9 +285,27 @@ class LeaderPartitionReads:
         lock_request = decode_lock_request(request.lock)
         if lock_request.started:
             return request
-        # A repeated request takes the place of its first copy, whose answer the client no longer waits for.
-        started = self._lock_queue.age_of(lock_request) or self.carrier.closed_timestamps.now(out.now.wall, state.stamp)
-        return replace(request, lock=encode(replace(lock_request, started=started)))
+        return replace(request, lock=encode(replace(lock_request, started=self._start_of(out, state, lock_request))))
+
+    def _start_of(self, out: StepOutput, state: PartitionState, lock: LockRequest) -> int:
+        """Choose the first stamp of a transaction that has none.
+
+        A repeated request gets that of its first copy, whose answer the client no longer waits for. With two ages, a
+        transaction could be both older and younger than another one, and each would wait for the other.
+        """
+        known = self.admission.locks.age_of(lock) or self._lock_queue.age_of(lock)
+        return known or self.carrier.closed_timestamps.now(out.now.wall, state.stamp)
+
+    def can_lock_at_once(self, state: PartitionState, key: bytes, lock: LockRequest) -> bool:
+        """Return whether a read with this lock would neither wait, nor fail, nor wound another transaction."""
+        is_changing = state.open.locks.writer_of(key) is not None or self.is_writing([key], STAMP_MAX)
+        return not is_changing and self.admission.locks.is_free(lock, key)
+
+    def take_free_lock(self, out: StepOutput, state: PartitionState, key: bytes, lock: LockRequest) -> int:
+        """Take a lock after `can_lock_at_once`. Return the first stamp of its transaction."""
+        started = lock.started or self._start_of(out, state, lock)
+        self.admission.locks.grant(lock, started, [key], out.now.monotonic)
+        return started
 
     def _take_lock(self, out: StepOutput, handle: int, request: ReadRequest) -> bool:
         """Return whether the read has its lock; if not, it waits. Raises TransactionConflict if it must restart."""
@@ -411,6 +433,6 @@ class ReadConfirmation:
 
 def _stamp_of(request: AnyRead) -> int:
     """Return the stamp for the receipt: that of the snapshot, or the start of the transaction that locks."""
-    if isinstance(request, ReadRequest) and request.lock:
+    if isinstance(request, ReadRequest) and request.lock and not request.spans:
         return decode_lock_request(request.lock).started
     return 0 if isinstance(request, HistoryRequest | OutcomeRequest) else request.as_of

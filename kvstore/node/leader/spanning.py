@@ -6,19 +6,26 @@ one partition of the group, and waits in the queues of that one.
 It is an optimization for the usual case. If a partition is elsewhere or closed, or a transaction has locked a key, the
 leader refuses the whole request with WrongPartition, and the client sends one request for each partition. So no key
 waits for the lock of another partition.
+
+A spanning read with locks has one for each key, and these belong to any transactions. It never waits, because each key
+would delay all. A key whose lock is taken, or whose value is about to change, gets no result and no lock, and its
+client sends it again alone.
 """
 
 from collections.abc import Iterable, Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING
 
+from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.commands import PutBatch, WriteBatch
 from kvstore.core.errors import Corruption, WrongPartition
 from kvstore.core.ids import GroupId, Millis
 from kvstore.core.log_entries import Run, parts_of
-from kvstore.node.leader.read_results import encode_values, finds_undecided
+from kvstore.core.transaction_messages import LOCK_BATCH_BYTES_MAX, decode_lock_batch
+from kvstore.node.leader.mvcc_store import ROW_EFFORT, Row
+from kvstore.node.leader.read_results import encode_values, finds_undecided, has_expired
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.write_batches import check_rows
@@ -46,14 +53,15 @@ def _states_of(group: "PartitionGroup", partitions: Iterable[GroupId]) -> dict[G
     return states
 
 
-def _partitions_of(keyspace: Keyspace, keys: list[bytes]) -> list[GroupId]:
+def groups_of(keyspace: Keyspace, keys: list[bytes]) -> list[GroupId]:
+    """Return the number by which clients address the partition of each key."""
     partitions = keyspace.partitions
     return [partitions[number].group for number in partitions_of(keys, len(partitions))]
 
 
 def runs_of(keyspace: Keyspace, keys: list[bytes]) -> tuple[Run, ...]:
     """Return the partitions of adjacent keys."""
-    return tuple([(partition, len([*same])) for partition, same in groupby(_partitions_of(keyspace, keys))])
+    return tuple([(partition, len([*same])) for partition, same in groupby(groups_of(keyspace, keys))])
 
 
 def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Sequence[Run], stamp: int) -> None:
@@ -86,11 +94,38 @@ def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Seque
             raise refusal("a row is damaged") from error
 
 
+def read_with_free_locks(out: StepOutput, group: "PartitionGroup", keyspace: Keyspace, request: ReadRequest) -> bytes:
+    """Lock and read the keys that need not wait. Return a `LockGrant` or None for each, encoded.
+
+    Only partitions that are `active` take locks, because the heartbeat expires those.
+    """
+    numbers, size = groups_of(keyspace, request.keys), 0
+    states = {each: group.state_of(each) for each in dict.fromkeys(numbers) if each in group.active}
+    grants: list[tuple[int, Row | None] | None] = [None] * len(numbers)
+    for place, (key, number, lock) in enumerate(
+        zip(request.keys, numbers, decode_lock_batch(request.lock), strict=True)
+    ):
+        state = states.get(number)
+        if state is None or not group.active[number].can_lock_at_once(state, key, lock):
+            continue
+        try:
+            row = state.read(key)
+        except Corruption:
+            continue
+        if row is None or len(row) == 2 or not has_expired(row[2], out.now.wall):
+            grants[place] = group.active[number].take_free_lock(out, state, key, lock), row
+        size += 0 if row is None else len(row[1])
+        if size >= LOCK_BATCH_BYTES_MAX:
+            break
+    out.read_effort += size + ROW_EFFORT * len(grants)
+    return encode(grants)
+
+
 class SpanningRead:
     """The keys of a read, and the states that have them. Raises WrongPartition."""
 
     def __init__(self, group: "PartitionGroup", keyspace: Keyspace, request: ReadRequest) -> None:
-        self._request, self._partitions = request, _partitions_of(keyspace, request.keys)
+        self._request, self._partitions = request, groups_of(keyspace, request.keys)
         self._states = _states_of(group, dict.fromkeys(self._partitions))
         is_new_snapshot = request.level == ReadLevel.SNAPSHOT and not request.as_of  # it depends on all keys
         for state, part in self._parts_with_prepared():

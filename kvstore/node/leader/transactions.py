@@ -368,7 +368,7 @@ class Admission:
         to wait.
         """
         self.is_transactional = True
-        if not self.locks.may_expire:
+        if not self.locks.affects_commits:
             return  # the usual case: no transaction has taken a lock
         me = _id_of(share)
         if self.locks.is_wounded(me) or (not share.is_single_partition and self.is_locked_by_others(share)):

@@ -13,7 +13,14 @@ from msgspec.structs import replace
 
 from kvstore.core.commands import encode
 from kvstore.core.ids import CLIENT_ID_MAX
-from kvstore.core.transaction_messages import AnyBatch, CommitBatch, DecisionForgotten, decode_any, decode_lock_request
+from kvstore.core.transaction_messages import (
+    AnyBatch,
+    CommitBatch,
+    DecisionForgotten,
+    decode_any,
+    decode_lock_batch,
+    decode_lock_request,
+)
 from kvstore.node.requests import DataRequest, OutcomeRequest, ReadRequest, WriteRequest
 from kvstore.replication.multileader.change_sets import decode_commit, encode_commit
 
@@ -48,8 +55,9 @@ def with_ids_of(user: str, request: DataRequest) -> DataRequest:
     if type(request) is WriteRequest:
         return replace(request, commands=_encoded_with_ids(user, request.commands))
     if type(request) is ReadRequest and request.lock:
-        lock = decode_lock_request(request.lock)
-        return replace(request, lock=encode(replace(lock, client=client_id_of(user, lock.client))))
+        locks = decode_lock_batch(request.lock) if request.spans else [decode_lock_request(request.lock)]
+        locks = [replace(lock, client=client_id_of(user, lock.client)) for lock in locks]
+        return replace(request, lock=encode(locks if request.spans else locks[0]))
     if type(request) is OutcomeRequest:
         return replace(request, client=client_id_of(user, request.client))
     return request

@@ -1,13 +1,15 @@
-"""Commits that share one call, with the real client on simulated nodes."""
+"""Commits, and reads with locks, that share one call, with the real client on simulated nodes."""
 
 import asyncio
+import gc
 
 import pytest
 
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.routing import Route
-from kvstore.client.transactions.requests import Commits
+from kvstore.client.transactions.requests import Commits, LockBatch, LockedReads, TransactionEnd
 from kvstore.core.errors import KvError, OutcomeUnknown, RequestTooLarge, StorageFull, TransactionConflict, WrongType
+from kvstore.node.leader.joint_commit import JointCommit
 from kvstore.node.open_requests import OpenRequests
 from kvstore.node.requests import Failure
 from kvstore.testing import SimCluster
@@ -24,7 +26,7 @@ def commits(monkeypatch):
     sent = []
 
     def record(batch):
-        if type(batch).__module__ == Commits.__module__:
+        if isinstance(batch, Commits | TransactionEnd):
             sent.append(len(batch.futures) if isinstance(batch, Commits) else "alone")
 
     observe_calls(monkeypatch, record)
@@ -192,3 +194,82 @@ def test_writes_that_exceed_the_request_limit_only_together_are_sent_apart():
 def test_a_batch_fits_into_the_smallest_queue_of_a_node():
     with SimCluster(seed=1, settings={"limits": {"queue_bytes_max": 1 << 20}}) as cluster:
         assert not any(cluster.run(write_pairs(cluster.async_client(), 3, b"x" * 200_000)))
+
+
+def test_the_leader_frees_commits_without_a_garbage_collection(cluster):
+    gc.collect()
+    gc.disable()
+    try:
+        assert not any(cluster.run(write_pairs(cluster.db, 3, b"x")))
+        assert not [each for each in gc.get_objects() if type(each) is JointCommit], "they keep their values in memory"
+    finally:
+        gc.enable()
+
+
+@pytest.fixture
+def locks(monkeypatch):
+    """The calls for locks that were sent: the size of a batch, or "alone"."""
+    sent = []
+
+    def record(batch):
+        if isinstance(batch, LockBatch | LockedReads):
+            sent.append(len(batch.futures) if isinstance(batch, LockBatch) else "alone")
+
+    observe_calls(monkeypatch, record)
+    return sent
+
+
+async def append(db, key):
+    async with db.transaction(strategy="pessimistic") as tx:
+        await tx.put(key, await tx.get_for_update(key, b"") + b"x")
+
+
+async def append_to_all(db):
+    await db.get(PAIRS[0][0])
+    await asyncio.gather(*(append(db, key) for key, _ in PAIRS))
+    assert [await db.get(key) for key, _ in PAIRS] == [b"x"] * len(PAIRS)
+
+
+def test_pessimistic_transactions_take_one_call_for_their_locks_and_one_for_their_commits(cluster, locks, commits):
+    cluster.run(append_to_all(cluster.db))
+    assert locks == commits == [len(PAIRS)]
+
+
+def test_only_the_read_of_a_locked_key_waits(cluster, locks):
+    async def work(db):
+        async with db.transaction(strategy="pessimistic") as holder:
+            await holder.put(PAIRS[0][0], b"held ")
+            waiting, *others = [asyncio.create_task(append(db, key)) for key, _ in PAIRS]
+            await asyncio.gather(*others)
+            assert not waiting.done()
+        await waiting
+        assert await db.get(PAIRS[0][0]) == b"held x"
+
+    cluster.run(work(cluster.db))
+    assert locks == [1, len(PAIRS), "alone"]
+
+
+def test_a_lock_that_is_cancelled_before_it_is_sent_leaves_its_batch(cluster, locks):
+    async def work(db):
+        await db.put_many({key: key for key, _ in PAIRS})
+        await db.get(PAIRS[0][0])  # until a read, the client expects large values
+        tasks = [asyncio.create_task(append(db, key)) for key, _ in PAIRS]
+        await asyncio.sleep(0)
+        tasks[2].cancel()
+        await asyncio.wait(tasks)
+        assert [await db.get(key) for key, _ in PAIRS] == [key + b"x" * (at != 2) for at, (key, _) in enumerate(PAIRS)]
+
+    cluster.run(work(cluster.db))
+    assert locks == [len(PAIRS) - 1]
+
+
+def test_locks_in_a_partition_that_has_moved_are_requested_alone(cluster, locks, monkeypatch):
+    async def work(db):
+        moved = await db.where(PAIRS[0][0])
+        monkeypatch.setattr(Route, "find_shared_groups", lambda *_: None)  # as if the new ring were late
+        await db.hand_over(moved.group, moved.replicas[1].id)
+        await asyncio.sleep(1)
+        await append_to_all(db)
+
+    cluster.run(work(cluster.db))
+    assert locks[0] == len(PAIRS) and set(locks[1:]) == {"alone"}

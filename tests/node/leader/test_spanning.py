@@ -269,7 +269,6 @@ def test_other_kinds_of_requests_cannot_span(cluster):
     for request in (
         WriteRequest(group, atomic, spans=True),
         ReadRequest(group, KEYS, ReadLevel.FOLLOWER, spans=True),
-        ReadRequest(group, KEYS, lock=encode(LockRequest(9, 1, 0, True, 5_000)), spans=True),
     ):
         assert cluster.answer(cluster.leader, request).code == "InvalidRequest"
 

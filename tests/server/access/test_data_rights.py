@@ -224,10 +224,12 @@ async def test_the_operation_ids_of_another_user_can_be_neither_used_nor_queried
         assert (msgspec.msgpack.decode(reply.outcome) is not None) == is_found
 
 
-async def test_the_locks_of_another_user_cannot_be_released(cluster):
+@pytest.mark.parametrize("spans", [False, True])
+async def test_the_locks_of_another_user_cannot_be_released(cluster, spans):
     ann, bob = await add_user(cluster, *may("rw")), await add_user(cluster, *may("rw"))
     group = cluster.group_of(b"locked", "leader")
-    await ann.call(group, read=pb.Read(keys=[b"locked"], lock=encode(LockRequest(CLIENT, 1, 1, True, 60_000))))
+    lock = LockRequest(CLIENT, 1, 1, True, 60_000)
+    await ann.call(group, read=pb.Read(keys=[b"locked"], lock=encode([lock] if spans else lock), spans=spans))
     locks = cluster.runtimes[cluster.one.node.leader_of(group)].node.groups.partition(group).admission.locks
     for known in (CLIENT, client_id_of(ann.name, CLIENT)):
         await bob.write(group, Release(known, 1))
