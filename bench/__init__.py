@@ -10,6 +10,7 @@
     python -m bench hedging       the tail latency of reads with a slow replica, with and without hedging, simulated
     python -m bench embedded      get and put of an embedded database, beside the fsync
     python -m bench idle          memory and CPU of idle nodes, with few and with many keyspaces
+    python -m bench calls         calls with a few keys, short scans and locks, beside single gets and puts
     python -m bench fill          cost per put, longest stall, disk space and memory while a keyspace grows
     python -m bench members       time, copied bytes and the clients' latency of a join, a replacement and a split
     python -m bench soak          memory over time under mixed load, with a verdict
@@ -68,6 +69,7 @@ Method, so that the figures can be compared:
     sim_cluster.py               a simulated cluster with a keyspace, for `staleness` and `hedging`
     embedded.py                  `bench embedded`
     idle.py                      `bench idle`
+    calls.py                     `bench calls`
     fill.py                      `bench fill`
     members.py                   `bench members`
     soak.py                      `bench soak`

@@ -20,6 +20,7 @@ COMMANDS = {
     "fairness": ("bench.fairness", "Measure the latency of a quiet client beside one that floods the node."),
     "embedded": ("bench.embedded", "Measure get and put of an embedded database beside the fsync."),
     "idle": ("bench.idle", "Measure memory and CPU of idle nodes, with few and many keyspaces."),
+    "calls": ("bench.calls", "Measure calls with a few keys, short scans and locks, beside gets and puts."),
     "fill": ("bench.fill", "Measure cost, stalls and disk space while a keyspace grows."),
     "backup": ("bench.backup", "Measure backup and restore beside cp and etcd, and their cost for clients."),
     "members": ("bench.members", "Measure a join, a replacement and a split under load."),

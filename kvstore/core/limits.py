@@ -14,6 +14,8 @@ ELEMENT_BYTES_MAX = 64 << 10
 REQUEST_BYTES_MAX = 16 << 20
 """The largest message from a client, and the largest page of a response."""
 
+MERGED_PARTITIONS_MAX = 64
+"""A leader merges a page of a scan from at most this many partitions, so that its step stays short."""
 RECORD_BYTES_MAX = 3 * REQUEST_BYTES_MAX
 """The largest size of one key's siblings in a response: each side of a partitioned network may have accepted up to
 the limit of a replica.

@@ -197,6 +197,8 @@ class OpenRequests:
         if isinstance(request, PageRequest):
             for bound in filter(None, (request.start, request.end)):
                 check_bound(bound)
+            if request.spans:
+                _check_may_span(place, is_plain=request.level <= ReadLevel.LINEARIZABLE and not request.after)
             return
         keys = [request.key] if isinstance(request, HistoryRequest) else request.keys
         for key in keys:
@@ -267,7 +269,8 @@ def _check_may_span(place: Place, *, is_plain: bool) -> None:
         raise WrongMode(f"{place.keyspace.name} has no leader: send one request for each partition")
     if not is_plain:
         raise InvalidRequest(
-            "only writes that are not atomic, and linearizable or snapshot reads, may span partitions; without `after`"
+            "only writes that are not atomic, linearizable or snapshot reads, and linearizable pages may span "
+            "partitions; without `after`"
         )
 
 

@@ -128,6 +128,8 @@ class PageRequest(msgspec.Struct, frozen=True, gc=False):
     """As in `ReadRequest`."""
     may_be_empty: bool = False
     """Whether the sender understands `PageFound.resume`."""
+    spans: bool = False
+    """Leader mode: whether the rows of all partitions are wanted (`leader/spanning.py`)."""
 
 
 class HistoryRequest(msgspec.Struct, frozen=True, gc=False):
@@ -462,6 +464,8 @@ class PageFound(msgspec.Struct, frozen=True, gc=False):
     receipt: Receipt
     resume: bytes = b""
     """Where the next page starts if this one has no rows, because it has passed many deleted keys."""
+    spans: bool = False
+    """Whether it has the rows of all partitions."""
 
 
 class OutcomeFound(msgspec.Struct, frozen=True, gc=False):

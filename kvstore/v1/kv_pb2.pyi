@@ -716,7 +716,7 @@ class Read(_message.Message):
     def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., lock: _Optional[bytes] = ..., spans: _Optional[bool] = ...) -> None: ...
 
 class Page(_message.Message):
-    __slots__ = ("start", "end", "limit", "bytes_max", "keys_only", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "may_be_empty")
+    __slots__ = ("start", "end", "limit", "bytes_max", "keys_only", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "may_be_empty", "spans")
     START_FIELD_NUMBER: _ClassVar[int]
     END_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
@@ -728,6 +728,7 @@ class Page(_message.Message):
     AFTER_FIELD_NUMBER: _ClassVar[int]
     AS_OF_FIELD_NUMBER: _ClassVar[int]
     MAY_BE_EMPTY_FIELD_NUMBER: _ClassVar[int]
+    SPANS_FIELD_NUMBER: _ClassVar[int]
     start: bytes
     end: bytes
     limit: int
@@ -739,17 +740,20 @@ class Page(_message.Message):
     after: bytes
     as_of: int
     may_be_empty: bool
-    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., bytes_max: _Optional[int] = ..., keys_only: _Optional[bool] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., may_be_empty: _Optional[bool] = ...) -> None: ...
+    spans: bool
+    def __init__(self, start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., limit: _Optional[int] = ..., bytes_max: _Optional[int] = ..., keys_only: _Optional[bool] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., may_be_empty: _Optional[bool] = ..., spans: _Optional[bool] = ...) -> None: ...
 
 class PageReply(_message.Message):
-    __slots__ = ("rows", "more", "resume")
+    __slots__ = ("rows", "more", "resume", "spans")
     ROWS_FIELD_NUMBER: _ClassVar[int]
     MORE_FIELD_NUMBER: _ClassVar[int]
     RESUME_FIELD_NUMBER: _ClassVar[int]
+    SPANS_FIELD_NUMBER: _ClassVar[int]
     rows: bytes
     more: bool
     resume: bytes
-    def __init__(self, rows: _Optional[bytes] = ..., more: _Optional[bool] = ..., resume: _Optional[bytes] = ...) -> None: ...
+    spans: bool
+    def __init__(self, rows: _Optional[bytes] = ..., more: _Optional[bool] = ..., resume: _Optional[bytes] = ..., spans: _Optional[bool] = ...) -> None: ...
 
 class History(_message.Message):
     __slots__ = ("key", "limit", "before", "level", "max_staleness_ms", "after")

@@ -74,6 +74,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 page.after,
                 page.as_of,
                 page.may_be_empty,
+                page.spans,
             )
         case "history":
             history = call.history
@@ -124,6 +125,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.page.read_quorum = request.read_quorum
             call.page.after = request.after
             call.page.as_of, call.page.may_be_empty = request.as_of, request.may_be_empty
+            call.page.spans = request.spans
         case HistoryRequest():
             call.history.SetInParent()
             call.history.key, call.history.limit, call.history.before = request.key, request.limit, request.before
@@ -209,6 +211,7 @@ def put_reply(to: pb.Reply, number: int, answer: Answer) -> None:
         to.versions = answer.versions
     elif isinstance(answer, PageFound):
         to.page.rows, to.page.more, to.page.resume = answer.rows, answer.more, answer.resume
+        to.page.spans = answer.spans
     elif isinstance(answer, OutcomeFound):
         to.outcome = answer.outcome
     elif isinstance(answer, FeedFound):
@@ -238,7 +241,8 @@ def decode_answer(reply: pb.Reply) -> Answer:
         case "versions":
             return Found(reply.versions, decode_receipt(reply.receipt))
         case "page":
-            return PageFound(reply.page.rows, reply.page.more, decode_receipt(reply.receipt), reply.page.resume)
+            page = reply.page
+            return PageFound(page.rows, page.more, decode_receipt(reply.receipt), page.resume, page.spans)
         case "outcome":
             return OutcomeFound(reply.outcome, decode_receipt(reply.receipt))
         case "feed":

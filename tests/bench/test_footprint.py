@@ -1,4 +1,4 @@
-"""`bench embedded`, `idle`, `fill` and `soak` on real nodes, for a moment."""
+"""`bench embedded`, `idle`, `fill`, `calls` and `soak` on real nodes, for a moment."""
 
 import json
 import os
@@ -23,7 +23,7 @@ def cluster() -> Iterator[KvstoreCluster]:
 
 @pytest.fixture
 def one_cluster(cluster: KvstoreCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("idle", "fill", "soak"):
+    for module in ("idle", "fill", "calls", "soak"):
         monkeypatch.setattr(f"bench.{module}.KvstoreCluster", lambda *_, **__: nullcontext(cluster))
 
 
@@ -50,6 +50,12 @@ def test_fill() -> None:
     lines = lines_of("fill --keys 350 --step 200 --quiet 0")
     assert [line["keys"] for line in lines] == [200, 350]
     assert lines[-1]["disk_per_user_byte"] == pytest.approx(lines[-1]["disk_mb"] * 1e6 / (350 * 116), rel=0.01)
+
+
+@pytest.mark.usefixtures("one_cluster")
+def test_calls() -> None:
+    get, *others = lines_of("calls --outstanding 2 --seconds 0.01")
+    assert (get["call"], get["ratio"]) == ("get", 1) and all(line["calls_per_s"] > 0 for line in others)
 
 
 @pytest.mark.usefixtures("one_cluster")

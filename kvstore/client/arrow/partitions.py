@@ -41,6 +41,8 @@ class ReadPlan:
 
 
 class _PlanCursor(ScanCursor):
+    may_begin_merged = False
+
     def __init__(self, view: KeyspaceView[Any], plan: ReadPlan, options: Options) -> None:
         super().__init__(view._runtime, view._route, plan.range, options, lambda: view._deadline(None))
         self._plan = plan

@@ -63,6 +63,14 @@ class Batcher:
         self._full, self._may_span = full, may_span
         self._open_batches: dict[GroupId, Any] = {}
 
+    def make_room(self, operations: int, bytes_max: int) -> None:
+        """Seal the batches that have no room for this many operations, or this size already. So the keys of one
+        partition that are added next get into the same call, and no reader sees only a part of them.
+        """
+        for batch in list(self._open_batches.values()):
+            if len(batch.keys) + operations > CALL_OPERATIONS_MAX or batch.size >= bytes_max:
+                batch.seal()
+
 
 class WriteBatcher(Batcher, Generic[R]):
     """Batches single writes to one keyspace that use the same mode."""

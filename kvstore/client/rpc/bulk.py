@@ -1,4 +1,7 @@
-"""Bulk operations: split many keys by Raft group or partition into calls of bounded size, which run concurrently."""
+"""Bulk operations: split many keys by Raft group or partition into calls of bounded size, which run concurrently.
+
+A call costs more than several operations. So a few keys join the batches of single operations instead.
+"""
 
 from asyncio import Future, gather, sleep
 from collections import defaultdict
@@ -26,9 +29,11 @@ from kvstore.core.versions import Version
 
 T = TypeVar("T")
 SLICE: Final = 1_000
+FEW_KEYS: Final = 16
 TOO_MANY_KEYS: Final = "not sent before the deadline: the call has too many keys for its timeout"
 ATOMIC_OPERATIONS_MAX: Final = 10_000
 """A node accepts no more operations in one message."""
+_PLAIN_PUT: Final = (0, 0, 0, b"", 0)
 
 
 class BulkWrite(NamedTuple):
@@ -133,6 +138,8 @@ class Bulk:
         if atomic:
             self._check_atomic(writes)
         may_span = not atomic and writes_may_span(self._route, mode)
+        if may_span and len(writes.keys) <= FEW_KEYS and (size := writes.weight) < CALL_BYTES_MAX:
+            return await self._write_few(writes, mode, size)
         ended: list[Ended] = [None] * len(writes.keys)
         in_flight: list[tuple[list[int], BulkWriteCall, Future[Any]]] = []
         try:
@@ -153,6 +160,39 @@ class Bulk:
             for position, ending in zip(positions, _outcomes_of(batch, answer), strict=True):
                 ended[position] = ending
         return ended
+
+    async def _write_few(self, writes: WriteColumns, mode: WriteMode, size: int) -> list[Ended]:
+        keys, values, special_fields, _ = writes
+        try:
+            await acquire_capacity(self._runtime, self._route, len(keys), size, self._deadline)
+        except KvError as error:
+            return [error] * len(keys)
+        batcher, futures = self._runtime.batchers.writes(self._route, mode), []
+        batcher.make_room(len(keys), CALL_BYTES_MAX - size)
+        for position, (key, value) in enumerate(zip(keys, values, strict=True)):
+            kind, condition, stamp, context, ttl_ms = special_fields.get(position, _PLAIN_PUT)
+            futures.append(batcher.add(kind, key, value, condition, stamp, self._deadline, context, ttl_ms))
+        ended: list[Ended] = []
+        for future in futures:
+            try:
+                ended.append(await future)
+            except KvError as error:
+                ended.append(error)
+            except BaseException:
+                cancel_all(futures)
+                raise
+        return ended
+
+    async def _read_few(self, keys: Sequence[bytes], mode: ReadMode, weight: int) -> list[Row | None]:
+        await acquire_capacity(self._runtime, self._route, len(keys), len(keys) * weight, self._deadline)
+        batcher = self._runtime.batchers.reads(self._route, mode)
+        batcher.make_room(len(keys), READ_BYTES_MAX - len(keys) * weight)
+        futures = [batcher.add(key, self._deadline, weight) for key in keys]
+        try:
+            return [await future for future in futures]
+        except BaseException:
+            cancel_all(futures)
+            raise
 
     def _target_of(self, key: bytes, may_span: bool) -> GroupId:
         return self._route.targets_for(may_span)[self._route.partition_of(key)]
@@ -219,8 +259,10 @@ class Bulk:
 
     async def read(self, keys: Sequence[bytes], mode: ReadMode) -> list[Row | None]:
         """Return the rows of the keys, in order. Raises the first error."""
+        may_span, weight = reads_may_span(self._route, mode), self._route.value_bytes + OPERATION_BYTES
+        if may_span and not mode.as_of and len(keys) <= FEW_KEYS and len(keys) * weight < READ_BYTES_MAX:
+            return await self._read_few(keys, mode, weight)
         rows: list[Row | None] = [None] * len(keys)
-        may_span = reads_may_span(self._route, mode)
         targets = self._route.targets_for(may_span)
         by_target: defaultdict[GroupId, list[int]] = defaultdict(list)
         async for positions in in_slices(self._runtime, range(len(keys)), self._deadline):

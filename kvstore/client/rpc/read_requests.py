@@ -203,7 +203,10 @@ class MultiGetCall(ReadCall):
 
 
 class ScanPageCall(RequestBatch):
-    """One page of a scan in one partition. The future gets the rows and the start of the next page (b"": none)."""
+    """One page of a scan in one partition. The future gets the rows and the start of the next page (b"": none).
+
+    If the page `spans` all partitions, and the node has not merged them, the future gets None.
+    """
 
     __slots__ = ("any_replica", "page", "session")
 
@@ -223,6 +226,10 @@ class ScanPageCall(RequestBatch):
             self.session.add_requirements(self, call.page)
 
     def settle(self, reply: pb.Reply) -> None:
+        if self.page.spans and not reply.page.spans:
+            if self.futures and not self.futures[0].done():
+                self.futures[0].set_result(None)
+            return
         rows: list[PageRow]
         try:
             if self.route.is_causal:

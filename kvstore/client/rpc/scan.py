@@ -2,16 +2,20 @@
 
 A scan is not a snapshot of the cluster: each page shows its partition at the time when the page is read.
 
+Most scans are short. So if one Raft group carries all partitions, its leader merges the first page, and only the rest
+of the range is read from each partition.
+
 The history of a key is read in pages, too.
 """
 
 from asyncio import Future
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
 from kvstore.client.options import Options, ReadMode
+from kvstore.client.rpc.batching import LATEST
 from kvstore.client.rpc.read_requests import HistoryCall, PageRow, Row, ScanPageCall
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
@@ -19,6 +23,7 @@ from kvstore.client.siblings import is_present
 from kvstore.core.causality import Versions
 from kvstore.core.commands import StoredVersion
 from kvstore.core.ids import GroupId
+from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.core.page_merger import PageMerger
 from kvstore.core.ranges import page_limit
 from kvstore.v1 import kv_pb2 as pb
@@ -29,6 +34,9 @@ SCAN_BYTES: Final = 8 << 20
 """Approximate size in bytes of the pages of all partitions together."""
 FIRST_PAGES_BYTES: Final = 256 << 10
 """Approximate size in bytes of the first pages of a client together: the link may be slow."""
+MERGED_PAGE_ROWS: Final = 500
+MERGED_PAGE_BYTES: Final = 64 << 10
+"""Limits of the first page, if a leader merges it."""
 PAGE_S: Final = 1.0
 """Pages are sized to arrive within this many seconds."""
 
@@ -94,6 +102,9 @@ class PartitionPages:
 class ScanCursor:
     """A scan in progress. `chunk` returns the next rows in order, and an empty list at the end."""
 
+    may_begin_merged = True
+    """Whether the first page may have the rows of all partitions."""
+
     def __init__(
         self,
         runtime: ClientRuntime,
@@ -114,13 +125,38 @@ class ScanCursor:
         self._sizes: dict[GroupId, int] = {}
         """Size in bytes of the next page, by partition."""
 
-    async def _begin(self) -> PageMerger[Row]:
-        self.route = await self._find_route(self._deadline())
-        self._mode = self.options.read_mode(self.route.info, self.route.timeline)
+    async def _begin(self) -> list[PageRow]:
+        """Return the rows of a merged page, if there is one, and request what follows from each partition."""
+        route = self.route = await self._find_route(self._deadline())
+        self._mode = self.options.read_mode(route.info, route.timeline)
+        may_merge = self.may_begin_merged and 1 < len(route.groups) <= MERGED_PARTITIONS_MAX and self._mode == LATEST
+        target = route.common_target(route.groups) if may_merge and not route.is_causal else None
+        merged = None if target is None else await self._request_merged_page(target)
+        rows, start = merged or ([], self._range.start)
+        self._left -= min(len(rows), self._left)
+        has_ended = merged is not None and (not start or (self._range.limit and not self._left))
+        if has_ended or self._merger is not None:  # or it was closed meanwhile
+            self.close()
+        else:
+            self._range = replace(self._range, start=start)
+            self._merger = self._begin_partitions()
+        return rows
+
+    def _request_merged_page(self, target: GroupId) -> "Future[tuple[list[PageRow], bytes] | None]":
+        what = self._range
+        page = pb.Page(start=what.start, end=what.end, keys_only=what.keys_only, level=pb.READ_LEVEL_LINEARIZABLE)
+        page.limit = min(what.limit or MERGED_PAGE_ROWS, MERGED_PAGE_ROWS)
+        page.bytes_max, page.spans = MERGED_PAGE_BYTES, True
+        batch = ScanPageCall(self.route, target, self._deadline(), page)
+        future = batch.create_future(self._runtime.loop)
+        self._runtime.dispatcher.enqueue(batch)
+        return future
+
+    def _begin_partitions(self) -> PageMerger[Row]:
         self._page_bytes = min(PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, SCAN_BYTES // (2 * len(self.route.groups))))
         first_bytes = (self._runtime.scan_bytes or FIRST_PAGES_BYTES) // len(self.route.groups)
         self._first_bytes = min(self._page_bytes, max(PAGE_BYTES_MIN, first_bytes))
-        self._first_share = page_limit(self._range.limit, len(self.route.groups), 0)
+        self._first_share = page_limit(self._left, len(self.route.groups), 0)
         self._partitions = {group: self._pages(group) for group in self._groups()}
         return PageMerger(self._partitions)
 
@@ -172,9 +208,10 @@ class ScanCursor:
             return []
         self._runtime.check_loop()
         self._runtime.check_not_forked(self._client, "scan")
-        if self._merger is None:
-            self._merger = await self._begin()
-        rows: list[PageRow] = []
+        if self._merger is None and (rows := await self._begin()):
+            return rows
+        assert self._merger is not None, "the scan has begun"
+        rows = []
         try:
             while not rows and not self._merger.has_ended:  # pages may have only deleted keys
                 rows = await self._merge(self._merger)

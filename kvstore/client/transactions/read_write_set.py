@@ -194,6 +194,8 @@ class TrackedPages(PartitionPages):
 class TransactionScan(ScanCursor):
     """A scan that includes the writes which the transaction made before it began, but no later ones."""
 
+    may_begin_merged = False
+
     def __init__(self, attempt: "Attempt", route: Route, what: Range, until: Callable[[], float], as_of: int) -> None:
         self.attempt, self.route, self._as_of = attempt, route, as_of
         self._own_writes = sorted(self._own_writes_in(route, what), key=lambda command: command.key)

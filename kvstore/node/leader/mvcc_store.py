@@ -5,7 +5,7 @@ row (`row_format.py`). A read of the past gets the newest version that had taken
 have been dropped, because it was too many versions or too long ago.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from heapq import merge
 from itertools import groupby, islice, takewhile
@@ -95,6 +95,10 @@ class History:
             history_versions=self.versions,
             history_seconds=self.seconds,
         )
+
+
+def _key_of(row: PageRow | bytes) -> bytes:
+    return row if isinstance(row, bytes) else row[0]
 
 
 class PartitionRows:
@@ -214,16 +218,19 @@ class PartitionRows:
         as_of: int = 0,
         *,
         may_be_empty: bool = False,
+        beside: Sequence["PartitionRows"] = (),
     ) -> tuple[list[PageRow], bytes]:
         """Return rows from start to before end (b"": no end) in key order, and where the next page starts (b"": none).
 
         The page ends at `limit` rows (0: no limit), once it has `bytes_max` bytes, or before the row that would exceed
         the size of a message. It also ends after `UNUSED_BYTES_MAX`, but without any row only if it `may_be_empty`.
-        `as_of`: the state at that stamp. Raises Corruption or HistoryGone.
+        `as_of`: the state at that stamp. The rows of the partitions `beside` it are merged in. Raises Corruption or
+        HistoryGone.
         """
         rows: list[PageRow] = []
+        sources = [each._rows(start, end, as_of, UNUSED_BYTES_MAX // (1 + len(beside))) for each in (self, *beside)]
         size, unused_max = 0, self.unused_bytes + UNUSED_BYTES_MAX
-        for row in self._rows(start, end, as_of):
+        for row in merge(*sources, key=_key_of) if beside else sources[0]:
             if isinstance(row, bytes):
                 if rows or may_be_empty:
                     return rows, rows[-1][0] + b"\0" if rows else row
@@ -241,13 +248,13 @@ class PartitionRows:
 
     def digest(self, start: bytes, end: bytes) -> bytes:
         """Return `core.transaction_messages.digest_of` the rows of a range. Raises Corruption."""
-        return digest_of(row[:2] for row in self._rows(start, end, 0) if not isinstance(row, bytes))
+        return digest_of(row[:2] for row in self._rows(start, end, 0, UNUSED_BYTES_MAX) if not isinstance(row, bytes))
 
-    def _rows(self, start: bytes, end: bytes, as_of: int) -> Iterator[PageRow | bytes]:
-        """Yield the rows of a range; and the key to continue at, whenever it has skipped `UNUSED_BYTES_MAX`."""
+    def _rows(self, start: bytes, end: bytes, as_of: int, skipped_max: int) -> Iterator[PageRow | bytes]:
+        """Yield the rows of a range; and the key to continue at, whenever it has skipped this many bytes."""
         if as_of:
             self._check_kept(as_of, 0)
-        now, gaps, pause_at = self.log_time, self._gaps, self.unused_bytes + UNUSED_BYTES_MAX
+        now, gaps, pause_at = self.log_time, self._gaps, self.unused_bytes + skipped_max
         time, latest = (wall_of(Stamp(as_of)), as_of) if as_of else (now, STAMP_MAX)
         gaps.follow(self._dirty)
         for first, last in gaps.outside(start, end, as_of or last_stamp_at(Millis(now))):
@@ -267,7 +274,7 @@ class PartitionRows:
                 self.unused_bytes += ROW_EFFORT + len(value or b"")
                 if self.unused_bytes >= pause_at and (not end or key + b"\0" < end):
                     finder.cut(key + b"\0")
-                    pause_at = self.unused_bytes + UNUSED_BYTES_MAX
+                    pause_at = self.unused_bytes + skipped_max
                     yield key + b"\0"
             if last != end:  # a known gap begins there
                 finder.cut(last)

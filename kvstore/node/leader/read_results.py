@@ -13,7 +13,7 @@ from kvstore.core.errors import RequestTooLarge
 from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
-from kvstore.node.leader.mvcc_store import ROW_EFFORT, PageRow, Row
+from kvstore.node.leader.mvcc_store import ROW_EFFORT, Row
 from kvstore.node.leader.row_format import Version
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.requests import (
@@ -60,10 +60,13 @@ def finds_undecided(
     return any(writer is not None and writer.stamp <= as_of for writer in writers)
 
 
-def _page(out: StepOutput, state: PartitionState, request: PageRequest) -> tuple[list[PageRow], bytes]:
-    size, unused_before = min(request.bytes_max or PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX), state.unused_bytes
+def read_page(
+    out: StepOutput, states: Sequence[PartitionState], request: PageRequest, receipt: Receipt, wall: Millis
+) -> PageFound | None:
+    """Return a page with the merged rows of the states. `wall`, None and the errors are as in `build_answer`."""
+    size, unused_before = min(request.bytes_max or PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX), _unused_bytes(states)
     try:
-        return state.page(
+        rows, upto = states[0].page(
             request.start,
             request.end,
             request.limit,
@@ -71,9 +74,17 @@ def _page(out: StepOutput, state: PartitionState, request: PageRequest) -> tuple
             request.keys_only,
             request.as_of,
             may_be_empty=request.may_be_empty,
+            beside=states[1:],
         )
     finally:
-        out.read_effort += state.unused_bytes - unused_before
+        out.read_effort += _unused_bytes(states) - unused_before
+    page = PageFound(encode_rows(out, rows), bool(upto), receipt, b"" if rows else upto)
+    is_due = any(state.is_expiring and state.next_expiry() <= wall for state in states)
+    return None if is_due and any(has_expired(row[3], wall) for row in rows if len(row) > 3) else page
+
+
+def _unused_bytes(states: Sequence[PartitionState]) -> int:
+    return sum([state.unused_bytes for state in states])
 
 
 def _read_past(out: StepOutput, as_of: int, state: PartitionState, key: bytes) -> Row | None:
@@ -139,10 +150,7 @@ def build_answer(
             values = encode_values(out, repeat(state), request, wall)
             return None if values is None else Found(values, receipt)
         case PageRequest():
-            rows, upto = _page(out, state, request)
-            page = PageFound(encode_rows(out, rows), bool(upto), receipt, b"" if rows else upto)
-            is_due = state.is_expiring and state.next_expiry() <= wall
-            return None if is_due and any(has_expired(row[3], wall) for row in rows if len(row) > 3) else page
+            return read_page(out, [state], request, receipt, wall)
         case HistoryRequest():
             versions, has_older = _history(state, request)
             return PageFound(encode_rows(out, versions), has_older, receipt)

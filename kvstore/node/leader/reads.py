@@ -26,7 +26,7 @@ from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
 from kvstore.core.transaction_messages import LockRequest, decode_lock_request
 from kvstore.node.leader.read_results import NO_CLOCK, AnyRead, build_answer, finds_undecided
-from kvstore.node.leader.spanning import SpanningRead, read_with_free_locks
+from kvstore.node.leader.spanning import SpanningRead, merged_page, read_with_free_locks
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import Admission
 from kvstore.node.requests import (
@@ -212,6 +212,10 @@ class LeaderPartitionReads:
         try:
             if state is not None and isinstance(request, ReadRequest) and request.spans:
                 self._serve_spanning(out, handle, state, request, by_lease=by_lease)
+                return
+            if state is not None and isinstance(request, PageRequest) and request.spans:
+                receipt = self._read_receipt(state, request, 0, by_lease)
+                out.reply(handle, merged_page(out, self.carrier, self._partition_place.keyspace, request, receipt))
                 return
             if state is None or isinstance(request, OutcomeRequest):
                 is_late = False

@@ -10,9 +10,13 @@ waits for the lock of another partition.
 A spanning read with locks has one for each key, and these belong to any transactions. It never waits, because each key
 would delay all. A key whose lock is taken, or whose value is about to change, gets no result and no lock, and its
 client sends it again alone.
+
+A spanning page has the merged rows of all partitions of the keyspace. It never waits either: if it cannot be served at
+once, the answer says so, and the client scans each partition.
 """
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from itertools import groupby
 from typing import TYPE_CHECKING
 
@@ -22,14 +26,15 @@ from msgspec.structs import replace
 from kvstore.core.commands import PutBatch, WriteBatch
 from kvstore.core.errors import Corruption, WrongPartition
 from kvstore.core.ids import GroupId, Millis
+from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.core.log_entries import Run, parts_of
 from kvstore.core.transaction_messages import LOCK_BATCH_BYTES_MAX, decode_lock_batch
 from kvstore.node.leader.mvcc_store import ROW_EFFORT, Row
-from kvstore.node.leader.read_results import encode_values, finds_undecided, has_expired
+from kvstore.node.leader.read_results import encode_values, finds_undecided, has_expired, read_page
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.write_batches import check_rows
-from kvstore.node.requests import ReadLevel, ReadRequest
+from kvstore.node.requests import PageFound, PageRequest, ReadLevel, ReadRequest, Receipt
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hashing import partitions_of
 from kvstore.placement.keyspaces import Keyspace
@@ -119,6 +124,20 @@ def read_with_free_locks(out: StepOutput, group: "PartitionGroup", keyspace: Key
             break
     out.read_effort += size + ROW_EFFORT * len(grants)
     return encode(grants)
+
+
+def merged_page(
+    out: StepOutput, group: "PartitionGroup", keyspace: Keyspace, request: PageRequest, receipt: Receipt
+) -> PageFound:
+    """Return a page with the latest rows of all partitions; one that is empty and does not span if that fails."""
+    with suppress(WrongPartition, Corruption):
+        if len(keyspace.partitions) <= MERGED_PARTITIONS_MAX:
+            states = list(_states_of(group, [each.group for each in keyspace.partitions]).values())
+            if not any(finds_undecided(state, request) for state in states):
+                page = read_page(out, states, request, receipt, out.now.wall)
+                if page is not None:
+                    return replace(page, spans=True)
+    return PageFound(encode([]), False, receipt)
 
 
 class SpanningRead:

@@ -29,6 +29,7 @@ from kvstore.node.requests import (
     FeedRequest,
     Found,
     HandOverRequest,
+    PageRequest,
     ReadLevel,
     ReadRequest,
     WriteRequest,
@@ -414,3 +415,26 @@ def test_the_log_has_the_writes_of_a_repeated_decision_once(cluster, in_one_step
     shares = [share for entry in raft.log.between(before, raft.commit) for share in decode_entry(entry.payload).shares]
     assert [len(decode_logged(data).commands) for share in shares for data in share.batches] == [1, 0]
     assert {cluster.handles - 1, cluster.handles} <= cluster.answers.keys()
+
+
+def merged_keys(cluster, start=b"", name=None):
+    """Return the keys of a page of all partitions; None if the leader has not merged one."""
+    request = PageRequest(cluster.group_of(KEYS[0]), start, spans=True)
+    page = cluster.answer(name or cluster.leader, request)
+    return [row[0] for row in msgspec.msgpack.decode(page.rows)] if page.spans else None
+
+
+def test_a_page_has_the_rows_of_all_partitions_unless_a_prepared_transaction_writes_in_its_range(cluster):
+    cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v")))
+    assert [merged_keys(cluster, name=name) for name in cluster.names] == [sorted(KEYS)] * 3
+    prepare(cluster, cluster.other_key)
+    cluster.run(20)
+    assert merged_keys(cluster) is None
+    assert merged_keys(cluster, cluster.other_key + b"\0") == sorted(key for key in KEYS if key > cluster.other_key)
+
+
+def test_a_page_of_all_partitions_has_no_value_that_has_expired_by_the_clock(cluster):
+    cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v", [cluster.other_key], ttl_ms=50)))
+    cluster.run(20)
+    cluster.now += 40
+    assert not merged_keys(cluster)

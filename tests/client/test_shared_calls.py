@@ -1,0 +1,138 @@
+"""Short scans and operations on a few keys, with the real client on simulated nodes."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from kvstore.client.rpc import bulk, scan
+from kvstore.client.rpc.read_requests import ScanPageCall
+from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
+from kvstore.client.rpc.routing import Route
+from kvstore.core.errors import PreconditionFailed
+from kvstore.core.limits import MERGED_PARTITIONS_MAX
+from kvstore.node.leader import mvcc_store
+from kvstore.testing import SimCluster
+from tests.client.virtual_client import observe_calls
+
+ROWS = {b"key:%02d" % i: b"%d" % i for i in range(40)}
+
+
+@pytest.fixture
+def cluster():
+    with SimCluster(seed=1) as cluster:
+        cluster.db = cluster.async_client()
+        cluster.run(cluster.db.put_many(ROWS))
+        cluster.run(cluster.db.get(b"key:00"))  # until a read, the client expects large values
+        yield cluster
+        limit = cluster.db._runtime.in_flight_limit
+        assert (limit.operations_free, limit.bytes_free) == (limit._operations_max, limit._bytes_max)
+
+
+@pytest.fixture
+def calls(cluster, monkeypatch):
+    """The calls that were sent: their number of keys, or the kind of a page."""
+    sent = []
+
+    def record(batch):
+        sent.append(("merged" if batch.page.spans else "page") if isinstance(batch, ScanPageCall) else batch.count)
+
+    observe_calls(monkeypatch, record)
+    return sent
+
+
+async def rows_of(db, *prefix, **options):
+    return [row async for row in db.scan(*prefix, **options)]
+
+
+def test_a_short_scan_takes_one_call(cluster, calls):
+    assert cluster.run(rows_of(cluster.db, "key:1")) == list(ROWS.items())[10:20]
+    assert cluster.run(rows_of(cluster.db, start="key:05", limit=3, keys_only=True)) == list(ROWS)[5:8]
+    assert cluster.run(rows_of(cluster.db, "other")) == []
+    assert calls == ["merged"] * 3
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_a_scan_continues_behind_its_merged_page(cluster, calls, monkeypatch, seed):
+    monkeypatch.setattr(scan, "MERGED_PAGE_ROWS", 7)
+    monkeypatch.setattr(mvcc_store, "UNUSED_BYTES_MAX", 16 * mvcc_store.ROW_EFFORT)
+    rng, model, keys = Random(seed), dict(ROWS), list(ROWS)
+
+    async def work(db):
+        for _ in range(40):
+            for key in rng.sample(keys, 8):
+                if rng.random() < 0.6:
+                    model.pop(key, None)
+                    await (db.delete(key) if rng.random() < 0.7 else db.put(key, b"expires", ttl=0.01))
+                else:
+                    model[key] = rng.randbytes(3)
+                    await db.put(key, model[key])
+            await asyncio.sleep(0.011)
+            (start, end), limit = sorted(rng.sample(keys, 2)), rng.choice([None, 1, 7, 8])
+            expected = sorted(row for row in model.items() if start <= row[0] < end)[:limit]
+            assert await rows_of(db, start=start, end=end, limit=limit) == expected
+
+    cluster.run(work(cluster.db))
+    assert calls.count("merged") >= 40 and "page" in calls
+
+
+def test_a_scan_has_the_keys_of_a_partition_that_has_moved(cluster, calls, monkeypatch):
+    async def work(db):
+        moved = await db.where(b"key:00")
+        monkeypatch.setattr(Route, "find_shared_groups", lambda *_: None)  # as if the new ring were late
+        await db.hand_over(moved.group, moved.replicas[1].id)
+        await asyncio.sleep(1)
+        assert await rows_of(db, "key:") == list(ROWS.items())
+
+    cluster.run(work(cluster.db))
+    assert "merged" in calls and "page" in calls
+
+
+def test_other_scans_read_each_partition(cluster, calls):
+    async def work(db):
+        await db.create_keyspace("wide", partitions=2 * MERGED_PARTITIONS_MAX)
+        await rows_of(db.keyspace("wide"))
+        await rows_of(db, consistency="follower")
+        async with db.transaction() as tx:
+            await rows_of(tx)
+
+    cluster.run(work(cluster.db))
+    assert "merged" not in calls
+
+
+def test_concurrent_operations_on_a_few_keys_share_a_call(cluster, calls):
+    keys = list(ROWS)
+
+    async def work(db):
+        parts = [keys[start : start + 4] for start in range(0, len(keys), 4)]
+        versions = await asyncio.gather(*(db.put_many({key: key for key in part}) for part in parts))
+        records = await asyncio.gather(*(db.read_many([*part, b"missing"]) for part in parts))
+        for part, written, read in zip(parts, versions, records, strict=True):
+            assert [(read[key].value, read[key].version) for key in part] == [(key, written[key]) for key in part]
+            assert read[b"missing"].value is None
+
+    cluster.run(work(cluster.db))
+    assert calls == [40, 50]
+
+
+def test_a_few_writes_have_their_own_outcomes_and_keep_their_order(cluster):
+    async def work(db):
+        with pytest.raises(PreconditionFailed) as raised:
+            async with db.batch() as batch:
+                batch.put(b"key:00", b"new", if_absent=True)
+                batch.delete(b"key:01")
+                batch.put(b"key:02", b"first")
+                batch.put(b"key:02", b"second")
+        assert raised.value.key == b"key:00"
+        assert await db.get_many([b"key:00", b"key:01", b"key:02"]) == {b"key:00": b"0", b"key:02": b"second"}
+
+    cluster.run(work(cluster.db))
+
+
+def test_a_few_keys_are_not_divided_between_two_calls(cluster, calls):
+    async def work(db):
+        singles = [db.put(b"%d" % i, b"") for i in range(CALL_OPERATIONS_MAX - 1)]
+        await asyncio.gather(*singles, db.put_many(dict(list(ROWS.items())[: bulk.FEW_KEYS])))
+
+    cluster.run(work(cluster.db))
+    assert calls == [CALL_OPERATIONS_MAX - 1, bulk.FEW_KEYS]
