@@ -273,9 +273,9 @@ class RestoreRun:
             try:
                 if exists:
                     await self._drop(name, self._deadline)
-            except ChangeIncomplete:  # it still has its keys, so the clean-up must not drop it
-                if not is_own:
-                    del self._created[name]
+            except KvError as error:
+                if not is_own and (error.definite or isinstance(error, ChangeIncomplete)):
+                    del self._created[name]  # it still has its keys, so the clean-up must not drop it
                 raise
             with suppress(KeyspaceExists):
                 cluster_map.add_keyspace(await call_admin(self._runtime, request, self._deadline, repeatable=True))

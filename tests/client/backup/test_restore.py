@@ -192,6 +192,24 @@ def test_a_keyspace_is_not_replaced_by_one_whose_merge_function_is_missing(tmp_p
         assert sorted(each.name for each in db.list_keyspaces()) == ["default", "words"]
 
 
+def test_a_keyspace_stays_if_its_drop_is_refused(tmp_path, monkeypatch):
+    drop, refusals = RestoreRun._drop, [errors.Overloaded()]
+
+    async def refuse_once(self, name, deadline):
+        if refusals:
+            raise refusals.pop()
+        await drop(self, name, deadline)
+
+    monkeypatch.setattr(RestoreRun, "_drop", refuse_once)
+    with SimCluster(1, partitions=1) as cluster:
+        db = cluster.client()
+        db.put("present", b"value")
+        db.backup(tmp_path)
+        with pytest.raises(errors.Overloaded, match="no keyspace was created"):
+            db.restore(tmp_path, replace=True)
+        assert db.get("present") == b"value"
+
+
 @pytest.fixture(scope="module")
 def counters(tmp_path_factory):
     """A backup of a multileader keyspace, with several pages of counters."""
