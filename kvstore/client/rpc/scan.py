@@ -23,7 +23,7 @@ from kvstore.client.siblings import is_present
 from kvstore.core.causality import Versions
 from kvstore.core.commands import StoredVersion
 from kvstore.core.ids import GroupId
-from kvstore.core.limits import MERGED_PARTITIONS_MAX
+from kvstore.core.limits import MERGED_PAGE_BYTES, MERGED_PAGE_ROWS, MERGED_PARTITIONS_MAX
 from kvstore.core.page_merger import PageMerger
 from kvstore.core.ranges import page_limit
 from kvstore.v1 import kv_pb2 as pb
@@ -34,9 +34,6 @@ SCAN_BYTES: Final = 8 << 20
 """Approximate size in bytes of the pages of all partitions together."""
 FIRST_PAGES_BYTES: Final = 256 << 10
 """Approximate size in bytes of the first pages of a client together: the link may be slow."""
-MERGED_PAGE_ROWS: Final = 500
-MERGED_PAGE_BYTES: Final = 64 << 10
-"""Limits of the first page, if a leader merges it."""
 PAGE_S: Final = 1.0
 """Pages are sized to arrive within this many seconds."""
 

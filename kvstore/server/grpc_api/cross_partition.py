@@ -14,11 +14,14 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec.structs import replace
+
 from kvstore.core.causality import Versions
 from kvstore.core.commands import Command, Kind, Result, Status, decode_results, encode
 from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict, TransactionTooLarge
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, OperationId
+from kvstore.core.limits import MERGED_PAGE_BYTES, MERGED_PAGE_ROWS, MERGED_PARTITIONS_MAX
 from kvstore.core.page_merger import PageMerger
 from kvstore.core.ranges import page_limit
 from kvstore.core.text_format import quoted
@@ -163,9 +166,16 @@ class Scan:
 
     async def rows(self) -> AsyncIterator[list[Row]]:
         """Yield lists of rows, up to the key that every partition was read to. Raises what reads raise."""
+        start, left, first = self._request.start, self._request.limit or None, await self._fetch_merged_page()
+        if first is not None:
+            if rows := self._encoder.page(first.rows):
+                yield rows
+            if not first.more:
+                return
+            start, left = first.resume or rows[-1][0] + b"\0", left and left - len(rows)
         merger = PageMerger[KeyState](partition.group for partition in self._encoder.keyspace.partitions)
-        cursors, pages = dict.fromkeys(merger.used_up, self._request.start), Counter[GroupId]()
-        left, merged, size = self._request.limit or None, list[Row](), 0
+        cursors, pages = dict.fromkeys(merger.used_up, start), Counter[GroupId]()
+        merged, size = list[Row](), 0
         while left != 0 and not merger.has_ended:
             for group in merger.used_up:
                 rows, has_more = list[Row](), True
@@ -185,6 +195,18 @@ class Scan:
                 yield merged
                 merged, size = [], 0
 
+    async def _fetch_merged_page(self) -> PageFound | None:
+        """Return the first rows of all partitions, if one leader can merge them (`node/leader/spanning.py`)."""
+        request, partitions = self._request, self._encoder.keyspace.partitions
+        is_latest = request.level <= ReadLevel.LINEARIZABLE and not (self._after or self._as_of)
+        may_merge = is_latest and 1 < len(partitions) <= MERGED_PARTITIONS_MAX
+        if not (may_merge and all(each.carrier and each.carrier == partitions[0].carrier for each in partitions)):
+            return None
+        limit = min(request.limit or MERGED_PAGE_ROWS, MERGED_PAGE_ROWS)
+        page_request = PageRequest(partitions[0].group, request.start, request.end, limit, MERGED_PAGE_BYTES)
+        page = await self._fetch(replace(page_request, keys_only=request.keys_only, may_be_empty=True, spans=True))
+        return page if page.spans else None
+
     async def _fetch_page(self, group: GroupId, start: bytes, limit: int) -> PageFound:
         request = self._request
         page_request = PageRequest(
@@ -200,7 +222,10 @@ class Scan:
             as_of=self._as_of,
             may_be_empty=True,
         )
-        answer = await self._request_page(page_request)
+        return await self._fetch(page_request)
+
+    async def _fetch(self, request: PageRequest) -> PageFound:
+        answer = await self._request_page(request)
         if isinstance(answer, Failure):
             raise answer.error()
         assert isinstance(answer, PageFound), f"{answer} is no page"

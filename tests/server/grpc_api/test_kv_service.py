@@ -259,6 +259,18 @@ async def test_a_scan_merges_all_partitions_in_key_order(cluster: InProcessClust
     assert await scanned(cluster, start=b"z") == [] == await scanned(cluster, start=b"t", end=b"s")
 
 
+async def test_a_short_scan_takes_one_page(cluster: InProcessCluster) -> None:
+    def pages() -> int:
+        return sum(each.node.operations["page"] for each in cluster.runtimes.values())
+
+    keys = [b"short%03d" % i for i in range(600)]
+    await cluster.kv().PutMany(pb.PutManyRequest(pairs=[pb.Pair(key=key, value=b"v") for key in keys]))
+    before = pages()
+    assert [record.key for record in await scanned(cluster, start=keys[0], end=keys[20])] == keys[:20]
+    assert pages() - before in (1, 2), "a follower counts it, too"
+    assert [record.key for record in await scanned(cluster, start=keys[0], limit=550)] == keys[:550]
+
+
 async def test_a_scan_of_large_values_is_paged(cluster: InProcessCluster) -> None:
     kv = cluster.kv()
     for i in range(24):
