@@ -9,9 +9,10 @@ from kvstore.client.rpc import bulk, scan
 from kvstore.client.rpc.read_requests import ScanPageCall
 from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
 from kvstore.client.rpc.routing import Route
-from kvstore.core.errors import PreconditionFailed
+from kvstore.core.errors import PreconditionFailed, StorageFull
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.node.leader import mvcc_store
+from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.testing import SimCluster
 from tests.client.virtual_client import observe_calls
 
@@ -136,3 +137,44 @@ def test_a_few_keys_are_not_divided_between_two_calls(cluster, calls):
 
     cluster.run(work(cluster.db))
     assert calls == [CALL_OPERATIONS_MAX - 1, bulk.FEW_KEYS]
+
+
+def neighbours(db, key):
+    """Return the other keys of its partition."""
+    partition_of = db._runtime.cluster_map.used_routes["default"].partition_of
+    return [each for each in ROWS if each != key and partition_of(each) == partition_of(key)]
+
+
+@pytest.mark.parametrize("others", [[], [b"key:%02d" % i for i in range(1, 9)]], ids=["one partition", "several"])
+def test_a_few_writes_do_not_wait_for_the_locked_key_of_another_caller(cluster, others):
+    async def work(db):
+        free = dict.fromkeys([*neighbours(db, b"key:00"), *others], b"free")
+        async with db.transaction(strategy="pessimistic") as tx:
+            await tx.get_for_update(b"key:00")
+            waiting = []
+            for value in (b"first", b"second"):  # the second time, calls do not span
+                waiting.append(asyncio.create_task(db.put(b"key:00", value)))
+                await asyncio.create_task(db.put_many(free, timeout=0.2))
+        await asyncio.gather(*waiting)
+        assert await db.get(b"key:00") == b"second"
+
+    cluster.run(work(cluster.db))
+
+
+def test_a_few_deletes_work_on_a_full_disk_beside_the_puts_of_another_caller(cluster, monkeypatch):
+    def check_write(_space, _size, frees_space, _keyspace):
+        if not frees_space:
+            raise StorageFull("nothing was written")
+
+    async def delete(db, key):
+        async with db.batch() as batch:
+            batch.delete(key)
+
+    async def work(db):
+        put = db.put(neighbours(db, b"key:00")[0], b"more")
+        refused, deleted = await asyncio.gather(put, delete(db, b"key:00"), return_exceptions=True)
+        assert isinstance(refused, StorageFull) and deleted is None
+        assert await db.get(b"key:00") is None
+
+    monkeypatch.setattr(DiskSpace, "check_write", check_write)
+    cluster.run(work(cluster.db))

@@ -68,8 +68,15 @@ class Batcher:
         partition that are added next get into the same call, and no reader sees only a part of them.
         """
         for batch in list(self._open_batches.values()):
-            if len(batch.keys) + operations > CALL_OPERATIONS_MAX or batch.size >= bytes_max:
+            if len(batch.keys) + operations >= CALL_OPERATIONS_MAX or batch.size >= bytes_max:
                 batch.seal()
+
+    def mark_caller(self, futures: "list[Future[Any]]") -> None:
+        """Note that the operations that were added since `make_room` are those of one bulk operation."""
+        for batch in self._open_batches.values():
+            if batch.futures[-1] in futures:
+                batch.callers = batch.callers or []
+                batch.callers.append(futures)
 
 
 class WriteBatcher(Batcher, Generic[R]):

@@ -138,7 +138,7 @@ class Bulk:
         if atomic:
             self._check_atomic(writes)
         may_span = not atomic and writes_may_span(self._route, mode)
-        if may_span and len(writes.keys) <= FEW_KEYS and (size := writes.weight) < CALL_BYTES_MAX:
+        if may_span and self._may_share(writes.keys) and (size := writes.weight) < CALL_BYTES_MAX:
             return await self._write_few(writes, mode, size)
         ended: list[Ended] = [None] * len(writes.keys)
         in_flight: list[tuple[list[int], BulkWriteCall, Future[Any]]] = []
@@ -161,6 +161,10 @@ class Bulk:
                 ended[position] = ending
         return ended
 
+    def _may_share(self, keys: Sequence[bytes]) -> bool:
+        """Return whether the keys may join other operations: only in calls that span (`KeysBatch.callers`)."""
+        return len(keys) <= FEW_KEYS and self._route.may_span
+
     async def _write_few(self, writes: WriteColumns, mode: WriteMode, size: int) -> list[Ended]:
         keys, values, special_fields, _ = writes
         try:
@@ -172,6 +176,7 @@ class Bulk:
         for position, (key, value) in enumerate(zip(keys, values, strict=True)):
             kind, condition, stamp, context, ttl_ms = special_fields.get(position, _PLAIN_PUT)
             futures.append(batcher.add(kind, key, value, condition, stamp, self._deadline, context, ttl_ms))
+        batcher.mark_caller(futures)
         ended: list[Ended] = []
         for future in futures:
             try:
@@ -188,6 +193,7 @@ class Bulk:
         batcher = self._runtime.batchers.reads(self._route, mode)
         batcher.make_room(len(keys), READ_BYTES_MAX - len(keys) * weight)
         futures = [batcher.add(key, self._deadline, weight) for key in keys]
+        batcher.mark_caller(futures)
         try:
             return [await future for future in futures]
         except BaseException:
@@ -260,7 +266,7 @@ class Bulk:
     async def read(self, keys: Sequence[bytes], mode: ReadMode) -> list[Row | None]:
         """Return the rows of the keys, in order. Raises the first error."""
         may_span, weight = reads_may_span(self._route, mode), self._route.value_bytes + OPERATION_BYTES
-        if may_span and not mode.as_of and len(keys) <= FEW_KEYS and len(keys) * weight < READ_BYTES_MAX:
+        if may_span and not mode.as_of and self._may_share(keys) and len(keys) * weight < READ_BYTES_MAX:
             return await self._read_few(keys, mode, weight)
         rows: list[Row | None] = [None] * len(keys)
         targets = self._route.targets_for(may_span)

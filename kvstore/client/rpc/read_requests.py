@@ -100,6 +100,7 @@ class ReadCall(KeysBatch):
         RequestBatch.__init__(self, route, group, deadline)
         self.keys, self.partitions, self.mode, self.full = [], [], mode, full
         self.may_span = self.spans = False
+        self.callers = ()
         self.any_replica = mode.level == pb.READ_LEVEL_FOLLOWER
         self.proves_leader = mode.level == pb.READ_LEVEL_LINEARIZABLE
 

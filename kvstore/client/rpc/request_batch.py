@@ -18,6 +18,7 @@ from asyncio import AbstractEventLoop, Future, TimerHandle, gather
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from enum import Enum
+from itertools import groupby
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -228,8 +229,12 @@ class RequestBatch:
 class KeysBatch(RequestBatch):
     """A batch of reads or writes of keys. If it `may_span`, `group` is the target of their partitions (`Route`)."""
 
-    __slots__ = ("full", "keys", "may_span", "partitions", "spans")
+    __slots__ = ("callers", "full", "keys", "may_span", "partitions", "spans")
 
+    callers: Sequence[list[Future[Any]]]
+    """The futures of each bulk operation that has joined it. These must not wait or fail because of other keys. So a
+    batch with several callers always spans: a node refuses it then, and each of them gets calls of its own.
+    """
     full: bool
     """Whether the futures of single operations get receipts, too."""
     keys: list[bytes]
@@ -241,8 +246,17 @@ class KeysBatch(RequestBatch):
         """Address the call of a batch that may span."""
         partitions = self.partitions = self.partitions or self.route.partitions_of(self.keys)
         self.spans = partitions.count(partitions[0]) < len(partitions)
+        if not self.spans and self.callers:
+            self.spans = len(set(self._caller_numbers())) > 1
         if not self.spans:
             call.group = self.route.groups[partitions[0]]
+
+    def _caller_numbers(self) -> list[int]:
+        """Return for each key the position of its bulk operation in `callers`, or -1."""
+        if not self.callers:
+            return [-1] * len(self.keys)
+        numbers = {future: number for number, futures in enumerate(self.callers) for future in futures}
+        return [numbers.get(future, -1) for future in self.futures]
 
     def _take_keys(self, whole: "KeysBatch", positions: list[int]) -> None:
         """Take over the keys at these positions of another batch, or of this one."""
@@ -257,7 +271,10 @@ class KeysBatch(RequestBatch):
         positions: defaultdict[int, list[int]] = defaultdict(list)
         for position, partition in enumerate(self.route.partitions_of(self.keys)):
             positions[partition].append(position)
-        return self._split_into([(self.route.groups[partition], some) for partition, some in positions.items()])
+        caller_at, groups = self._caller_numbers().__getitem__, self.route.groups
+        return self._split_into(  # only adjacent keys stay together, so that the writes of a key keep their order
+            [(groups[number], list(run)) for number, some in positions.items() for _, run in groupby(some, caller_at)]
+        )
 
     def _halves(self) -> Sequence[RequestBatch]:
         """Split into two batches for the same target. Empty if there is only one key."""
@@ -266,6 +283,7 @@ class KeysBatch(RequestBatch):
             return ()
         first, second = self._split_into([(self.group, positions[:middle]), (self.group, positions[middle:])])
         first.may_span = second.may_span = self.may_span
+        first.callers = second.callers = self.callers
         return first, second
 
     def _split_into(self, selections: list[tuple[GroupId, list[int]]]) -> list[Self]:

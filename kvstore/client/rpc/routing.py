@@ -109,6 +109,11 @@ class Route:
         self._targets[:] = self._together if is_allowed else self.groups
         self._may_span = is_allowed
 
+    @property
+    def may_span(self) -> bool:
+        """Whether new calls may span the partitions of a Raft group."""
+        return self._may_span
+
     def common_target(self, groups: Iterable[GroupId]) -> GroupId | None:
         """Return the partition that a call for all of these names; None if no call may span them."""
         first, found = self.groups[0], None  # the partitions of a keyspace have consecutive numbers

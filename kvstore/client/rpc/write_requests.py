@@ -155,6 +155,7 @@ class WriteCall(KeysBatch):
         RequestBatch.__init__(self, route, group, deadline)
         self.keys, self.partitions, self.full = [], [], full
         self.may_span = self.spans = False
+        self.callers = ()
         self.mode, self.operation_ids = mode, operation_ids
         self.proves_leader = not route.is_causal
         self.atomic = False
