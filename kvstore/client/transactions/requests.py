@@ -134,6 +134,9 @@ class LockBatch(ReadCall):
     def split_by_partition(self) -> Sequence[RequestBatch]:
         return [self._alone(position) for position in range(len(self.futures))]
 
+    def split(self) -> Sequence[RequestBatch]:
+        return self.split_by_partition()
+
     def _alone(self, position: int) -> LockedReads:
         """Return a call for one of the reads, which continues its attempts."""
         key, deadline = self.keys[position], self.deadlines[position]

@@ -273,3 +273,16 @@ def test_locks_in_a_partition_that_has_moved_are_requested_alone(cluster, locks,
 
     cluster.run(work(cluster.db))
     assert locks[0] == len(PAIRS) and set(locks[1:]) == {"alone"}
+
+
+def test_locks_that_exceed_the_request_limit_only_together_are_sent_alone():
+    async def lock(db, key):
+        async with db.transaction(strategy="pessimistic") as tx:
+            await tx.put(key, b"")
+
+    async def work(db):
+        await db.get(b"key")  # until a read, the client expects large values
+        await asyncio.gather(*(lock(db, b"%400d" % i) for i in range(200)))
+
+    with SimCluster(seed=1, settings={"limits": {"request_bytes_max": 64 << 10}}) as cluster:
+        cluster.run(work(cluster.async_client()))
