@@ -375,6 +375,8 @@ class Attempt:
         sequence = (self._operation or self._allocate_id()).first
         snapshot = 0 if self.is_serializable else self.as_of
         shares = self.read_write_set.shares(ids.client, ids.answered_below(), sequence, snapshot)
+        for group in [group for group in self._locked if group not in shares]:  # of reads that were cancelled
+            release_locks(runtime, self._locked.pop(group), group, OperationId(ids.client, sequence))
         route, _ = next(iter(self.read_write_set.writes))
         await acquire_capacity(runtime, route, 1, size, deadline)
         self._commit = self._send_commit(route, shares, size, deadline)

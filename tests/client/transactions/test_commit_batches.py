@@ -286,3 +286,19 @@ def test_locks_that_exceed_the_request_limit_only_together_are_sent_alone():
 
     with SimCluster(seed=1, settings={"limits": {"request_bytes_max": 64 << 10}}) as cluster:
         cluster.run(work(cluster.async_client()))
+
+
+def test_a_commit_ends_the_lock_request_of_a_cancelled_read_in_another_partition(cluster):
+    async def work(db):
+        groups = {(await db.where(key)).group: key for key, _ in PAIRS}
+        locked, written = list(groups.values())[:2]
+        async with db.transaction(strategy="pessimistic") as holder:
+            await holder.get_for_update(locked)
+            async with db.transaction(strategy="pessimistic") as tx:
+                with pytest.raises(TimeoutError):
+                    await asyncio.wait_for(tx.get_for_update(locked), 0.2)
+                await tx.put(written, b"")
+        await asyncio.sleep(0.1)
+        await db.put(locked, b"", timeout=1)
+
+    cluster.run(work(cluster.db))
