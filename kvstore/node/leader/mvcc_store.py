@@ -8,14 +8,14 @@ have been dropped, because it was too many versions or too long ago.
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from heapq import merge
-from itertools import groupby, islice, takewhile
+from itertools import chain, groupby, islice, takewhile
 
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.commands import Command, Kind, PutBatch
-from kvstore.core.errors import Corruption, HistoryGone
+from kvstore.core.errors import Corruption, HistoryGone, RequestTooLarge
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX, Stamp, last_stamp_at, stamp_at, wall_of
 from kvstore.core.ids import Millis
-from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.core.limits import MERGED_VALUES_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import digest_of
 from kvstore.node.leader.flush import AlteredSettings, load_meta
 from kvstore.node.leader.gaps import GapFinder, Gaps
@@ -99,6 +99,18 @@ class History:
 
 def _key_of(row: PageRow | bytes) -> bytes:
     return row if isinstance(row, bytes) else row[0]
+
+
+def _merged(sources: list[Iterator[PageRow | bytes]]) -> Iterator[PageRow | bytes]:
+    """Merge the rows of partitions. That keeps a row of each in memory: raises RequestTooLarge if they are large."""
+    begun, size = [], 0
+    for source in sources:
+        if (first := next(source, None)) is not None:
+            size += 0 if isinstance(first, bytes) else len(first[2])
+            if size > MERGED_VALUES_BYTES_MAX:
+                raise RequestTooLarge("the values are too large to merge their partitions")
+            begun.append(chain([first], source))
+    return merge(*begun, key=_key_of)
 
 
 class PartitionRows:
@@ -224,13 +236,13 @@ class PartitionRows:
 
         The page ends at `limit` rows (0: no limit), once it has `bytes_max` bytes, or before the row that would exceed
         the size of a message. It also ends after `UNUSED_BYTES_MAX`, but without any row only if it `may_be_empty`.
-        `as_of`: the state at that stamp. The rows of the partitions `beside` it are merged in. Raises Corruption or
-        HistoryGone.
+        `as_of`: the state at that stamp. The rows of the partitions `beside` it are merged in. Raises Corruption,
+        HistoryGone, or the RequestTooLarge of `_merged`.
         """
         rows: list[PageRow] = []
         sources = [each._rows(start, end, as_of, UNUSED_BYTES_MAX // (1 + len(beside))) for each in (self, *beside)]
         size, unused_max = 0, self.unused_bytes + UNUSED_BYTES_MAX
-        for row in merge(*sources, key=_key_of) if beside else sources[0]:
+        for row in _merged(sources) if beside else sources[0]:
             if isinstance(row, bytes):
                 if rows or may_be_empty:
                     return rows, rows[-1][0] + b"\0" if rows else row

@@ -24,7 +24,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.commands import PutBatch, WriteBatch
-from kvstore.core.errors import Corruption, WrongPartition
+from kvstore.core.errors import Corruption, RequestTooLarge, WrongPartition
 from kvstore.core.ids import GroupId, Millis
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.core.log_entries import Run, parts_of
@@ -130,7 +130,7 @@ def merged_page(
     out: StepOutput, group: "PartitionGroup", keyspace: Keyspace, request: PageRequest, receipt: Receipt
 ) -> PageFound:
     """Return a page with the latest rows of all partitions; one that is empty and does not span if that fails."""
-    with suppress(WrongPartition, Corruption):
+    with suppress(WrongPartition, Corruption, RequestTooLarge):
         if len(keyspace.partitions) <= MERGED_PARTITIONS_MAX:
             states = list(_states_of(group, [each.group for each in keyspace.partitions]).values())
             if not any(finds_undecided(state, request) for state in states):
