@@ -186,3 +186,28 @@ def test_a_leader_does_not_hold_a_large_value_of_each_partition(cluster, calls):
     calls.clear()
     assert cluster.run(rows_of(cluster.db, limit=1, keys_only=True)) == keys[:1]
     assert calls[:2] == ["merged", "page"]
+
+
+def test_a_few_keys_do_not_overtake_an_earlier_call(cluster):
+    async def work(db):
+        await asyncio.gather(db.put(b"other", b""), db.put_many(ROWS), db.put_many({b"key:00": b"last"}))
+        assert await db.get(b"key:00") == b"last"
+
+    cluster.run(work(cluster.db))
+
+
+def test_a_delete_does_not_fail_with_a_put_for_which_there_is_no_space():
+    async def work(db):
+        await db.create_keyspace("small", partitions=1, quota_bytes=1 << 20)
+        small = db.keyspace("small")
+        await small.put(b"key", b"value")
+        with pytest.raises(StorageFull):
+            for number in range(100):
+                await small.put(b"%d" % number, bytes(500_000))
+                await asyncio.sleep(5)
+        refused, deleted = await asyncio.gather(small.put(b"new", b""), small.delete(b"key"), return_exceptions=True)
+        assert isinstance(refused, StorageFull) and refused.key == b"new" and not isinstance(deleted, Exception)
+        assert await small.get_many([b"key", b"new"]) == {}
+
+    with SimCluster(seed=1) as cluster:
+        cluster.run(work(cluster.async_client()), patience=600)

@@ -140,6 +140,8 @@ class Bulk:
         may_span = not atomic and writes_may_span(self._route, mode)
         if may_span and self._may_share(writes.keys) and (size := writes.weight) < CALL_BYTES_MAX:
             return await self._write_few(writes, mode, size)
+        if writes_may_span(self._route, mode):  # later writes must not join a batch that is sent before these
+            self._runtime.batchers.writes(self._route, mode).make_room(CALL_OPERATIONS_MAX, 0)
         ended: list[Ended] = [None] * len(writes.keys)
         in_flight: list[tuple[list[int], BulkWriteCall, Future[Any]]] = []
         try:

@@ -207,6 +207,8 @@ class RequestDispatcher:
             rng=self._rng,
         )
         if isinstance(decision, Fail):
+            if isinstance(error, StorageFull):
+                self.enqueue_parts(batch, batch.take_deletes())
             self.fail(batch, as_unknown_outcome(batch.last_error, batch.maybe_applied))
         else:
             batch.state = WAITING

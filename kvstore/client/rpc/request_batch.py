@@ -191,6 +191,10 @@ class RequestBatch:
         """
         return ()
 
+    def take_deletes(self) -> Sequence["RequestBatch"]:
+        """Move its deletes into a batch of their own, if it has other writes, too. Deletes need no disk space."""
+        return ()
+
     def split_by_partition(self) -> Sequence["RequestBatch"]:
         """Split a batch that `spans` into one for each partition."""
         raise NotImplementedError

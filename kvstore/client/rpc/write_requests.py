@@ -345,6 +345,15 @@ class SingleWrites(WriteCall):
         elif not self.futures[0].done():
             self.futures[0].set_result(self.version(0, answers.first, b""))
 
+    def take_deletes(self) -> Sequence[RequestBatch]:
+        deletes = {position for position, fields in self.special_fields.items() if fields[0] == Kind.DELETE}
+        if not 0 < len(deletes) < len(self.keys):
+            return ()
+        (part,) = self._split_into([(self.group, sorted(deletes))])
+        part.may_span = self.may_span
+        self.keep([position for position in range(len(self.keys)) if position not in deletes])
+        return [part]
+
     def _settle_one_by_one(self, results: list[Result]) -> None:
         for position, result in enumerate(results):
             future = self.futures[position]
