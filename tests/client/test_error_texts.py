@@ -46,7 +46,7 @@ def test_a_range_delete_fails_definitely_only_before_its_first_deletion(cluster,
     monkeypatch.setattr(range_delete, "_delete", without_majority)
     with pytest.raises(OutcomeUnknown if steps else NoLeader) as caught:
         cluster.client(timeout=2).delete_range("k")
-    assert caught.value.facts["deleted"] == 1_000 * steps
+    assert caught.value.facts["deleted"] == sum(done) and len(done) == steps == any(done)
     assert ("nothing was written" in str(caught.value)) == (not steps)
 
 

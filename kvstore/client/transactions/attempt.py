@@ -1,6 +1,6 @@
 """One attempt of a transaction: reads rows, acquires locks, and commits or rolls back."""
 
-from asyncio import Future, TimerHandle, shield
+from asyncio import Future, TimerHandle, wait
 from collections.abc import Callable
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
@@ -380,7 +380,9 @@ class Attempt:
         route, _ = next(iter(self.read_write_set.writes))
         await acquire_capacity(runtime, route, 1, size, deadline)
         self._commit = self._send_commit(route, shares, size, deadline)
-        result = await (shield(self._commit) if self._locked else self._commit)
+        if self._locked:  # a cancellation must not reach the commit; `shield` would log its error in Python 3.14
+            await wait((self._commit,))
+        result = await self._commit
         if result.status != _WRITTEN:
             raise error_of_result(result, list(shares.values()))
 
