@@ -10,7 +10,7 @@ from kvstore.client.transactions import attempt
 from kvstore.client.transactions.requests import Commits, TransactionEnd
 from kvstore.core.commands import Result, Status, StoredValue
 from kvstore.core.transaction_messages import DecisionQuery, LockRequest, LogBatch, PrepareRequest
-from kvstore.node.leader import joint_commit, partition, reads, state_machine, transactions
+from kvstore.node.leader import joint_commit, partition, reads, spanning, state_machine, transactions
 from kvstore.node.leader.client_table import Answer, ClientTable
 from kvstore.node.leader.mvcc_store import PartitionRows
 from kvstore.node.leader.partition import LeaderPartition
@@ -245,6 +245,11 @@ RULES = (
         "batched-locks-await-writes",
         "A read in a batch gets no lock and no value while a write or a prepared transaction changes its key.",
         replace_with(reads.LeaderPartitionReads, "can_lock_at_once", _ignore_writes),
+    ),
+    _rule(
+        "spanning-reads-await-decisions",
+        "A read or a page of several partitions has no key that a prepared transaction may have changed.",
+        replace_with(spanning, "finds_undecided", return_false),
     ),
     _rule(
         "transactions-have-one-age",
