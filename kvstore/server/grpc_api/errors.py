@@ -20,6 +20,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Final, TypeAlias
 
 import grpc
@@ -135,7 +136,7 @@ async def handle_errors(context: Context) -> AsyncIterator[None]:
         await _abort(context, doubtful.error, grpc.StatusCode.UNKNOWN if status is UNAVAILABLE else status)
     except Exception:
         log.exception("a call failed")
-        await context.abort(grpc.StatusCode.INTERNAL, "internal error: see the node's log")
+        await abort(context, grpc.StatusCode.INTERNAL, "internal error: see the node's log")
 
 
 @asynccontextmanager
@@ -154,7 +155,26 @@ async def handle_refusals(context: Context, *, is_stream: bool) -> AsyncIterator
 
 
 async def _abort(context: Context, error: errors.KvError, status: grpc.StatusCode) -> None:
-    await context.abort(status, Failure.of(error).message, metadata_of(error, status))
+    await abort(context, status, Failure.of(error).message, metadata_of(error, status))
+
+
+async def abort(
+    context: Context, status: grpc.StatusCode, message: str, metadata: tuple[tuple[str, bytes], ...] = ()
+) -> None:
+    """Like `context.abort`, whose exception would keep the request in memory until a garbage collection: the context
+    refers to it, and its frames refer to the context.
+    """
+    try:
+        await context.abort(status, message, metadata)
+    except grpc.aio.AbortError as aborted:
+        task = asyncio.current_task()
+        assert task is not None, "gRPC runs each call in a task"
+        task.add_done_callback(partial(_drop_frames, aborted))
+        raise
+
+
+def _drop_frames(error: Exception, _: object) -> None:
+    error.__traceback__ = error.__context__ = None
 
 
 # ── malformed requests ────────────────────────────────────────────────────────────────────────────────────────────────

@@ -15,7 +15,7 @@ import grpc
 from grpc_health.v1 import health_pb2 as pb
 
 from kvstore.core.errors import UnknownKeyspace
-from kvstore.server.grpc_api.errors import Context
+from kvstore.server.grpc_api.errors import Context, abort
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime
@@ -39,7 +39,7 @@ class HealthService:
     async def Check(self, request: pb.HealthCheckRequest, context: Context) -> pb.HealthCheckResponse:
         status = self._status(request.service)
         if status == UNKNOWN:
-            await context.abort(grpc.StatusCode.NOT_FOUND, "this node has no service with that name")
+            await abort(context, grpc.StatusCode.NOT_FOUND, "this node has no service with that name")
         return pb.HealthCheckResponse(status=status)
 
     async def List(self, _: pb.HealthListRequest, context: Context) -> pb.HealthListResponse:
