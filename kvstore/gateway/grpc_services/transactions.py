@@ -105,7 +105,7 @@ class Transactions:
             raise MaybeApplied(error)
         if error.retryable:  # only the whole transaction can be repeated, not this call
             raise TransactionConflict(str(error), **error.facts)
-        raise error
+        raise _without_frames(error)
 
     async def rollback(self, call: Call, request: pb.RollbackRequest) -> pb.RollbackReply:
         if (call.caller, request.transaction) in self._commits:
@@ -134,6 +134,11 @@ class Transactions:
         return found
 
 
+def _without_frames(error: KvError) -> KvError:
+    """Copy an error. The frames of a result, or of its cause, would keep the values of the commit in memory."""
+    return type(error)(str(error), **error.facts)
+
+
 async def _commit(found: _Open, request: pb.CommitRequest) -> KvError | None:
     """Write and commit. Return the error, if any."""
     async with found.turn:
@@ -144,5 +149,5 @@ async def _commit(found: _Open, request: pb.CommitRequest) -> KvError | None:
                 for delete in request.deletes:
                     await found.keyspace(delete.keyspace).delete(delete.key)
         except KvError as error:
-            return error.with_traceback(None)  # the frames would keep the values in memory
+            return _without_frames(error)
     return None
