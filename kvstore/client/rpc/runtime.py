@@ -234,6 +234,7 @@ class ClientRuntime:
         self.in_flight_limit.close(ClientClosed)
         self.rings.fail(ClientClosed)
         self.dispatcher.close()
+        self.operation_ids.drop_finished()  # only a garbage collection frees the client
         self.timeout_monitor.timer.stop()
         await self.pool.close()
         for task in list(self._tasks):

@@ -48,6 +48,8 @@ from kvstore.v1 import kv_pb2 as pb
 
 # ── operation ids ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
+_PRUNE_ABOVE_MIN: Final = 16
+
 
 class PendingOperation(Protocol):
     """A request that waits for answers to writes; `first` is its smallest operation number."""
@@ -66,7 +68,7 @@ class OperationIdAllocator:
     (1, 4)
     """
 
-    __slots__ = ("_unanswered", "client", "last")
+    __slots__ = ("_prune_above", "_unanswered", "client", "last")
 
     def __init__(self, client: ClientId | None = None) -> None:
         self.reset(client)
@@ -77,6 +79,7 @@ class OperationIdAllocator:
         self.last = 0
         """The last allocated number."""
         self._unanswered: deque[PendingOperation] = deque()
+        self._prune_above = _PRUNE_ABOVE_MIN
 
     def allocate(self, count: int, waiting: PendingOperation | None = None) -> int:
         """Allocate `count` consecutive numbers and return the first. They count as unanswered until the request
@@ -86,8 +89,15 @@ class OperationIdAllocator:
         self.last += count
         if waiting is not None:
             waiting.first = first
+            if len(self._unanswered) > self._prune_above:
+                self.drop_finished()
             self._unanswered.append(waiting)
         return first
+
+    def drop_finished(self) -> None:
+        """Forget the finished requests. Behind an open transaction or a slow write their values would pile up."""
+        self._unanswered = deque(each for each in self._unanswered if not each.finished)
+        self._prune_above = 2 * len(self._unanswered) + _PRUNE_ABOVE_MIN
 
     def add_parts(self, parts: Iterable[PendingOperation]) -> None:
         """Count the parts of a request that was split, which have its numbers."""
