@@ -126,6 +126,8 @@ class Replicas:
     ) -> None:
         self.snapshots = SnapshotStore(engine, config.raft.snapshot_chunk_bytes, next_data_id(engine))
         self.factory = ReplicaFactory(config, me, engine, clock, rng, self.snapshots, forward, liveness, functions)
+        self.removed_count = 0
+        """The number of replicas that were removed since the start."""
         budget = HintBudget(config.leaderless.guest_hints_max, config.leaderless.guest_bytes_max)
         self.hint_stores = HintStores(
             me, engine, budget, self.factory.throttle, rng, self.factory.leaderless_settings, liveness.is_up
@@ -172,6 +174,7 @@ class Replicas:
         self.touched.pop(host.group, None)
         self._raft_groups.pop(host.group, None)
         del self._hosts[host.group]
+        self.removed_count += 1
 
     def remove_carried(self, out: StepOutput, number: GroupId, error: KvError) -> None:
         """Handle that a partition has left its shared group, and answer its open requests with this error."""

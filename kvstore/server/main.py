@@ -9,6 +9,7 @@ import logging
 import resource
 import signal
 import sys
+import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
@@ -59,6 +60,10 @@ GC_THRESHOLDS = (50_000, 20, 20)
 """Thresholds of the garbage collector. A node creates many small objects and hardly any cycles, so collections at
 the default rate only cost pauses.
 """
+FREE_INTERVAL_S = 5.0
+"""Seconds between two checks for removed replicas."""
+FREE_SHARE_MAX = 0.005
+"""Share of the time that collections for removed replicas may take."""
 RESPONSE_GRACE_S = 1.0
 """Seconds for open session requests to be answered and their responses read, when the node stops."""
 DRAIN_S_MAX = 5.0
@@ -194,9 +199,10 @@ async def _serve_once(
         await listeners.open()
         log.info("node %s of %s: clients %s, http %s", config.node.id, config.cluster.id, listen.client, listen.http)
         stopping, joining = asyncio.ensure_future(stop.wait()), asyncio.ensure_future(join_cluster(runtime))
+        freeing = asyncio.ensure_future(free_removed_replicas(runtime))
         await asyncio.wait([stopping, runtime.ended], return_when=asyncio.FIRST_COMPLETED)
-        stopping.cancel()
-        joining.cancel()
+        for task in (stopping, joining, freeing):
+            task.cancel()
         if runtime.is_removed:
             return REMOVED
         if runtime.must_restart:
@@ -214,6 +220,20 @@ async def _serve_once(
             # The configuration may have to be corrected. If the cluster has recorded the node already, it admits it
             # again at the same addresses, as a member with an empty disk.
             make_unused(folder)
+
+
+async def free_removed_replicas(runtime: NodeRuntime, interval_s: float = FREE_INTERVAL_S) -> None:
+    """Collect garbage after replicas were moved away or dropped. The parts of a replica refer to each other and to the
+    end of its log, and they are too old for all but the rare full collections.
+    """
+    replicas, freed, seconds = runtime.node.groups, 0, 0.0
+    while True:
+        removed = replicas.removed_count  # before the wait, in which the disk writes that refer to them end
+        await asyncio.sleep(max(interval_s, seconds / FREE_SHARE_MAX))
+        if removed > freed:
+            began = time.thread_time()
+            gc.collect()
+            freed, seconds = removed, time.thread_time() - began
 
 
 def _handle_signals(stop: asyncio.Event) -> None:
