@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.core import edits
 from kvstore.core.commands import EDITS_LEVEL, Command, CommandBatch, Kind, Status, command_for, edits_unavailable
-from kvstore.core.errors import Corruption, InvalidRequest, KvError, OperationExpired, Overloaded
+from kvstore.core.errors import Corruption, InvalidRequest, OperationExpired, Overloaded
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.transaction_messages import AnyBatch, PrepareRequest
 from kvstore.node.leader.client_table import Answer
@@ -48,8 +48,8 @@ def apply_edit(state: "PartitionState", client: int, command: Command, stamp: in
     is_changed, is_deletion, reply = False, False, _BUSY
     if state.edited_bytes(0) < ENTRY_BYTES_MAX:
         after = _execute(state, command, stamp)
-        if isinstance(after, KvError):
-            reply = edits.encode_reply(after)
+        if isinstance(after, bytes):
+            reply = after
         else:
             is_changed, reply = after.result.changed, edits.encode_reply(after.result)
             is_deletion = is_changed and after.value is None
@@ -85,14 +85,16 @@ def _kept_reply(state: "PartitionState", stamp: int, key: bytes) -> KeptReply | 
         return None
 
 
-def _execute(state: "PartitionState", command: Command, stamp: int) -> edits.Edited | KvError:
-    """Write the value after an edit. Return it, or the reason why the edit is refused."""
+def _execute(state: "PartitionState", command: Command, stamp: int) -> edits.Edited | bytes:
+    """Write the value after an edit. Return it, or the reply that refuses the edit: the frames of an error would keep
+    the value in memory.
+    """
     try:
         row = state.read(command.key)
     except Corruption as error:
         if not state.is_single_replica:
             raise
-        return error
+        return edits.encode_reply(error)
     value, expires = (None, 0) if row is None else (row[1], row[2] if len(row) > 2 else 0)
     edit, now = edits.decode(command.value), stamp >> COUNTER_BITS
     state.edited_bytes(edits.cost_of(edit, len(value or b"")))
@@ -101,7 +103,7 @@ def _execute(state: "PartitionState", command: Command, stamp: int) -> edits.Edi
             value, expires, now, edit, bytes_max=state.value_bytes_max, default_ttl_ms=command.ttl_ms
         )
     except InvalidRequest as error:
-        return error
+        return edits.encode_reply(error)
     if after.result.changed:
         state.put(command_for(command.key, after.value, after.expires), stamp, 0)
     return after
