@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Final, TypeVar
 
 from kvstore.client.aio.transaction import AsyncTransaction
@@ -86,14 +87,14 @@ async def run_in_transaction(
         return reply
 
     async def run(strategy: TransactionStrategy | None) -> Reply:
+        run_with = partial(database.run_transaction, attempt, retries=RETRIES, timeout=TRANSACTION_S_MAX)
         try:
-            return await database.run_transaction(
-                attempt, retries=RETRIES, strategy=strategy, timeout=TRANSACTION_S_MAX
-            )
+            return await run_with(strategy=strategy)
         except PermissionDenied:
             if access is None or not access.takes_locks:
                 raise
-        return await run("optimistic")  # a lock needs both rights, also on a key that is only read or only written
+        # a lock needs both rights, also on a key that is only read or only written
+        return await run_with(strategy="optimistic")
 
     async with session.server.turns.turn((session.caller, database.name, key) for key in keys if writes):
         try:

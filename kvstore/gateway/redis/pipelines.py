@@ -48,7 +48,7 @@ Finish = Callable[[Pending, Reply], None]
 def reply_to(error: Exception, command: Command, may_have_written: bool = True) -> RedisError:
     """Convert an exception of a command."""
     if isinstance(error, RedisError):
-        return error
+        return error.as_reply()
     if isinstance(error, KvError):
         return error_reply(error, command.name, command.writes and may_have_written)
     log.error("the Redis command %s failed", command.name, exc_info=error)

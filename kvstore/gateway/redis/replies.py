@@ -30,6 +30,10 @@ _UNWRITTEN: Final = "nothing was written"
 class RedisError(Exception):
     """An error reply. Its text begins with a word in capitals, such as ERR."""
 
+    def as_reply(self) -> "RedisError":
+        """Return a copy of a caught error. The frames of the original would keep the command's values in memory."""
+        return RedisError(*self.args)
+
 
 class Push(list[Reply]):
     """A message that answers no command. It is an array in RESP2."""

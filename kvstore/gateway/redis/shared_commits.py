@@ -102,7 +102,10 @@ class SharedCommits:
             self._queues[name] = queue, asyncio.create_task(self._serve(name, queue))
         command = _Waiting(session, work, asyncio.get_running_loop().create_future())
         self._queues[name][0].waiting.append(command)
-        return await command.reply
+        try:
+            return await command.reply
+        finally:
+            del command  # an error of the reply refers to this frame
 
     async def _serve(self, name: Hashable, queue: _Queue) -> None:
         while queue.waiting:
