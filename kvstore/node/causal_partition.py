@@ -113,15 +113,23 @@ class CausalPartition(EventDrivenReplica):
             out.send(self.group, peer, message)
         for peer, message in effects.send_after_fsync:
             out.send_after_fsync(self.group, peer, message)
-        for handle, answer in effects.replies:
+        if effects.replies:
+            self._send_replies(out, effects.replies)
+        out.damaged += [(self.group, f"the row of key {quoted(key)}") for key in effects.damaged]
+        out.lost += [(self.group, lost) for lost in effects.lost]
+        self.wake_at = effects.wake_at
+
+    def _send_replies(self, out: StepOutput, replies: list[Any]) -> None:
+        """Send the replies and remove them. An error refers to the frames of the step, which would keep it and the
+        values of its request in memory.
+        """
+        for handle, answer in replies:
             now = max(out.now.wall, wall_of(self._clock.latest))
             try:
                 out.reply(handle, self._convert_answer(out, answer, now))
             except RequestTooLarge as error:
                 out.reply(handle, Failure.of(error))
-        out.damaged += [(self.group, f"the row of key {quoted(key)}") for key in effects.damaged]
-        out.lost += [(self.group, lost) for lost in effects.lost]
-        self.wake_at = effects.wake_at
+        replies.clear()
 
     def _persist(self, out: StepOutput, effects: Any) -> None:
         """Add the disk writes that follow from the replica's effects."""
