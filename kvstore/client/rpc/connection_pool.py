@@ -451,5 +451,8 @@ async def find_route(runtime: "ClientRuntime", keyspace: str, deadline: float) -
     except UnknownKeyspace:
         await fetch_ring(runtime, deadline, latest=True)
     if denial := runtime.cluster_map.denial(keyspace):
-        raise denial
+        try:
+            raise denial
+        finally:
+            del denial  # it refers to this frame, and to those with the caller's values
     return runtime.cluster_map.route(keyspace)
