@@ -109,6 +109,7 @@ class FramedConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._is_closed = True
+        self._reader.buffer.clear()  # only a garbage collection frees the connection and its session
         self._abort_timer.cancel()
         self._endpoint.connections.discard(self)
         self._endpoint.strangers.remove("framed", self._address)

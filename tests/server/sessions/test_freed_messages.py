@@ -1,0 +1,19 @@
+"""A lost connection frees its input without a garbage collection."""
+
+from pathlib import Path
+
+from kvstore.v1 import kv_pb2 as pb
+from tests.garbage import VALUE, no_values_in_cycles
+from tests.server.real_nodes import RawFramedSession, running_cluster, until
+
+
+async def test_a_lost_connection_frees_its_incomplete_message(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, 1) as cluster:
+        endpoint = cluster.listeners["n1"].framed
+        with no_values_in_cycles():
+            for client in range(1, 4):
+                session = RawFramedSession(cluster.kv())
+                await session.send(pb.SessionHello(client=client))
+                session.writer.write((len(VALUE) + 1).to_bytes(4) + VALUE)
+                session.writer.close()
+                await until(lambda: not endpoint.connections, "the connection stayed open")
