@@ -113,7 +113,10 @@ class _CoroutineCall(Generic[T]):
         assert self._task is not None, "it has ended"
         if self._task.cancelled():
             raise OutcomeUnknown("the client was closed during the call")
-        return self._task.result()
+        try:
+            return self._task.result()
+        finally:
+            self._task = None  # its error refers to the caller's frames, and they refer to this call and its values
 
 
 class _RunningLoop:
