@@ -184,7 +184,7 @@ class Bulk:
             try:
                 ended.append(await future)
             except KvError as error:
-                ended.append(error)
+                ended.append(error.with_traceback(None))  # this frame refers to the error, and to the values
             except BaseException:
                 cancel_all(futures)
                 raise

@@ -244,6 +244,8 @@ class RequestDispatcher:
             self._pool.on_forwarding_failed(batch.only_node)
 
     def _retry(self, batch: RequestBatch) -> None:
+        if batch.state is WAITING:
+            batch.retry_timer.cancel()  # a timer of asyncio keeps its arguments after it has fired
         if batch.finished:
             return
         batch.state = UNASSIGNED

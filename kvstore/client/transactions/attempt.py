@@ -185,7 +185,7 @@ class Attempt:
 
     def _fail(self, error: KvError) -> KvError:
         """End the transaction with an error and release its locks."""
-        self._error = error
+        self._error = copy_error(error)  # the frames of the original refer to the attempt
         self._release()
         self._finish()
         return error
@@ -354,6 +354,7 @@ class Attempt:
                 self._commit.add_done_callback(self._committed_late)
             elif self._operation is not None:
                 self._end_locks()
+            self._commit = None  # the frames of its error refer to the attempt
 
     def _committed_late(self, answer: "Future[Any]") -> None:
         """Handle the response to a commit whose call was cancelled."""
