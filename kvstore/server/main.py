@@ -4,12 +4,10 @@ order.
 
 import asyncio
 import faulthandler
-import gc
 import logging
 import resource
 import signal
 import sys
-import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import replace
@@ -27,6 +25,7 @@ from kvstore.node.config_schema import split_address
 from kvstore.server import REMOVED
 from kvstore.server.access.root_password import start_setting_root
 from kvstore.server.exposure import check_new_node
+from kvstore.server.garbage import free_removed_replicas, tune_collector
 from kvstore.server.grpc_api.admin import AdminApi, AdminService
 from kvstore.server.grpc_api.admission import AdmissionInterceptor, current_call
 from kvstore.server.grpc_api.draining import RunningCalls, close_connections
@@ -56,14 +55,6 @@ SWITCH_INTERVAL_S = 0.0005
 """Thread switch interval of the interpreter, in seconds. LMDB releases the interpreter lock often; with the default
 of 5 ms the writer thread would wait that long each time to get it back.
 """
-GC_THRESHOLDS = (50_000, 20, 20)
-"""Thresholds of the garbage collector. A node creates many small objects and hardly any cycles, so collections at
-the default rate only cost pauses.
-"""
-FREE_INTERVAL_S = 5.0
-"""Seconds between two checks for removed replicas."""
-FREE_SHARE_MAX = 0.005
-"""Share of the time that collections for removed replicas may take."""
 RESPONSE_GRACE_S = 1.0
 """Seconds for open session requests to be answered and their responses read, when the node stops."""
 DRAIN_S_MAX = 5.0
@@ -107,8 +98,7 @@ def run(config: NodeConfig, frontend: FrontendFactory | None = None) -> int:
     _raise_file_limit()
     config = _within_file_limit(config)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
-    gc.freeze()  # objects created by imports are never garbage
-    gc.set_threshold(*GC_THRESHOLDS)
+    tune_collector()
     try:
         return _run_loop(_serve(config, frontend))
     except KvError as error:
@@ -199,7 +189,7 @@ async def _serve_once(
         await listeners.open()
         log.info("node %s of %s: clients %s, http %s", config.node.id, config.cluster.id, listen.client, listen.http)
         stopping, joining = asyncio.ensure_future(stop.wait()), asyncio.ensure_future(join_cluster(runtime))
-        freeing = asyncio.ensure_future(free_removed_replicas(runtime))
+        freeing = asyncio.ensure_future(free_removed_replicas(runtime.node.groups))
         await asyncio.wait([stopping, runtime.ended], return_when=asyncio.FIRST_COMPLETED)
         for task in (stopping, joining, freeing):
             task.cancel()
@@ -220,20 +210,6 @@ async def _serve_once(
             # The configuration may have to be corrected. If the cluster has recorded the node already, it admits it
             # again at the same addresses, as a member with an empty disk.
             make_unused(folder)
-
-
-async def free_removed_replicas(runtime: NodeRuntime, interval_s: float = FREE_INTERVAL_S) -> None:
-    """Collect garbage after replicas were moved away or dropped. The parts of a replica refer to each other and to the
-    end of its log, and they are too old for all but the rare full collections.
-    """
-    replicas, freed, seconds = runtime.node.groups, 0, 0.0
-    while True:
-        removed = replicas.removed_count  # before the wait, in which the disk writes that refer to them end
-        await asyncio.sleep(max(interval_s, seconds / FREE_SHARE_MAX))
-        if removed > freed:
-            began = time.thread_time()
-            gc.collect()
-            freed, seconds = removed, time.thread_time() - began
 
 
 def _handle_signals(stop: asyncio.Event) -> None:

@@ -95,7 +95,7 @@ class OperationIdAllocator:
         return first
 
     def drop_finished(self) -> None:
-        """Forget the finished requests. Behind an open transaction or a slow write their values would pile up."""
+        """Drop the finished requests. Behind an open transaction or a slow write their values would pile up."""
         self._unanswered = deque(each for each in self._unanswered if not each.finished)
         self._prune_above = 2 * len(self._unanswered) + _PRUNE_ABOVE_MIN
 

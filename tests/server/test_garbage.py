@@ -3,9 +3,10 @@
 import asyncio
 import gc
 from pathlib import Path
+from types import SimpleNamespace
 
 from kvstore.replication.leaderless.replica import LeaderlessReplica
-from kvstore.server.main import free_removed_replicas
+from kvstore.server import garbage
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.real_nodes import running_cluster, until
@@ -15,11 +16,13 @@ def count_replicas() -> int:
     return sum(type(each) is LeaderlessReplica for each in gc.get_objects())
 
 
-async def test_the_replicas_of_a_dropped_keyspace_are_freed(tmp_path: Path) -> None:
+async def test_the_replicas_of_a_dropped_keyspace_are_freed(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(garbage, "INTERVAL_S", 0.05)
+    monkeypatch.setattr(garbage, "BLOCKS_MAX", 1 << 40)  # this process has the objects of other tests
     async with running_cluster(tmp_path, 2) as cluster:
         gc.collect()
         others = count_replicas()
-        freeing = asyncio.create_task(free_removed_replicas(cluster.one, 0.05))
+        freeing = asyncio.create_task(garbage.free_removed_replicas(cluster.one.node.groups))
         gc.disable()
         try:
             request = admin_pb2.CreateKeyspaceRequest(name="x", mode="leaderless", partitions=1, replicas=2)
@@ -30,3 +33,16 @@ async def test_the_replicas_of_a_dropped_keyspace_are_freed(tmp_path: Path) -> N
         finally:
             gc.enable()
             freeing.cancel()
+
+
+async def test_a_large_heap_is_not_collected(monkeypatch) -> None:
+    collections = []
+    monkeypatch.setattr(garbage, "INTERVAL_S", 0.001)
+    monkeypatch.setattr(garbage, "BLOCKS_MAX", 1)
+    monkeypatch.setattr(garbage, "gc", SimpleNamespace(collect=lambda: collections.append(1)))
+    freeing = asyncio.create_task(garbage.free_removed_replicas(SimpleNamespace(removed_count=1)))
+    await asyncio.sleep(0.02)
+    assert not collections
+    garbage.BLOCKS_MAX = 1 << 40
+    await until(lambda: collections, "it is not collected later")
+    freeing.cancel()

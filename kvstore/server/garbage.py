@@ -1,0 +1,43 @@
+"""Garbage collection in the process of a node.
+
+Python collects after a number of new objects, whatever their size. A few reference cycles with large values may then
+keep gigabytes, so no request may leave its values in one (`tests/garbage.py`). A timer for young objects is no remedy:
+it would make every open connection old, and keep Python from ever collecting those.
+"""
+
+import asyncio
+import gc
+import sys
+import time
+
+from kvstore.node.replicas import Replicas
+
+THRESHOLDS = (50_000, 20, 20)
+"""A node creates many small objects and hardly any cycles, so collections at the default rate only cost pauses."""
+INTERVAL_S = 5.0
+"""Seconds between two checks for removed replicas."""
+SHARE_MAX = 0.005
+"""Share of the time that collections for removed replicas may take."""
+BLOCKS_MAX = 1_000_000
+"""They wait while more objects are allocated: three million take as long as an election timeout."""
+
+
+def tune_collector() -> None:
+    gc.freeze()  # objects created by imports are never garbage
+    gc.set_threshold(*THRESHOLDS)
+
+
+async def free_removed_replicas(replicas: Replicas) -> None:
+    """Collect garbage after replicas were moved away or dropped.
+
+    The parts of a replica refer to each other and to the end of its log, and they are too old for all but the rare full
+    collections.
+    """
+    freed, seconds = 0, 0.0
+    while True:
+        removed = replicas.removed_count  # before the wait, in which the disk writes that refer to them end
+        await asyncio.sleep(max(INTERVAL_S, seconds / SHARE_MAX))
+        if removed > freed and sys.getallocatedblocks() <= BLOCKS_MAX:
+            began = time.thread_time()
+            gc.collect()
+            freed, seconds = removed, time.thread_time() - began

@@ -1,0 +1,90 @@
+"""Failed and finished calls free their values without a garbage collection."""
+
+import asyncio
+import gc
+from contextlib import suppress
+
+import pytest
+
+from kvstore.client.rpc.routing import ClusterMap
+from kvstore.client.rpc.write_requests import SingleWrites
+from kvstore.core.errors import KvError, PermissionDenied, PreconditionFailed, TransactionExpired
+from kvstore.testing import SimCluster
+from tests.garbage import no_values_in_cycles
+
+
+async def fail_batch(db):
+    with suppress(PreconditionFailed):
+        async with db.batch() as batch:
+            batch.put("k", bytes(200_000), if_absent=True)
+
+
+async def fail_transaction(db):
+    with suppress(TransactionExpired):
+        async with db.transaction(timeout=1) as transaction:
+            await transaction.put("k", bytes(200_000))
+            await asyncio.sleep(2)
+            await transaction.get("other")
+
+
+@pytest.mark.parametrize("fail", [fail_batch, fail_transaction])
+def test_a_failed_call_frees_its_values(fail):
+    with SimCluster(seed=1) as cluster:
+        db = cluster.async_client()
+        cluster.run(db.put("k", b""))
+        with no_values_in_cycles():
+            for _ in range(6):
+                cluster.run(fail(db))
+
+
+def test_a_failed_commit_frees_its_values():
+    async def commit(db):
+        with suppress(KvError):
+            async with db.transaction(strategy="optimistic", timeout=1) as transaction:
+                await transaction.put("a", bytes(600_000))
+                await transaction.put("b", b"")
+
+    with SimCluster(seed=1) as cluster:
+        db = cluster.async_client()
+        cluster.run(db.put("k", b""))
+        for node in ("n1", "n2", "n3"):
+            cluster.kill(node)
+        with no_values_in_cycles():
+            for _ in range(3):
+                cluster.run(commit(db))
+
+
+def test_a_denied_put_frees_its_value(monkeypatch):
+    async def put(db):
+        with suppress(PermissionDenied):
+            await db.keyspace("hidden").put("k", bytes(1 << 20))
+
+    monkeypatch.setattr(ClusterMap, "denial", lambda self, name: PermissionDenied(name))
+    with SimCluster(seed=1) as cluster:
+        db = cluster.async_client()
+        with no_values_in_cycles():
+            cluster.run(put(db))
+
+
+def test_writes_do_not_pile_up_behind_an_open_transaction():
+    async def write(db):
+        async with db.transaction(strategy="pessimistic") as transaction:
+            await transaction.get_for_update("locked")
+            for _ in range(200):
+                await db.put("k", b"v")
+            assert db._runtime.operation_ids.answered_below() == 1
+            gc.collect()
+            return sum(type(each) is SingleWrites and each.operation_ids is ids for each in gc.get_objects())
+
+    with SimCluster(seed=1) as cluster:
+        db = cluster.async_client()
+        ids = db._runtime.operation_ids
+        assert cluster.run(write(db)) < 25
+
+
+def test_a_closed_client_keeps_no_write():
+    with SimCluster(seed=1) as cluster:
+        db = cluster.async_client()
+        cluster.run(db.put("k", b"v"))
+        cluster.run(db.close())
+        assert not db._runtime.operation_ids._unanswered
