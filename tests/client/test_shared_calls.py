@@ -211,3 +211,22 @@ def test_a_delete_does_not_fail_with_a_put_for_which_there_is_no_space():
 
     with SimCluster(seed=1) as cluster:
         cluster.run(work(cluster.async_client()), patience=600)
+
+
+@pytest.mark.parametrize("mode", ["multileader", "leaderless"])
+def test_a_few_reads_share_a_call_without_a_leader_and_keep_their_siblings(cluster, calls, mode):
+    async def work(db):
+        await db.create_keyspace("other", mode=mode, partitions=1)
+        space = db.keyspace("other")
+        await space.get("a")
+        await asyncio.gather(space.put_many({"a": b"1", "b": b"1"}), space.put_many({"a": b"2", "c": b"2"}))
+        calls.clear()
+        first, second = await asyncio.gather(space.read_many(["a", "b"]), space.read_many(["c", "d"]))
+        assert calls == [4]
+        assert len(first["a"].siblings) == 2 and (second["c"].value, second["d"].exists) == (b"2", False)
+        async with space.batch() as batch:
+            batch.put("a", b"3", context=first["a"])
+            batch.delete("b")
+        assert await space.get_many(["a", "b", "c"]) == {"a": b"3", "c": b"2"}
+
+    cluster.run(work(cluster.db))

@@ -192,12 +192,13 @@ class Bulk:
 
     async def _read_few(self, keys: Sequence[bytes], mode: ReadMode, weight: int) -> list[Row | None]:
         await acquire_capacity(self._runtime, self._route, len(keys), len(keys) * weight, self._deadline)
-        batcher = self._runtime.batchers.reads(self._route, mode)
+        is_full = self._route.is_causal  # only then does a single read get all siblings
+        batcher = self._runtime.batchers.reads(self._route, mode, is_full)
         batcher.make_room(len(keys), READ_BYTES_MAX - len(keys) * weight)
         futures = [batcher.add(key, self._deadline, weight) for key in keys]
         batcher.mark_caller(futures)
         try:
-            return [await future for future in futures]
+            return [(await future)[0] if is_full else await future for future in futures]
         except BaseException:
             cancel_all(futures)
             raise
@@ -268,7 +269,11 @@ class Bulk:
     async def read(self, keys: Sequence[bytes], mode: ReadMode) -> list[Row | None]:
         """Return the rows of the keys, in order. Raises the first error."""
         may_span, weight = reads_may_span(self._route, mode), self._route.value_bytes + OPERATION_BYTES
-        if may_span and not mode.as_of and self._may_share(keys) and len(keys) * weight < READ_BYTES_MAX:
+        if self._route.is_causal:  # no key waits for a lock
+            may_share = len(keys) <= FEW_KEYS and mode.session is None
+        else:
+            may_share = may_span and not mode.as_of and self._may_share(keys)
+        if may_share and len(keys) * weight < READ_BYTES_MAX:
             return await self._read_few(keys, mode, weight)
         rows: list[Row | None] = [None] * len(keys)
         targets = self._route.targets_for(may_span)
