@@ -287,7 +287,8 @@ class Attempt:
         )
         runtime, group = self.runtime, route.group_of(key)
         self._locked[group] = route
-        target = route.common_target((group,))
+        is_contended = (route.info.name, key) in self._written  # a batch would only return it
+        target = None if is_contended else route.common_target((group,))
         if target is None:
             return lock_key(runtime, route, key, lock, weight, deadline, left_s)
         batch = runtime.batchers.open_locks.get(target) or LockBatch(runtime, route, target, deadline)
