@@ -198,7 +198,7 @@ class Scan:
     async def _fetch_merged_page(self) -> PageFound | None:
         """Return the first rows of all partitions, if one leader can merge them (`node/leader/spanning.py`)."""
         request, partitions = self._request, self._encoder.keyspace.partitions
-        is_latest = request.level <= ReadLevel.LINEARIZABLE and not (self._after or self._as_of)
+        is_latest = 0 <= request.level <= ReadLevel.LINEARIZABLE and not (self._after or self._as_of)
         may_merge = is_latest and 1 < len(partitions) <= MERGED_PARTITIONS_MAX
         if not (may_merge and all(each.carrier and each.carrier == partitions[0].carrier for each in partitions)):
             return None

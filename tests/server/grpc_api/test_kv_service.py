@@ -271,6 +271,11 @@ async def test_a_short_scan_takes_one_page(cluster: InProcessCluster) -> None:
     assert [record.key for record in await scanned(cluster, start=keys[0], limit=550)] == keys[:550]
 
 
+async def test_a_scan_refuses_a_negative_read_level(cluster: InProcessCluster) -> None:
+    async with refused(errors.InvalidRequest, INVALID):
+        await scanned(cluster, level=-1)
+
+
 async def test_a_scan_of_large_values_is_paged(cluster: InProcessCluster) -> None:
     kv = cluster.kv()
     for i in range(24):
