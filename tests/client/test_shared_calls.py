@@ -230,3 +230,17 @@ def test_a_few_reads_share_a_call_without_a_leader_and_keep_their_siblings(clust
         assert await space.get_many(["a", "b", "c"]) == {"a": b"3", "c": b"2"}
 
     cluster.run(work(cluster.db))
+
+
+def test_the_writes_of_a_key_keep_their_order_around_those_of_another_caller(cluster):
+    async def work(db):
+        key, other = neighbours(db, b"key:00")[:2]
+        async with db.transaction(strategy="pessimistic") as tx:
+            await tx.get_for_update(b"key:00")
+            free = db.put_many({other: b""}, timeout=0.1)
+            writes = asyncio.gather(db.put(b"key:00", b""), db.put(key, b"first"), free, db.put(key, b"second"))
+            await asyncio.sleep(0.2)
+        await writes
+        assert await db.get(key) == b"second"
+
+    cluster.run(work(cluster.db))

@@ -18,7 +18,6 @@ from asyncio import AbstractEventLoop, Future, TimerHandle, gather
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from enum import Enum
-from itertools import groupby
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, Self
 
@@ -275,10 +274,27 @@ class KeysBatch(RequestBatch):
         positions: defaultdict[int, list[int]] = defaultdict(list)
         for position, partition in enumerate(self.route.partitions_of(self.keys)):
             positions[partition].append(position)
-        caller_at, groups = self._caller_numbers().__getitem__, self.route.groups
-        return self._split_into(  # only adjacent keys stay together, so that the writes of a key keep their order
-            [(groups[number], list(run)) for number, some in positions.items() for _, run in groupby(some, caller_at)]
+        callers, groups = self._caller_numbers(), self.route.groups
+        return self._split_into(
+            [(groups[number], run) for number, some in positions.items() for run in self._by_caller(some, callers)]
         )
+
+    def _by_caller(self, positions: list[int], callers: list[int]) -> list[list[int]]:
+        """Divide positions into runs of one caller, in their order. A single operation joins the last run that has its
+        key: in a later call it would overtake that run while it waits for a lock.
+        """
+        if not self.callers:
+            return [positions]
+        runs: list[list[int]] = []
+        run_of: dict[bytes, list[int]] = {}
+        for position in positions:
+            key, caller = self.keys[position], callers[position]
+            if caller >= 0 or key not in run_of:
+                if not runs or callers[runs[-1][0]] != caller:
+                    runs.append([])
+                run_of[key] = runs[-1]
+            run_of[key].append(position)
+        return runs
 
     def _halves(self) -> Sequence[RequestBatch]:
         """Split into two batches for the same target. Empty if there is only one key."""
