@@ -1,6 +1,7 @@
 """Short scans and operations on a few keys, with the real client on simulated nodes."""
 
 import asyncio
+from contextlib import contextmanager
 from random import Random
 
 import pytest
@@ -9,10 +10,11 @@ from kvstore.client.rpc import bulk, scan
 from kvstore.client.rpc.read_requests import ScanPageCall
 from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
 from kvstore.client.rpc.routing import Route
-from kvstore.core.errors import PreconditionFailed, StorageFull
+from kvstore.core.errors import KvError, PreconditionFailed, StorageFull
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.node.leader import mvcc_store
 from kvstore.node.storage.disk_space import DiskSpace
+from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.testing import SimCluster
 from tests.client.virtual_client import observe_calls
 
@@ -244,3 +246,30 @@ def test_the_writes_of_a_key_keep_their_order_around_those_of_another_caller(clu
         assert await db.get(key) == b"second"
 
     cluster.run(work(cluster.db))
+
+
+@contextmanager
+def damaged_row(mode, monkeypatch):
+    """Yield a cluster and a keyspace in which the only copy of the key "bad" is damaged."""
+    with SimCluster(1, seed=1) as cluster:
+        db, get = cluster.async_client(), MemoryEngine.get
+        cluster.run(db.create_keyspace("other", mode=mode, partitions=1, replicas=1))
+        space = db.keyspace("other")
+        cluster.run(space.put_many({"bad": b"undamaged", "good": b"1"}))
+        cluster.sleep(60)
+        cluster.stop(1)
+        cluster.start(1)
+        cluster.sleep(30)
+        monkeypatch.setattr(MemoryEngine, "get", lambda *at: (row := get(*at)) and row.replace(b"undam", b"isdam"))
+        cluster.run(space.get("good"))
+        yield cluster, space
+
+
+@pytest.mark.parametrize("mode", ["multileader", "leaderless"])
+def test_a_few_reads_do_not_fail_for_the_damaged_row_of_another_caller(mode, monkeypatch):
+    async def work(space):
+        bad, good = await asyncio.gather(space.get_many(["bad"]), space.get_many(["good"]), return_exceptions=True)
+        assert isinstance(bad, KvError) and good == {"good": b"1"}
+
+    with damaged_row(mode, monkeypatch) as (cluster, space):
+        cluster.run(work(space))

@@ -197,6 +197,10 @@ class RequestDispatcher:
         if not batch.prune() or (_concerns_a_part(error) and self._split(batch)):
             self.finish(batch)
             return
+        if isinstance(error, Corruption | QuorumNotMet) and (parts := batch.split_by_caller()):
+            self.enqueue_parts(batch, parts)  # the cause may be a single damaged row
+            self.finish(batch)
+            return
         left_s = max(batch.deadlines) - self._clock()
         decision = retry_decision(
             error,

@@ -194,6 +194,10 @@ class RequestBatch:
         """Move its deletes into a batch of their own, if it has other writes, too. Deletes need no disk space."""
         return ()
 
+    def split_by_caller(self) -> Sequence["RequestBatch"]:
+        """Give each bulk operation that has joined it calls of its own. Empty unless it has several callers."""
+        return ()
+
     def split_by_partition(self) -> Sequence["RequestBatch"]:
         """Split a batch that `spans` into one for each partition."""
         raise NotImplementedError
@@ -278,6 +282,9 @@ class KeysBatch(RequestBatch):
         return self._split_into(
             [(groups[number], run) for number, some in positions.items() for run in self._by_caller(some, callers)]
         )
+
+    def split_by_caller(self) -> Sequence[RequestBatch]:
+        return self.split_by_partition() if len(set(self._caller_numbers())) > 1 else ()
 
     def _by_caller(self, positions: list[int], callers: list[int]) -> list[list[int]]:
         """Divide positions into runs of one caller, in their order. A single operation joins the last run that has its
