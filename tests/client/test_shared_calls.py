@@ -10,7 +10,7 @@ from kvstore.client.rpc import bulk, scan
 from kvstore.client.rpc.read_requests import ScanPageCall
 from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
 from kvstore.client.rpc.routing import Route
-from kvstore.core.errors import KvError, PreconditionFailed, StorageFull
+from kvstore.core.errors import Corruption, KvError, PreconditionFailed, StorageFull
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.node.leader import mvcc_store
 from kvstore.node.storage.disk_space import DiskSpace
@@ -273,3 +273,9 @@ def test_a_few_reads_do_not_fail_for_the_damaged_row_of_another_caller(mode, mon
 
     with damaged_row(mode, monkeypatch) as (cluster, space):
         cluster.run(work(space))
+
+
+def test_the_error_of_a_few_reads_names_the_damaged_key(monkeypatch):
+    with damaged_row("multileader", monkeypatch) as (cluster, space), pytest.raises(Corruption) as raised:
+        cluster.run(space.get_many(["good", "bad"]))
+    assert raised.value.key == b"bad"

@@ -179,6 +179,8 @@ class SingleReads(ReadCall):
         return self._halves()
 
     def error_at(self, position: int, error: KvError) -> KvError:
+        if isinstance(error, Corruption) and error.key:  # the message may advise to delete that key
+            return copy_error(error)
         return copy_error(error, key=self.keys[position])
 
 
