@@ -13,6 +13,7 @@ Replicated Data", PDIS 1994.) It stores two things:
 """
 
 import zlib
+from itertools import islice
 from struct import Struct
 from struct import error as StructError
 from typing import Final, NamedTuple
@@ -25,7 +26,7 @@ from kvstore.core.ids import TimelineId
 from kvstore.core.token_text import token_bytes, token_text
 
 KEYS_MAX: Final = 1_000
-"""Largest number of stored keys, at about 20 bytes of token each; beyond it keys are evicted."""
+"""Number of recent keys that are stored, at about 20 bytes of token each; older ones are evicted."""
 TOKEN_BYTES_MAX: Final = 4 << 20
 """Largest size of an unpacked token."""
 LOG: Final = 0
@@ -104,8 +105,8 @@ class SessionState:
     def record_key(self, group: int, key_hash: int, context: Context, copies: int, *, copies_needed: int) -> None:
         """Record that these writes of a key were seen, and that `copies` replicas have them.
 
-        If there are too many keys, one that at least `copies_needed` replicas have is evicted. Keys with fewer copies
-        always stay.
+        If there are too many keys, an old one that at least `copies_needed` replicas have is evicted. Keys with fewer
+        copies always stay, and must not displace the recent ones, whose contexts the next writes need.
         """
         before = self.keys.pop((group, key_hash), None)
         seen = KeySeen(context, copies)
@@ -116,7 +117,8 @@ class SessionState:
         self.keys[group, key_hash] = seen
         if len(self.keys) > KEYS_MAX:
             self.keys_evicted = True
-            evictable = next((key for key, seen in self.keys.items() if seen.copies >= copies_needed), None)
+            old = islice(self.keys.items(), len(self.keys) - KEYS_MAX)
+            evictable = next((key for key, seen in old if seen.copies >= copies_needed), None)
             if evictable is not None:
                 del self.keys[evictable]
 

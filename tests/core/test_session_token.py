@@ -69,5 +69,6 @@ def test_excess_keys_are_evicted_unless_only_one_replica_may_have_them() -> None
         seen.record_key(1, number, {1: 1}, 2, copies_needed=2)
     assert not seen.keys_evicted
     seen.record_key(1, KEYS_MAX, {1: 1}, 2, copies_needed=2)
-    assert seen.keys_evicted and len(seen.keys) == KEYS_MAX
+    seen.record_key(1, KEYS_MAX + 1, {1: 1}, 2, copies_needed=2)
+    assert seen.keys_evicted and len(seen.keys) == KEYS_MAX + 1
     assert (1, 0) in seen.keys and (1, 1) not in seen.keys

@@ -16,6 +16,8 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.errors import InvalidRequest, NotReady, WrongTimeline
+from kvstore.core.session_token import KEYS_MAX
+from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
 
@@ -72,6 +74,19 @@ def test_a_session_that_evicted_keys_reads_from_a_majority() -> None:
     carts = Carts()
     carts.session.state.keys_evicted = True
     assert [carts.requested(tries)[1] for tries in range(3)] == [2, 3, 2]
+
+
+def test_a_session_that_has_read_many_keys_still_replaces_what_it_has_seen() -> None:
+    with SimCluster(seed=1, mode="leaderless", partitions=1) as cluster:
+        db, keys = cluster.client(), [f"k{number}" for number in range(KEYS_MAX)]
+        db.put_many(dict.fromkeys([*keys, "cart"], b"old"))
+        cluster.sleep(1)
+        session = db.session()
+        session.get_many(keys)  # from one replica, so that they cannot be evicted
+        assert session.get("cart") == b"old"
+        session.put("cart", b"new")
+        session.put("cart", b"newer")
+        assert db.get("cart") == b"newer"
 
 
 def test_writes_in_a_session_are_never_weaker_than_its_guarantee() -> None:
