@@ -29,3 +29,8 @@ def no_values_in_cycles() -> Iterator[None]:
         tracemalloc.stop()
         gc.enable()
     assert freed < len(VALUE), f"reference cycles kept {freed} bytes"
+
+
+def instances_of(*kinds: type) -> int:
+    """Count the objects of these classes, also those that only a garbage collection would free."""
+    return sum(issubclass(type(each), kinds) for each in gc.get_objects())

@@ -6,11 +6,12 @@ from contextlib import suppress
 
 import pytest
 
+from kvstore.client.rpc.batching import READ_BATCHERS_MAX, Batcher
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.client.rpc.write_requests import SingleWrites
 from kvstore.core.errors import KvError, PermissionDenied, PreconditionFailed, TransactionExpired
 from kvstore.testing import SimCluster
-from tests.garbage import no_values_in_cycles
+from tests.garbage import instances_of, no_values_in_cycles
 
 
 async def fail_batch(db):
@@ -88,3 +89,28 @@ def test_a_closed_client_keeps_no_write():
         cluster.run(db.put("k", b"v"))
         cluster.run(db.close())
         assert not db._runtime.operation_ids._unanswered
+
+
+@pytest.mark.parametrize("in_session", [False, True])
+def test_reads_with_ever_new_staleness_keep_few_batchers(in_session):
+    with SimCluster(seed=1) as cluster:
+        db = cluster.client().session() if in_session else cluster.client()
+        gc.collect()
+        before = instances_of(Batcher)
+        for seconds in range(10, 10 + 2 * READ_BATCHERS_MAX):
+            db.get("k", consistency="follower", max_staleness=seconds)
+        assert instances_of(Batcher) - before <= READ_BATCHERS_MAX
+
+
+def test_a_session_frees_the_batchers_of_dropped_keyspaces():
+    with SimCluster(seed=1) as cluster:
+        db = cluster.client()
+        session, counts = db.session(), []
+        for name in "abc":
+            db.create_keyspace(name, partitions=1)
+            session.keyspace(name).put("k", b"")
+            session.keyspace(name).get("k")
+            db.drop_keyspace(name)
+            gc.collect()
+            counts.append(instances_of(Batcher))
+        assert counts[-1] <= counts[0]

@@ -9,7 +9,6 @@ Adding an operation costs a hash, a future and five list entries; all other cost
 from asyncio import AbstractEventLoop, Future
 from collections import deque
 from collections.abc import Callable
-from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from mmh3 import mmh3_x64_128_utupledigest
@@ -36,6 +35,8 @@ R = TypeVar("R")
 """What the future of an operation gets."""
 LATEST = ReadMode(pb.READ_LEVEL_LINEARIZABLE)
 SNAPSHOT_BATCHERS_MAX = 32
+READ_BATCHERS_MAX = 32
+"""For each keyspace: every read may have another `max_staleness`."""
 
 
 class Batcher:
@@ -194,27 +195,26 @@ class Batchers:
     def writes(
         self, route: Route, mode: WriteMode, full: bool = False, batch_type: type[SingleWrites] = SingleWrites
     ) -> WriteBatcher[Any]:
-        if mode.session is not None:
-            make = partial(WriteBatcher, self._runtime, route, mode, full, batch_type)
-            return mode.session.batcher((route.version, mode, full, batch_type), make)
-        batcher = self._writes.get((route.version, mode, full, batch_type))
+        kept = self._writes if mode.session is None else mode.session.batchers
+        batcher: WriteBatcher[Any] | None = kept.get((route.version, mode, full, batch_type))
         if batcher is None:
-            self._writes = {key: batcher for key, batcher in self._writes.items() if key[0].is_current}
+            _remove_outdated(kept)
             batcher = WriteBatcher(self._runtime, route, mode, full, batch_type)
-            self._writes[route.version, mode, full, batch_type] = batcher
+            kept[route.version, mode, full, batch_type] = batcher
         return batcher
 
     def reads(self, route: Route, mode: ReadMode, full: bool = False) -> ReadBatcher[Any]:
-        if mode.session is not None:
-            make = partial(ReadBatcher, self._runtime, route, mode, full, False)
-            return mode.session.batcher((route.version, mode, full), make)
         if mode.as_of:  # not kept: there would be one for each instant
             return ReadBatcher(self._runtime, route, mode, full, not full)
-        batcher = self._reads.get((route.version, mode, full))
+        kept = self._reads if mode.session is None else mode.session.batchers
+        batcher: ReadBatcher[Any] | None = kept.get((route.version, mode, full))
         if batcher is None:
-            self._reads = {key: batcher for key, batcher in self._reads.items() if key[0].is_current}
-            batcher = ReadBatcher(self._runtime, route, mode, full, not full)
-            self._reads[route.version, mode, full] = batcher
+            _remove_outdated(kept)
+            readers = [key for key in kept if key[0] is route.version and isinstance(key[1], ReadMode)]
+            if len(readers) >= READ_BATCHERS_MAX:
+                del kept[readers[0]]
+            batcher = ReadBatcher(self._runtime, route, mode, full, not full and mode.session is None)
+            kept[route.version, mode, full] = batcher
         return batcher
 
     def snapshot_reads(self, route: Route, as_of: int) -> ReadBatcher[FullRow]:
@@ -228,6 +228,12 @@ class Batchers:
             mode = ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=as_of)
             batcher = self._snapshot_reads[route, as_of] = ReadBatcher(self._runtime, route, mode, True, True)
         return batcher
+
+
+def _remove_outdated(batchers: dict[Any, Any]) -> None:
+    """Remove the batchers of keyspaces that were dropped or altered."""
+    for key in [key for key in batchers if not key[0].is_current]:
+        del batchers[key]
 
 
 # ── in-flight limit ───────────────────────────────────────────────────────────────────────────────────────────────────

@@ -11,8 +11,8 @@ removed as a tombstone. While the session remembers all versions it has seen, re
 with a majority.
 """
 
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
 
 from kvstore.core.causality import Versions, decode_context, encode_context, includes
 from kvstore.core.commands import Kind, Result, StampRun, Status
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from kvstore.client.rpc.request_batch import RequestBatch
     from kvstore.client.rpc.write_requests import WriteCall
 
-L = TypeVar("L")
 _PUT, _WRITTEN = int(Kind.PUT), int(Status.WRITTEN)
 
 
@@ -37,18 +36,12 @@ class SessionTracker:
     def __init__(self, token: str | None = None) -> None:
         """Raise InvalidRequest if `token` is not a valid session token."""
         self.state = SessionState() if token is None else SessionState.parse(token)
-        self._batchers: dict[Any, Any] = {}
+        self.batchers: dict[Any, Any] = {}
+        """Managed by `batching.Batchers`."""
 
     def check(self, timeline: TimelineId) -> None:
         """Raise WrongTimeline if the session belongs to another timeline than this cluster's."""
         self.state.check(timeline)
-
-    def batcher(self, name: object, make: Callable[[], L]) -> L:
-        """Return the session's batcher for this key, created on first use."""
-        batcher: L | None = self._batchers.get(name)
-        if batcher is None:
-            batcher = self._batchers[name] = make()
-        return batcher
 
     # --- requests -----------------------------------------------------------------------------------------------------
 
