@@ -120,7 +120,7 @@ class Feed:
     async def present_stamp(self) -> int:
         """Start the watch if necessary, and return the stamp of the latest message: the watch may be behind it."""
         async with self._beginning:
-            if self._task is None:
+            if self._task is None and not self.has_ended:
                 await self._watch.begin()
                 self._task = asyncio.create_task(self._run())
         if not self.has_messages:
@@ -145,7 +145,7 @@ class Feed:
         except KvError as error:
             log.warning("closed the connections of Redis subscribers, which would miss messages: %s", error)
         finally:  # the protocol has no other way to end a subscription
-            self.has_ended = True
+            self.has_ended, self._task = True, None  # a cancelled task refers to this frame
             for session in {session for sessions in self.subscribers.values() for session in sessions}:
                 session.connection.close()
 

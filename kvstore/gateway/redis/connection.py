@@ -194,7 +194,7 @@ class Connection(asyncio.Protocol):
             if self._is_lost and self in self._server.connections:
                 self._server.connections.remove(self)
                 self.slot.close()
-                self._parser = RequestParser()  # only a garbage collection frees the connection and its session
+                self._parser = RequestParser()  # a `CommitDelay` may still refer to the connection
 
     def _start_at_once(self) -> bool:
         """Start the only command of an idle connection, if it has a shortcut and `_accept` has nothing to decide."""

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
+from weakref import proxy
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.rights import NO_RIGHTS
@@ -39,7 +40,9 @@ class Session:
     """The state of one connection."""
 
     def __init__(self, server: "RedisServer", connection: "Connection", number: int) -> None:
-        self.server, self.connection, self.id = server, connection, number
+        self.server, self.id = server, number
+        self.connection: Connection = proxy(connection)
+        """A cycle would keep a connection that has become old until one of the rare full garbage collections."""
         self.origin = origin_of(connection.transport)
         self.caller = server.runtime.gate.anonymous
         self.is_admitted = False

@@ -4,8 +4,10 @@ import socket
 
 import pytest
 
-from tests.garbage import VALUE, no_values_in_cycles
-from tests.gateway.redis.nodes import packed
+from kvstore.gateway.redis.channels import Feed
+from kvstore.gateway.redis.session import Session
+from tests.garbage import VALUE, instances_of, no_values_in_cycles
+from tests.gateway.redis.nodes import packed, wait_until
 
 REFUSED = (b"SET", b"k", VALUE, b"EX", b"0")
 
@@ -33,3 +35,13 @@ def test_a_lost_connection_frees_its_incomplete_command(nodes):
             connection.send(packed(b"SET", b"k", VALUE)[:-9])
             connection.socket.shutdown(socket.SHUT_WR)
             assert connection.is_closed()
+
+
+@pytest.mark.parametrize("command", ["SET k v", "WATCH k", "SUBSCRIBE news"])
+def test_a_closed_connection_is_freed(nodes, command):
+    with no_values_in_cycles():
+        before = instances_of(Session, Feed)
+        for _ in range(5):
+            with nodes.connect() as connection:
+                connection(command)
+        wait_until(lambda: instances_of(Session, Feed) <= before)
