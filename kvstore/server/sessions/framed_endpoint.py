@@ -109,12 +109,13 @@ class FramedConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._is_closed = True
-        self._reader.buffer.clear()  # only a garbage collection frees the connection and its session
+        self._reader.buffer.clear()  # the session may outlive the connection
         self._abort_timer.cancel()
         self._endpoint.connections.discard(self)
         self._endpoint.strangers.remove("framed", self._address)
-        if self._session is not None:
-            self._session.close()
+        session, self._session = self._session, None  # a cycle would wait for one of the rare full collections
+        if session is not None:
+            session.close()
 
     def data_received(self, data: bytes) -> None:
         if self._is_closed:

@@ -2,9 +2,10 @@
 
 from pathlib import Path
 
+from kvstore.server.sessions.session import ServerSession
 from kvstore.v1 import kv_pb2 as pb
-from tests.garbage import VALUE, no_values_in_cycles
-from tests.server.real_nodes import RawFramedSession, running_cluster, until
+from tests.garbage import VALUE, instances_of, no_values_in_cycles
+from tests.server.real_nodes import RawFramedSession, get, running_cluster, until
 
 
 async def test_a_lost_connection_frees_its_incomplete_message(tmp_path: Path) -> None:
@@ -17,3 +18,14 @@ async def test_a_lost_connection_frees_its_incomplete_message(tmp_path: Path) ->
                 session.writer.write((len(VALUE) + 1).to_bytes(4) + VALUE)
                 session.writer.close()
                 await until(lambda: not endpoint.connections, "the connection stayed open")
+
+
+async def test_a_lost_connection_frees_its_session(tmp_path: Path) -> None:
+    async with running_cluster(tmp_path, 1) as cluster:
+        with no_values_in_cycles():
+            before = instances_of(ServerSession)
+            session = RawFramedSession(cluster.kv())
+            await session.send(pb.SessionHello(client=1), [get(1, cluster.group_of(b"k"), b"k")])
+            await session.answers(1)
+            session.writer.close()
+            await until(lambda: instances_of(ServerSession) <= before, "the session stayed in memory")
