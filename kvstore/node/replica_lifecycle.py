@@ -407,6 +407,7 @@ class ReplicaLifecycle:
             if group in self._replicas.hint_stores or load_metadata(self._engine, group) is not None:
                 continue
             self._deleted.remove(group)
+            self._factory.archive_of(group).drop_cached(group)
             replicas = ring.replica_set(group)
             if replicas is not None and self._me in replicas.nodes:
                 row = self._create_metadata(out.batch, group, replicas, None)

@@ -126,6 +126,16 @@ def dropped(cluster: SteppedCluster) -> GroupId:
     return group
 
 
+def test_a_node_keeps_no_archive_header_of_a_dropped_group() -> None:
+    cluster = SteppedCluster(single_groups=True)
+    cluster.run(FOUNDED_MS)
+    group = dropped(cluster)
+    cluster.run(10_000)
+    for name, node in cluster.nodes.items():
+        assert group_metadata.load_metadata(cluster.engines[name], group) is None
+        assert group not in node.groups.factory._archive_headers
+
+
 @pytest.mark.usefixtures("late_keyspace_flush")
 def test_a_group_whose_drop_is_not_on_disk_yet_is_reopened_with_its_hard_state_and_log() -> None:
     """Otherwise it could vote twice in a term before it applies the drop."""
