@@ -72,6 +72,10 @@ class Batcher:
             if len(batch.keys) + operations >= CALL_OPERATIONS_MAX or batch.size >= bytes_max:
                 batch.seal()
 
+    def seal_all(self) -> None:
+        for batch in list(self._open_batches.values()):
+            batch.seal()
+
     def mark_caller(self, futures: "list[Future[Any]]") -> None:
         """Note that the operations that were added since `make_room` are those of one bulk operation."""
         for batch in self._open_batches.values():

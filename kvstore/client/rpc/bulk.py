@@ -30,6 +30,7 @@ from kvstore.core.versions import Version
 T = TypeVar("T")
 SLICE: Final = 1_000
 FEW_KEYS: Final = 16
+"""Up to this many keys join the batches of single operations."""
 TOO_MANY_KEYS: Final = "not sent before the deadline: the call has too many keys for its timeout"
 ATOMIC_OPERATIONS_MAX: Final = 10_000
 """A node accepts no more operations in one message."""
@@ -138,10 +139,11 @@ class Bulk:
         if atomic:
             self._check_atomic(writes)
         may_span = not atomic and writes_may_span(self._route, mode)
-        if may_span and self._may_share(writes.keys) and (size := writes.weight) < CALL_BYTES_MAX:
+        may_share = may_span and self._route.may_span  # see `KeysBatch.callers`
+        if may_share and len(writes.keys) <= FEW_KEYS and (size := writes.weight) < CALL_BYTES_MAX:
             return await self._write_few(writes, mode, size)
         if writes_may_span(self._route, mode):  # later writes must not join a batch that is sent before these
-            self._runtime.batchers.writes(self._route, mode).make_room(CALL_OPERATIONS_MAX, 0)
+            self._runtime.batchers.writes(self._route, mode).seal_all()
         ended: list[Ended] = [None] * len(writes.keys)
         in_flight: list[tuple[list[int], BulkWriteCall, Future[Any]]] = []
         try:
@@ -162,10 +164,6 @@ class Bulk:
             for position, ending in zip(positions, _outcomes_of(batch, answer), strict=True):
                 ended[position] = ending
         return ended
-
-    def _may_share(self, keys: Sequence[bytes]) -> bool:
-        """Return whether the keys may join other operations: only in calls that span (`KeysBatch.callers`)."""
-        return len(keys) <= FEW_KEYS and self._route.may_span
 
     async def _write_few(self, writes: WriteColumns, mode: WriteMode, size: int) -> list[Ended]:
         keys, values, special_fields, _ = writes
@@ -269,11 +267,9 @@ class Bulk:
     async def read(self, keys: Sequence[bytes], mode: ReadMode) -> list[Row | None]:
         """Return the rows of the keys, in order. Raises the first error."""
         may_span, weight = reads_may_span(self._route, mode), self._route.value_bytes + OPERATION_BYTES
-        if self._route.is_causal:  # no key waits for a lock
-            may_share = len(keys) <= FEW_KEYS and mode.session is None
-        else:
-            may_share = may_span and not mode.as_of and self._may_share(keys)
-        if may_share and len(keys) * weight < READ_BYTES_MAX:
+        # Without a leader no key waits for a lock, so the call need not span.
+        may_share = mode.session is None if self._route.is_causal else may_span and self._route.may_span
+        if may_share and not mode.as_of and len(keys) <= FEW_KEYS and len(keys) * weight < READ_BYTES_MAX:
             return await self._read_few(keys, mode, weight)
         rows: list[Row | None] = [None] * len(keys)
         targets = self._route.targets_for(may_span)

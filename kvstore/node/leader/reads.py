@@ -210,12 +210,8 @@ class LeaderPartitionReads:
         """Serve a read that needs the leader, unless it has to wait (see the module docstring)."""
         wall = NO_CLOCK
         try:
-            if state is not None and isinstance(request, ReadRequest) and request.spans:
+            if state is not None and isinstance(request, (ReadRequest, PageRequest)) and request.spans:
                 self._serve_spanning(out, handle, state, request, by_lease=by_lease)
-                return
-            if state is not None and isinstance(request, PageRequest) and request.spans:
-                receipt = self._read_receipt(state, request, 0, by_lease)
-                out.reply(handle, merged_page(out, self.carrier, self._partition_place.keyspace, request, receipt))
                 return
             if state is None or isinstance(request, OutcomeRequest):
                 is_late = False
@@ -240,14 +236,19 @@ class LeaderPartitionReads:
             self._serve(out, handle, state, request, staleness_ms=0, by_lease=by_lease, wall=wall)
 
     def _serve_spanning(
-        self, out: StepOutput, handle: int, state: PartitionState, request: ReadRequest, *, by_lease: bool
+        self, out: StepOutput, handle: int, state: PartitionState, request: ReadRequest | PageRequest, *, by_lease: bool
     ) -> None:
         """Serve a read of several partitions, or let it wait for the next entry. Raises KvError."""
+        keyspace = self._partition_place.keyspace
+        if isinstance(request, PageRequest):
+            receipt = self._read_receipt(state, request, 0, by_lease)
+            out.reply(handle, merged_page(out, self.carrier, keyspace, request, receipt))
+            return
         if request.lock:
-            grants = read_with_free_locks(out, self.carrier, self._partition_place.keyspace, request)
+            grants = read_with_free_locks(out, self.carrier, keyspace, request)
             out.reply(handle, Found(grants, self._read_receipt(state, request, 0, by_lease)))
             return
-        read = SpanningRead(self.carrier, self._partition_place.keyspace, request)
+        read = SpanningRead(self.carrier, keyspace, request)
         if request.level == _SNAPSHOT:
             if not request.as_of:
                 request = replace(request, as_of=self.carrier.closed_timestamps.now(out.now.wall, state.stamp))
