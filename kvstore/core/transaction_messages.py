@@ -23,7 +23,7 @@ OSDI 2010).
 
 from collections.abc import Iterable
 from hashlib import blake2b
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -44,6 +44,7 @@ from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.ids import GroupId
 from kvstore.core.limits import KEY_BYTES_MAX
 
+T = TypeVar("T")
 OPERATIONS_MAX: Final = 10_000
 """Largest number of keys read, ranges read and keys written by one transaction, together."""
 DURATION_MS_MAX: Final = 60_000
@@ -288,12 +289,16 @@ def decode_any(data: bytes) -> AnyBatch:
         raise MalformedFrame(f"not a command batch: {error}") from error
 
 
+def _decode(decoder: "msgspec.msgpack.Decoder[T]", data: bytes, what: str) -> T:
+    try:
+        return decoder.decode(data)
+    except (msgspec.DecodeError, msgspec.ValidationError) as error:
+        raise MalformedFrame(f"not {what}: {error}") from error
+
+
 def decode_commit_results(data: bytes) -> list[Result | None]:
     """Decode the response to a CommitBatch. Raises MalformedFrame."""
-    try:
-        return _COMMIT_RESULTS.decode(data)
-    except (msgspec.DecodeError, msgspec.ValidationError) as error:
-        raise MalformedFrame(f"not a list of results: {error}") from error
+    return _decode(_COMMIT_RESULTS, data, "a list of results")
 
 
 def check_client_batch(data: bytes) -> None:
@@ -358,20 +363,14 @@ _LOCK_GRANTS = msgspec.msgpack.Decoder(list[LockGrant | None])
 
 def decode_lock_request(data: bytes) -> LockRequest:
     """Decode and check a lock request. Raises MalformedFrame or InvalidRequest."""
-    try:
-        request = _LOCK_REQUESTS.decode(data)
-    except (msgspec.DecodeError, msgspec.ValidationError) as error:
-        raise MalformedFrame(f"not a lock request: {error}") from error
+    request = _decode(_LOCK_REQUESTS, data, "a lock request")
     _check_lock_request(request)
     return request
 
 
 def decode_lock_batch(data: bytes) -> list[LockRequest]:
     """Decode a lock request for each key of a read. Raises MalformedFrame."""
-    try:
-        return _LOCK_BATCHES.decode(data)
-    except (msgspec.DecodeError, msgspec.ValidationError) as error:
-        raise MalformedFrame(f"not a list of lock requests: {error}") from error
+    return _decode(_LOCK_BATCHES, data, "a list of lock requests")
 
 
 def check_lock_batch(data: bytes, keys: int) -> None:
@@ -385,10 +384,7 @@ def check_lock_batch(data: bytes, keys: int) -> None:
 
 def decode_lock_grants(data: bytes) -> list[LockGrant | None]:
     """Decode the response to a read with a batch of locks. Raises MalformedFrame."""
-    try:
-        return _LOCK_GRANTS.decode(data)
-    except (msgspec.DecodeError, msgspec.ValidationError) as error:
-        raise MalformedFrame(f"not a list of granted locks: {error}") from error
+    return _decode(_LOCK_GRANTS, data, "a list of granted locks")
 
 
 def _check_lock_request(request: LockRequest) -> None:

@@ -138,11 +138,12 @@ class Bulk:
         """
         if atomic:
             self._check_atomic(writes)
-        may_span = not atomic and writes_may_span(self._route, mode)
+        others_span = writes_may_span(self._route, mode)
+        may_span = others_span and not atomic
         may_share = may_span and self._route.may_span  # see `KeysBatch.callers`
         if may_share and len(writes.keys) <= FEW_KEYS and (size := writes.weight) < CALL_BYTES_MAX:
             return await self._write_few(writes, mode, size)
-        if writes_may_span(self._route, mode):  # later writes must not join a batch that is sent before these
+        if others_span:  # later writes must not join a batch that is sent before these
             self._runtime.batchers.writes(self._route, mode).seal_all()
         ended: list[Ended] = [None] * len(writes.keys)
         in_flight: list[tuple[list[int], BulkWriteCall, Future[Any]]] = []

@@ -239,8 +239,9 @@ class KeysBatch(RequestBatch):
     __slots__ = ("callers", "full", "keys", "may_span", "partitions", "spans")
 
     callers: Sequence[list[Future[Any]]]
-    """The futures of each bulk operation that has joined it. These must not wait or fail because of other keys. So a
-    batch with several callers always spans: a node refuses it then, and each of them gets calls of its own.
+    """The futures of each bulk operation that has joined it. These must not wait or fail because of other keys. So with
+    a leader a batch of several callers always spans: a node refuses it then, and each of them gets calls of its own.
+    Without one, the dispatcher splits it after errors that a single row may cause.
     """
     full: bool
     """Whether the futures of single operations get receipts, too."""

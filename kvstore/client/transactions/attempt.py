@@ -131,7 +131,7 @@ class Attempt:
         self._operation: OpenOperation | None = None
         self._locked: dict[GroupId, Route] = {}
         self._exclusive: set[RoutedKey] = set()
-        """The keys that were read with an exclusive lock."""
+        """The keys that were locked exclusively, for a read or for a write."""
         self._keyspace_ids: dict[str, int] = {}
         self._timer: TimerHandle | None = None
 
@@ -319,7 +319,7 @@ class Attempt:
         self.read_write_set.add(route, key, amount)
 
     async def _lock_for_write(self, route: Route, key: bytes, deadline: float) -> None:
-        if (route, key) not in self._exclusive and (route, key) not in self.read_write_set.writes:
+        if (route, key) not in self._exclusive:
             try:
                 await self.get(route, key, deadline, exclusive=True)
             except TransactionConflict:

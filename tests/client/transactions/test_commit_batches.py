@@ -20,17 +20,26 @@ from tests.client.virtual_client import observe_calls
 PAIRS = [(b"from:%d" % i, b"to:%d" % i) for i in range(20)]
 
 
-@pytest.fixture
-def commits(monkeypatch):
-    """The calls with commits that were sent: the size of a batch, or "alone"."""
+def sizes_sent(monkeypatch, shared, alone):
+    """Return a list that gets the size of each call of the type `shared`, and "alone" for each of the other type."""
     sent = []
 
     def record(batch):
-        if isinstance(batch, Commits | TransactionEnd):
-            sent.append(len(batch.futures) if isinstance(batch, Commits) else "alone")
+        if isinstance(batch, shared | alone):
+            sent.append(len(batch.futures) if isinstance(batch, shared) else "alone")
 
     observe_calls(monkeypatch, record)
     return sent
+
+
+@pytest.fixture
+def commits(monkeypatch):
+    return sizes_sent(monkeypatch, Commits, TransactionEnd)
+
+
+@pytest.fixture
+def locks(monkeypatch):
+    return sizes_sent(monkeypatch, LockBatch, LockedReads)
 
 
 @pytest.fixture
@@ -204,19 +213,6 @@ def test_the_leader_frees_commits_without_a_garbage_collection(cluster):
         assert not [each for each in gc.get_objects() if type(each) is JointCommit], "they keep their values in memory"
     finally:
         gc.enable()
-
-
-@pytest.fixture
-def locks(monkeypatch):
-    """The calls for locks that were sent: the size of a batch, or "alone"."""
-    sent = []
-
-    def record(batch):
-        if isinstance(batch, LockBatch | LockedReads):
-            sent.append(len(batch.futures) if isinstance(batch, LockBatch) else "alone")
-
-    observe_calls(monkeypatch, record)
-    return sent
 
 
 async def append(db, key):
