@@ -20,14 +20,14 @@ Run = tuple[int, int, int, int]
 
 
 class Superseded(msgspec.Struct, frozen=True, gc=False):
-    """What the records of a `Store` replaced. Used only if each record is its predecessor plus one new write of a
-    client.
+    """What the records of a `Store` replaced. Used only if each record is its predecessor plus new writes of
+    clients.
     """
 
     digests: list[int]
     """Digest of the sender's previous record of each key (`placement.hashing.record_digest`)."""
     runs: list[Run]
-    """The operations of the new writes, in the order of the records."""
+    """The operations of the new writes."""
     has_siblings: bool = False
     """Whether a record has several siblings."""
 

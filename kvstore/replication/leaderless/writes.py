@@ -65,7 +65,7 @@ def put_all(
     replaced: Superseded,
     beside: Beside,
 ) -> tuple[StampRun, int] | None:
-    """Execute these commands if they are new puts, of keys that no other write of this step has.
+    """Execute these commands if they are new puts.
 
     Return the results and the largest number of siblings of one key. Return None, and change nothing, if the commands
     are not of that kind or one of them is refused. The new records are added to `records`, and what they replace to
@@ -74,15 +74,15 @@ def put_all(
     puts, table = request.commands, replica.table
     if not isinstance(puts, PutBatch) or replica.row_repair or not table.is_new(request.client, puts.first):
         return None
-    keys = puts.keys
-    if len(set(keys)) < len(keys) or not records.keys().isdisjoint(keys):
-        return None
-    most, client, sequence = 1, request.client, puts.first
+    keys, most, client, sequence = puts.keys, 1, request.client, puts.first
+    latest: dict[bytes, bytes] = {}
+    rewritten: list[tuple[bytes, bytes]] = []
     try:
         replica.check_writable(request.needed, sloppy=request.sloppy)
         before = table.records(keys)
-        if replica.settings.merger is not None and not have_single_sibling(filter(None, before)):
-            return None  # merged values are handled one by one, too
+        if replica.settings.merger is not None:  # merged values are handled one by one, too
+            if len(set(keys)) < len(keys) or not have_single_sibling(filter(None, before)):
+                return None
         seen = _contexts_of(replica, puts, before)
         replica.clock.observe(Stamp(table.stamp))  # stamps must be larger than those of all replaced values
         first = replica.clock.reserve(now.wall, len(keys))
@@ -91,26 +91,33 @@ def put_all(
             for number, value in enumerate(puts.values, 1)
         ]
         after, contexts = encode_replacing_all(seen, writes)
-        for at, (record, context) in enumerate(zip(before, seen, strict=True)):
+        for at, (key, stored, context) in enumerate(zip(keys, before, seen, strict=True)):
+            record = stored if replica.settings.lww else latest.get(key, stored)
             if not has_context(record, context):
                 one = beside(replica, record, context, writes[at])
                 if one is None:
                     return None
                 after[at], contexts[at], siblings = one
                 most = max(most, siblings)
+            if key in latest or key in records:
+                rewritten.append((latest.get(key, stored), after[at]))
+            latest[key] = after[at]
     except KvError:
         return None  # the slow path reports the error
-    replica.counter += len(keys)
+    replica.counter += len(writes)
+    table.remember_all(client, sequence, len(writes), first)
+    replaced.runs.append((client, sequence, len(writes), first))
+    for earlier, later in rewritten:
+        _log_replaced(replica, decode(earlier), decode(later))
+    if len(latest) < len(keys):
+        keys, before, after = list(latest), table.records(list(latest)), list(latest.values())
     hashes, old, new = digests_of_change(keys, before, after)
     table.put_all(keys, after, hashes, old, new)
-    table.remember_all(client, sequence, len(keys), first)
-    changed = list(zip(keys, after, strict=True))
-    records.update(changed)
-    replaced.digests.extend(old)
-    replaced.runs.append((client, sequence, len(keys), first))
+    replaced.digests.extend(digest for key, digest in zip(keys, old, strict=True) if key not in records)
+    records.update(latest)
     if most > 1:
-        count_siblings(replica, changed)
-    return StampRun(first, len(keys), contexts), most
+        count_siblings(replica, list(latest.items()))
+    return StampRun(first, len(writes), contexts), most
 
 
 def _contexts_of(replica: "LeaderlessReplica", puts: PutBatch, before: list[bytes]) -> list[bytes]:
@@ -452,12 +459,17 @@ def _apply(replica: "LeaderlessReplica", key: bytes, decision: CommandEffect, re
             records[key] = replica.table.record(key) or encode(after)
         return
     replica.counter = after.context[replica.actor]
-    if key in records:  # written again in the same step, whose log entry contains only the last record
-        for each in replica.table.known(key).siblings:
-            if each not in after.siblings:
-                replica.step_log.log_operation(each)
+    if key in records:
+        _log_replaced(replica, replica.table.known(key), after)
     records[key] = record = encode(after)
     replica.store(key, record, after, [sibling])
+
+
+def _log_replaced(replica: "LeaderlessReplica", earlier: Versions, later: Versions) -> None:
+    """Log the operations that a second write of a key replaces: the entry of a step has only the last record."""
+    for each in earlier.siblings:
+        if each not in later.siblings:
+            replica.step_log.log_operation(each)
 
 
 def expiry_of(command: Command, stamp: Stamp) -> int:

@@ -78,7 +78,7 @@ def put_all(
     except KvError:
         return None  # the slow path reports the error
     have_seen_all = len(set(keys)) == len(keys) and all(map(has_context, before, seen))
-    if not have_seen_all and replica.settings.policy is LAST_WRITER_WINS:
+    if not have_seen_all and replica.settings.policy is LAST_WRITER_WINS and puts.contexts:
         return None
     first = replica.clock.reserve(now.wall, len(keys))
     actor, counter, numbered = replica.actor, replica.counter + 1, enumerate(puts.values)
@@ -89,7 +89,10 @@ def put_all(
         latest: dict[bytes, bytes] = {}
         for nth, change in enumerate(changes):
             record = latest.get(change.key, before[nth])
-            if not has_context(record, seen[nth]):
+            if replica.settings.policy is LAST_WRITER_WINS:
+                if change.key in latest:
+                    changes[nth] = Change(change.key, change.sibling, decode(record).context)
+            elif not has_context(record, seen[nth]):
                 result = beside(replica, record, change)
                 if result is None:
                     return None

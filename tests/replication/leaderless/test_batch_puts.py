@@ -2,12 +2,12 @@
 
 import pytest
 
-from kvstore.core.causality import decode, decode_context
+from kvstore.core.causality import decode, decode_context, encoded_context_of
 from kvstore.core.commands import PutBatch, StampRun
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.events import Received, TimePassed
 from kvstore.replication.leaderless import replica, writes
-from kvstore.replication.leaderless.effects import Refused, WriteDone, WriteRequested
+from kvstore.replication.leaderless.effects import Refused, WriteDone, WriteRequested, WritesRequested
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Store
 from tests.replication.leaderless.cluster import LeaderlessCluster
 
@@ -71,6 +71,40 @@ def test_by_columns_and_one_by_one_have_the_same_effect(seed: int, lww: bool, mo
         assert fast.tables[name].rows == slow.tables[name].rows == fast.tables[N1].rows
         assert fast.tables[name].operations == slow.tables[name].operations
         assert fast.replicas[name].sibling_counter.keys == slow.replicas[name].sibling_counter.keys
+
+
+def written_twice(seed, lww):
+    """Let one replica execute steps of several requests, which write some keys more than once."""
+    cluster, sequence = Writers(seed, lww=lww), 1
+    for _ in range(6):
+        requests, rows = [], cluster.tables[N1].rows
+        for _ in range(cluster.rng.randint(1, 3)):
+            keys = cluster.rng.choices(KEYS, k=cluster.rng.randint(1, 6))
+            seen = [
+                encoded_context_of(rows[key]) if key in rows and cluster.rng.random() < 0.9 else b"" for key in keys
+            ]
+            batch = PutBatch(1, 0, sequence, keys, [b"%d" % (sequence + nth) for nth in range(len(keys))], seen)
+            sequence, cluster.handles = sequence + len(keys), cluster.handles + 1
+            requests.append(WriteRequested(cluster.handles, 1, batch, 2, Millis(cluster.now + 5_000)))
+        cluster.handle_event(N1, WritesRequested(requests))
+        cluster.settle()
+    return cluster
+
+
+@pytest.mark.parametrize("lww", [False, True])
+@pytest.mark.parametrize("seed", range(10))
+def test_repeated_keys_go_by_columns_with_the_same_effect(seed, lww, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(writes, "_execute", None)
+        patch.setattr(replica.LeaderlessReplica, "merge", None)
+        fast = written_twice(seed, lww)
+    monkeypatch.setattr(writes, "put_all", lambda *_: None)
+    slow = written_twice(seed, lww)
+    assert fast.answers == slow.answers
+    assert fast.logs[N1] == slow.logs[N1]
+    for name in fast.names:
+        assert fast.tables[name].rows == slow.tables[name].rows
+        assert fast.tables[name].operations == slow.tables[N1].operations
 
 
 def test_nearly_all_puts_go_by_columns(monkeypatch: pytest.MonkeyPatch) -> None:
