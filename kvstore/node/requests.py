@@ -85,6 +85,8 @@ class WriteRequest(msgspec.Struct, frozen=True, gc=False):
     """As in `ReadRequest`."""
     spans: bool = False
     """As in `ReadRequest`."""
+    divisible: bool = False
+    """Whether it is refused, and does not wait, if only some of its keys are locked."""
 
 
 class ReadRequest(msgspec.Struct, frozen=True, gc=False):

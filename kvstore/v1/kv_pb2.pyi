@@ -680,20 +680,22 @@ class Reply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., results: _Optional[bytes] = ..., versions: _Optional[bytes] = ..., page: _Optional[_Union[PageReply, _Mapping]] = ..., outcome: _Optional[bytes] = ..., feed: _Optional[_Union[FeedReply, _Mapping]] = ...) -> None: ...
 
 class Write(_message.Message):
-    __slots__ = ("commands", "acks", "write_quorum", "sloppy", "after", "spans")
+    __slots__ = ("commands", "acks", "write_quorum", "sloppy", "after", "spans", "divisible")
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     ACKS_FIELD_NUMBER: _ClassVar[int]
     WRITE_QUORUM_FIELD_NUMBER: _ClassVar[int]
     SLOPPY_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     SPANS_FIELD_NUMBER: _ClassVar[int]
+    DIVISIBLE_FIELD_NUMBER: _ClassVar[int]
     commands: bytes
     acks: Acks
     write_quorum: int
     sloppy: Sloppy
     after: bytes
     spans: bool
-    def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ...) -> None: ...
+    divisible: bool
+    def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ...) -> None: ...
 
 class Read(_message.Message):
     __slots__ = ("keys", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "lock", "spans")

@@ -42,8 +42,9 @@ def decode_request(call: pb.Call) -> DataRequest:
     match call.WhichOneof("body"):
         case "write":
             write = call.write
+            quorum, sloppy = write.write_quorum, write.sloppy
             return WriteRequest(
-                group, write.commands, write.acks, write.write_quorum, write.sloppy, write.after, write.spans
+                group, write.commands, write.acks, quorum, sloppy, write.after, write.spans, write.divisible
             )
         case "read":
             read = call.read
@@ -104,7 +105,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.write.acks = request.acks  # type: ignore[assignment]
             call.write.write_quorum = request.write_quorum
             call.write.sloppy = request.sloppy  # type: ignore[assignment]
-            call.write.after, call.write.spans = request.after, request.spans
+            call.write.after, call.write.spans, call.write.divisible = request.after, request.spans, request.divisible
         case ReadRequest():
             call.read.SetInParent()
             call.read.keys.extend(request.keys)

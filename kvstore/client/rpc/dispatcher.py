@@ -29,6 +29,7 @@ from kvstore.core.errors import (
     Corruption,
     DeadlineExceeded,
     HistoryGone,
+    InvalidRequest,
     KvError,
     MalformedFrame,
     MergeFunctionMissing,
@@ -131,7 +132,10 @@ class RequestDispatcher:
             is_halved = isinstance(error, RequestTooLarge) and not batch.is_write
             if is_halved and isinstance(value_bytes := error.facts.get("value_bytes"), int):
                 batch.route.update_value_size(value_bytes)
-            if batch.spans and not (is_halved or isinstance(error, NotLeader | Overloaded)):
+            locked = error.facts.get("locked")
+            if isinstance(locked, bytes) and (parts := batch.split_off(int.from_bytes(locked, "little"))):
+                self._replace(batch, parts)
+            elif batch.spans and not (is_halved or isinstance(error, NotLeader | Overloaded)):
                 self._send_by_partition(batch, error)
             else:
                 self.on_failure(batch, error)
@@ -194,12 +198,11 @@ class RequestDispatcher:
         if batch.is_unretriable and batch.maybe_applied:
             self.fail(batch, as_unknown_outcome(error, True))
             return
-        if not batch.prune() or (_concerns_a_part(error) and self._split(batch)):
+        if not batch.prune():
             self.finish(batch)
             return
-        if isinstance(error, Corruption | QuorumNotMet) and (parts := batch.split_by_caller()):
-            self.enqueue_parts(batch, parts)  # the cause may be a single damaged row
-            self.finish(batch)
+        if parts := _parts_that_may_succeed(batch, error):
+            self._replace(batch, parts)
             return
         left_s = max(batch.deadlines) - self._clock()
         decision = retry_decision(
@@ -218,20 +221,17 @@ class RequestDispatcher:
             batch.state = WAITING
             batch.retry_timer = self._loop.call_later(decision.wait_s, self._retry, batch)
 
-    def _split(self, batch: RequestBatch) -> bool:
-        """Replace a batch by two halves, of which one or both may succeed. Returns whether it can be split."""
-        halves = batch.split()
-        self.enqueue_parts(batch, halves)
-        return bool(halves)
+    def _replace(self, batch: RequestBatch, parts: Sequence[RequestBatch]) -> None:
+        """End a batch, and send the parts that have taken over its operations."""
+        self.enqueue_parts(batch, parts)
+        self.finish(batch)
 
     def _send_by_partition(self, batch: RequestBatch, error: KvError) -> None:
         """Replace a spanning batch that a node could not serve. The cause may last, so later batches do not span."""
         batch.maybe_applied = batch.maybe_applied or (batch.is_write and not error.definite)
         batch.route.let_calls_span(False)
         self._loop.call_later(NO_SPANNING_S, batch.route.let_calls_span, True)
-        if batch.prune():
-            self.enqueue_parts(batch, batch.split_by_partition())
-        self.finish(batch)
+        self._replace(batch, batch.split_by_partition() if batch.prune() else ())
 
     def _apply_error(self, batch: RequestBatch, error: KvError) -> None:
         others = batch.avoid if isinstance(error, MergeFunctionMissing) else ()
@@ -275,15 +275,13 @@ class RequestDispatcher:
         """Send a batch to the new leader. This may be the node that already has it: it was not the leader then, and
         the node to which it forwarded the request may be gone.
         """
-        if batch.state is WAITING:
-            batch.retry_timer.cancel()
-        elif batch.any_replica or batch.state not in (QUEUED, SENT):
-            return
-        elif batch.state is SENT or batch.connection.node != self._cluster_map.leader_of(batch.group):
+        if batch.state is not WAITING:
+            if batch.any_replica or batch.state not in (QUEUED, SENT):
+                return
+            if batch.state is QUEUED and batch.connection.node == self._cluster_map.leader_of(batch.group):
+                return
             batch.maybe_applied = batch.maybe_applied or (batch.is_write and batch.state is SENT)
             batch.connection.withdraw(batch)
-        else:
-            return
         batch.avoid = ()
         self._retry(batch)
 
@@ -304,8 +302,8 @@ class RequestDispatcher:
                 batch.maybe_applied = batch.is_write
                 self.on_failure(batch, error)
                 return
-            if isinstance(error, RequestTooLarge) and not batch.is_write and self._split(batch):
-                self.finish(batch)
+            if isinstance(error, RequestTooLarge) and not batch.is_write and (halves := batch.split()):
+                self._replace(batch, halves)
                 return
         self.on_failure(
             batch, interrupted_error(batch.is_write, f"the connection to {batch.node} broke: {error}", batch.node)
@@ -352,9 +350,13 @@ class RequestDispatcher:
         self.deadline_timer.stop()
 
 
-def _concerns_a_part(error: KvError) -> bool:
-    """Return whether a part of the batch may succeed without the rest."""
-    return isinstance(error, RequestTooLarge | HistoryGone) or (isinstance(error, PermissionDenied) and bool(error.key))
+def _parts_that_may_succeed(batch: RequestBatch, error: KvError) -> Sequence[RequestBatch]:
+    """Divide a batch if the error may concern only some of its operations."""
+    names_key = isinstance(error, PermissionDenied | InvalidRequest) and bool(error.key)
+    if names_key or isinstance(error, RequestTooLarge | HistoryGone):
+        return batch.split()
+    is_perhaps_one_row = isinstance(error, Corruption | QuorumNotMet)
+    return batch.split_by_caller() if is_perhaps_one_row else ()
 
 
 def _closed_error(maybe_applied: bool) -> KvError:

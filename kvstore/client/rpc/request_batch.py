@@ -198,6 +198,10 @@ class RequestBatch:
         """Give each bulk operation that has joined it calls of its own. Empty unless it has several callers."""
         return ()
 
+    def split_off(self, locked: int) -> Sequence["RequestBatch"]:
+        """Give the writes of locked keys calls of their own. `locked` has a bit for each position."""
+        return ()
+
     def split_by_partition(self) -> Sequence["RequestBatch"]:
         """Split a batch that `spans` into one for each partition."""
         raise NotImplementedError

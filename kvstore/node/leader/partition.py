@@ -4,7 +4,7 @@ The partition's Raft group (`partition_group.py`) collects the writes of all its
 returns their results.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.msgpack import encode
@@ -28,7 +28,7 @@ from kvstore.node.leader.client_table import CLIENT_WINDOW_STAMPS, Answers, expi
 from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.read_results import AnyRead
 from kvstore.node.leader.reads import LeaderPartitionReads
-from kvstore.node.leader.spanning import check_spanning_write, runs_of
+from kvstore.node.leader.spanning import check_spanning_write, refusal_of_locked, runs_of
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import NO_PREPARED_LOCKS
 from kvstore.node.leader.write_batches import check_rows
@@ -128,7 +128,7 @@ class LeaderPartition(LeaderPartitionReads):
     def write(self, out: StepOutput, handle: int, request: WriteRequest, batch: LogBatch) -> None:
         """Queue a checked write for the next log entry of the group.
 
-        Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
+        Raises ClockTooFarAhead, OperationExpired, TransactionConflict or WrongPartition.
         """
         data, acks = request.commands, request.acks or self._default_acks
         if request.spans:  # its result is known only when it is applied
@@ -151,6 +151,10 @@ class LeaderPartition(LeaderPartitionReads):
             acks = Acks.MAJORITY  # its result is known only when it is applied: stronger than requested, never weaker
         write = QueuedWrite(self, handle, data, batch, len(batch), acks)
         if self.admission.must_wait(batch, NO_PREPARED_LOCKS if state is None else state.open.locks):
+            if request.divisible and isinstance(batch, PLAIN_BATCHES) and not batch.atomic:
+                are_locked = self.are_locked(batch.keys)
+                if not all(are_locked):
+                    raise refusal_of_locked(are_locked)
             self.block(write)
         else:
             self._collected_writes.append(write)
@@ -240,6 +244,12 @@ class LeaderPartition(LeaderPartitionReads):
     def has_locks(self) -> bool:
         """Whether running transactions have locked keys."""
         return bool(self.admission.locks.owners)
+
+    def are_locked(self, keys: Iterable[bytes]) -> list[bool]:
+        """Return for each key whether a running or prepared transaction has locked it against writes."""
+        state, running = self.state, self.admission.locks
+        prepared = state.open.locks if state is not None else NO_PREPARED_LOCKS
+        return [prepared.blocks_write(key) or running.blocks_write((key,)) for key in keys]
 
     def must_wait(self, batch: LogBatch) -> bool:
         """Return whether a batch has to wait until a transaction releases its keys."""

@@ -3,9 +3,9 @@
 Such a request means the same as one request for each partition, and costs as much as a single one. It is addressed to
 one partition of the group, and waits in the queues of that one.
 
-It is an optimization for the usual case. If a partition is elsewhere or closed, or a transaction has locked a key, the
-leader refuses the whole request with WrongPartition, and the client sends one request for each partition. So no key
-waits for the lock of another partition.
+It is an optimization for the usual case. If a partition is elsewhere or closed, the leader refuses the whole request
+with WrongPartition, and the client sends one request for each partition. If transactions have locked keys of a write,
+the refusal marks these, and the client sends them apart from the others. So a free key waits for no lock.
 
 A spanning read with locks has one for each key, and these belong to any transactions. It never waits, because each key
 would delay all. A key whose lock is taken, or whose value is about to change, gets no result and no lock, and its
@@ -47,6 +47,13 @@ def refusal(why: str) -> WrongPartition:
     return WrongPartition(f"{why}; nothing was done: send one request for each partition")
 
 
+def refusal_of_locked(are_locked: list[bool]) -> WrongPartition:
+    """Return the refusal of a write, with a bit for each of its commands (`Write.divisible` in `kv.proto`)."""
+    bits = sum(1 << position for position, is_locked in enumerate(are_locked) if is_locked)
+    locked = bits.to_bytes((len(are_locked) + 7) // 8, "little")
+    return WrongPartition("transactions have locked keys; nothing was done: send those separately", locked=locked)
+
+
 def _states_of(group: "PartitionGroup", partitions: Iterable[GroupId]) -> dict[GroupId, PartitionState]:
     """Return the states of partitions that the group's log has open. Raises WrongPartition."""
     states = {}
@@ -85,18 +92,21 @@ def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Seque
     reads_rows = group.is_single_replica and not batch.is_unconditional_write
     if not (locking or reads_rows) and all(state.takes_at_once(batch) for state in states.values()):
         return  # the usual case
+    are_locked: list[bool] = []
     for partition, part in parts_of(batch, runs):
         state = states[partition]
-        if state.open.locks.blocks_any_write(part.keys) or (
-            partition in locking and locking[partition].must_wait(part)
-        ):
-            raise refusal("a transaction has locked one of the keys")
+        if partition in locking:
+            are_locked += locking[partition].are_locked(part.keys)
+        else:
+            are_locked += map(state.open.locks.blocks_write, part.keys)
         state.client_table.check_retry(part.client, part.first, max(stamp, state.stamp))
         try:
             if group.is_single_replica:
                 check_rows(state, part)
         except Corruption as error:
             raise refusal("a row is damaged") from error
+    if any(are_locked):
+        raise refusal_of_locked(are_locked)
 
 
 def read_with_free_locks(out: StepOutput, group: "PartitionGroup", keyspace: Keyspace, request: ReadRequest) -> bytes:

@@ -80,9 +80,9 @@ def put_all(
     try:
         replica.check_writable(request.needed, sloppy=request.sloppy)
         before = table.records(keys)
-        if replica.settings.merger is not None:  # merged values are handled one by one, too
-            if len(set(keys)) < len(keys) or not have_single_sibling(filter(None, before)):
-                return None
+        may_merge = replica.settings.merger is not None
+        if may_merge and (len(set(keys)) < len(keys) or not have_single_sibling(filter(None, before))):
+            return None  # merged values are handled one by one, too
         seen = _contexts_of(replica, puts, before)
         replica.clock.observe(Stamp(table.stamp))  # stamps must be larger than those of all replaced values
         first = replica.clock.reserve(now.wall, len(keys))

@@ -6,14 +6,17 @@ import pytest
 
 from kvstore.client.rpc.dispatcher import NO_SPANNING_S, RequestDispatcher
 from kvstore.client.rpc.routing import Route
+from kvstore.core.causality import decode_context, encode_context
 from kvstore.core.errors import (
     DeadlineExceeded,
+    InvalidRequest,
     OutcomeUnknown,
     PreconditionFailed,
     RequestTooLarge,
     StorageFull,
     TransactionConflict,
 )
+from kvstore.core.versions import CausalVersion
 from kvstore.node.open_requests import OpenRequests
 from kvstore.node.requests import Failure
 from kvstore.testing import SimCluster
@@ -85,16 +88,79 @@ async def gets(db):
     return [value for value in await asyncio.gather(*map(db.get, KEYS)) if value]
 
 
-def test_a_locked_key_delays_only_its_partition():
+@pytest.mark.parametrize("way", ["default", "one partition", "session"])
+def test_a_locked_key_delays_no_other(way):
+    async def work(client):
+        await client.create_keyspace("k", partitions=1 if way == "one partition" else 8)
+        db = client.keyspace("k")
+        writer = db.session() if way == "session" else db
+        async with db.transaction(strategy="pessimistic") as tx:
+            await tx.get_for_update(KEYS[0])
+            await tx.get_for_update(KEYS[7])
+            ends = await asyncio.gather(*(writer.put(key, b"v", timeout=1) for key in KEYS), return_exceptions=True)
+            assert [nth for nth, end in enumerate(ends) if isinstance(end, Exception)] == [0, 7]
+            assert ends[1:7] == (await stored_versions(db))[1:7]
+            for keys in (KEYS, KEYS[:9]):
+                with pytest.raises(DeadlineExceeded) as bulk:
+                    await writer.put_many(dict.fromkeys(keys, b"w"), timeout=1)
+                assert set(bulk.value.failed) == {KEYS[0], KEYS[7]}
+            waiting = asyncio.gather(*(writer.put(key, b"%d" % turn) for turn in range(3) for key in KEYS))
+            await asyncio.sleep(0.1)
+        await waiting
+        assert await db.get_many(KEYS) == dict.fromkeys(KEYS, b"2")
+        limit = client._runtime.in_flight_limit
+        assert (limit.operations_free, limit.bytes_free) == (limit._operations_max, limit._bytes_max)
+
+    with SimCluster(seed=3) as cluster:
+        cluster.run(work(cluster.async_client()))
+
+
+def test_calls_still_span_after_a_locked_key(calls):
     async def work(db):
         async with db.transaction(strategy="pessimistic") as tx:
             await tx.get_for_update(KEYS[0])
-            ends = await asyncio.gather(*(db.put(key, b"v", timeout=1) for key in KEYS), return_exceptions=True)
-            with pytest.raises(DeadlineExceeded) as bulk:
-                await db.put_many(dict.fromkeys(KEYS, b"w"), timeout=1)
-        groups = [(await db.where(key)).group for key in KEYS]
-        assert [isinstance(end, DeadlineExceeded) for end in ends] == [group == groups[0] for group in groups]
-        assert set(bulk.value.failed) == {key for key, group in zip(KEYS, groups, strict=True) if group == groups[0]}
+            calls.clear()
+            locked, *free = (asyncio.ensure_future(db.put(key, b"v")) for key in KEYS)
+            await asyncio.gather(*free)
+            await db.put_many(dict.fromkeys(KEYS[1:], b"w"))
+            assert calls == [(True, True), (True, True), (True, False), (True, True)]
+        await locked
+
+    with SimCluster(seed=3) as cluster:
+        cluster.run(work(cluster.async_client()))
+
+
+def test_an_atomic_batch_waits_for_a_locked_key():
+    async def write(db):
+        async with db.batch(atomic=True) as batch:
+            batch.put("free", b"v")
+            batch.put("locked", b"v")
+
+    async def work(client):
+        await client.create_keyspace("one", partitions=1)
+        db = client.keyspace("one")
+        async with db.transaction(strategy="pessimistic") as tx:
+            await tx.get_for_update("locked")
+            waiting = asyncio.ensure_future(write(db))
+            await asyncio.sleep(0.5)
+            assert await db.get("free") is None
+        await waiting
+        assert await db.get("free") == b"v"
+
+    with SimCluster(seed=3) as cluster:
+        cluster.run(work(cluster.async_client()))
+
+
+def test_a_wrong_context_fails_only_its_own_put():
+    async def work(client):
+        await client.create_keyspace("one", mode="leaderless", partitions=1)
+        db = client.keyspace("one")
+        version = await db.put(KEYS[3], b"v")
+        ahead = encode_context({actor: counter + 1_000 for actor, counter in decode_context(version.context).items()})
+        wrong = CausalVersion(version.timeline, version.group, version.stamp, version.key_hash, ahead)
+        puts = (db.put(key, b"w", context=wrong if key == KEYS[3] else None) for key in KEYS)
+        ends = await asyncio.gather(*puts, return_exceptions=True)
+        assert [(type(end), end.key) for end in ends if isinstance(end, Exception)] == [(InvalidRequest, KEYS[3])]
 
     with SimCluster(seed=3) as cluster:
         cluster.run(work(cluster.async_client()))
