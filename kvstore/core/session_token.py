@@ -9,7 +9,8 @@ Replicated Data", PDIS 1994.) It stores two things:
 - for a key that may have siblings, which of its writes were seen, and how many replicas certainly have them. The next
   write replaces these. A leaderless replica, which follows no log, may respond if it has them.
 
-    token := base64url(kind:1 timeline:4 deflate(MessagePack [evicted, positions, keys]) … crc32:4)        kind 3
+    token := base64url(kind:1 timeline:4 deflate(MessagePack [evicted, positions, keys]) [more] crc32:4)   kind 3
+    more  := MessagePack [{group: copies needed}, …]                      older versions do not write it, and ignore it
 """
 
 import zlib
@@ -53,8 +54,13 @@ class KeySeen(NamedTuple):
     copies: int
 
 
+class _More(msgspec.Struct, array_like=True):
+    copies_needed: dict[int, int]
+
+
 _Pairs = list[tuple[int, int]]
 _BODY = msgspec.msgpack.Decoder(tuple[bool, list[tuple[int, _Pairs]], list[tuple[int, int, int, _Pairs]]])
+_MORE = msgspec.msgpack.Decoder(_More)
 
 
 def combine(one: Context, other: Context) -> Context:
@@ -86,6 +92,8 @@ class SessionState:
         self.positions: dict[int, Context] = {}
         self.keys: dict[KeyName, KeySeen] = {}
         """The most recently used key is last."""
+        self._copies_needed: dict[int, int] = {}
+        """For each group, the copies with which its keys may be evicted. Keyspaces differ in their replicas."""
         self.keys_evicted = False
         """Whether keys were evicted. Reads of keys that are not stored must then go to a majority of the replicas."""
 
@@ -105,9 +113,11 @@ class SessionState:
     def record_key(self, group: int, key_hash: int, context: Context, copies: int, *, copies_needed: int) -> None:
         """Record that these writes of a key were seen, and that `copies` replicas have them.
 
-        If there are too many keys, an old one that at least `copies_needed` replicas have is evicted. Keys with fewer
+        If there are too many keys, an old one that has the `copies_needed` of its group is evicted. Keys with fewer
         copies always stay, and must not displace the recent ones, whose contexts the next writes need.
         """
+        needed = self._copies_needed
+        needed[group] = copies_needed
         before = self.keys.pop((group, key_hash), None)
         seen = KeySeen(context, copies)
         if before is not None and not includes(context, before.context):
@@ -118,7 +128,7 @@ class SessionState:
         if len(self.keys) > KEYS_MAX:
             self.keys_evicted = True
             old = islice(self.keys.items(), len(self.keys) - KEYS_MAX)
-            evictable = next((key for key, seen in old if seen.copies >= copies_needed), None)
+            evictable = next((key for key, seen in old if seen.copies >= needed.get(key[0], copies_needed)), None)
             if evictable is not None:
                 del self.keys[evictable]
 
@@ -127,6 +137,9 @@ class SessionState:
         positions = [(group, sorted(position.items())) for group, position in sorted(self.positions.copy().items())]
         keys = [(*key, seen.copies, sorted(seen.context.items())) for key, seen in self.keys.copy().items()]
         body = zlib.compress(msgspec.msgpack.encode((self.keys_evicted, positions, keys)), _ZLIB_LEVEL)
+        needed = {group: self._copies_needed[group] for group, *_ in keys if group in self._copies_needed}
+        if needed:
+            body += msgspec.msgpack.encode(_More(needed))
         packed = _HEAD.pack(_SESSION, self.timeline) + body
         return token_text(packed + _CHECKSUM.pack(zlib.crc32(packed)))
 
@@ -139,12 +152,13 @@ class SessionState:
             kind, timeline = _HEAD.unpack_from(body)
             if kind != _SESSION or _CHECKSUM.pack(zlib.crc32(body)) != checksum:
                 raise ValueError("another kind of token, or a damaged one")
-            unpacked = zlib.decompressobj().decompress(body[_HEAD.size :], TOKEN_BYTES_MAX)
-            keys_evicted, positions, keys = _BODY.decode(unpacked)
+            stream = zlib.decompressobj()
+            keys_evicted, positions, keys = _BODY.decode(stream.decompress(body[_HEAD.size :], TOKEN_BYTES_MAX))
+            more = _MORE.decode(stream.unused_data) if stream.unused_data else _More({})
         except (ValueError, TypeError, StructError, zlib.error, msgspec.DecodeError):
             raise InvalidRequest(f"{_shortened(token)} is not a session token: take one from `session.token`") from None
         state = cls(timeline)
-        state.keys_evicted = keys_evicted
+        state.keys_evicted, state._copies_needed = keys_evicted, more.copies_needed
         state.positions = {group: dict(position) for group, position in positions}
         state.keys = {(group, key_hash): KeySeen(dict(seen), copies) for group, key_hash, copies, seen in keys}
         return state

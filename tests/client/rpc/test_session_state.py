@@ -15,7 +15,7 @@ from kvstore.client.rpc.read_requests import SingleReads
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.causality import Sibling, Versions, encode
-from kvstore.core.errors import InvalidRequest, NotReady, WrongTimeline
+from kvstore.core.errors import InvalidRequest, NotReady, QuorumUnreachable, WrongTimeline
 from kvstore.core.session_token import KEYS_MAX
 from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
@@ -87,6 +87,23 @@ def test_a_session_that_has_read_many_keys_still_replaces_what_it_has_seen() -> 
         session.put("cart", b"new")
         session.put("cart", b"newer")
         assert db.get("cart") == b"newer"
+
+
+@pytest.mark.parametrize("through_token", [False, True])
+def test_keys_of_a_keyspace_with_fewer_replicas_do_not_evict_a_write_that_one_replica_has(through_token: bool) -> None:
+    with SimCluster(seed=1, mode="leaderless", partitions=1, read_quorum=1, write_quorum=1) as cluster:
+        db = cluster.client()
+        db.create_keyspace("cache", mode="leaderless", replicas=1, partitions=1)
+        home = db.keyspace("cache").where("a").replicas[0].id
+        here, there = cluster.client(near=home), cluster.client(near=min(set(cluster.nodes) - {home}))
+        cluster.partition([home])
+        session = here.session()
+        session.put("cart", b"new")
+        if through_token:
+            session = here.session(session.token)
+        session.keyspace("cache").put_many({f"k{number}": b"" for number in range(KEYS_MAX)})
+        with pytest.raises(QuorumUnreachable):
+            there.session(session.token).get("cart")
 
 
 def test_writes_in_a_session_are_never_weaker_than_its_guarantee() -> None:
