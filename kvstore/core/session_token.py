@@ -14,7 +14,7 @@ Replicated Data", PDIS 1994.) It stores two things:
 """
 
 import zlib
-from itertools import islice
+from collections import OrderedDict
 from struct import Struct
 from struct import error as StructError
 from typing import Final, NamedTuple
@@ -92,6 +92,8 @@ class SessionState:
         self.positions: dict[int, Context] = {}
         self.keys: dict[KeyName, KeySeen] = {}
         """The most recently used key is last."""
+        self._recent: OrderedDict[KeyName, None] = OrderedDict()
+        """The keys that were not yet considered for eviction, in the same order."""
         self._copies_needed: dict[int, int] = {}
         """For each group, the copies with which its keys may be evicted. Keyspaces differ in their replicas."""
         self.keys_evicted = False
@@ -125,12 +127,13 @@ class SessionState:
             if not includes(before.context, context):
                 seen = KeySeen(combine(before.context, context), min(copies, before.copies))
         self.keys[group, key_hash] = seen
-        if len(self.keys) > KEYS_MAX:
+        self._recent[group, key_hash] = None
+        self._recent.move_to_end((group, key_hash))
+        while len(self._recent) > KEYS_MAX:
             self.keys_evicted = True
-            old = islice(self.keys.items(), len(self.keys) - KEYS_MAX)
-            evictable = next((key for key, seen in old if seen.copies >= needed.get(key[0], copies_needed)), None)
-            if evictable is not None:
-                del self.keys[evictable]
+            old, _ = self._recent.popitem(last=False)
+            if old in self.keys and self.keys[old].copies >= needed.get(old[0], copies_needed):
+                del self.keys[old]
 
     def __str__(self) -> str:
         """Return the token."""
@@ -161,6 +164,7 @@ class SessionState:
         state.keys_evicted, state._copies_needed = keys_evicted, more.copies_needed
         state.positions = {group: dict(position) for group, position in positions}
         state.keys = {(group, key_hash): KeySeen(dict(seen), copies) for group, key_hash, copies, seen in keys}
+        state._recent = OrderedDict.fromkeys(state.keys)
         return state
 
 

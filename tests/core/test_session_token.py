@@ -72,3 +72,27 @@ def test_excess_keys_are_evicted_unless_only_one_replica_may_have_them() -> None
     seen.record_key(1, KEYS_MAX + 1, {1: 1}, 2, copies_needed=2)
     assert seen.keys_evicted and len(seen.keys) == KEYS_MAX + 1
     assert (1, 0) in seen.keys and (1, 1) not in seen.keys
+
+
+def test_a_key_that_must_stay_is_not_examined_again_for_each_new_key() -> None:
+    comparisons = 0
+
+    class Copies(int):
+        def __ge__(self, other: int) -> bool:
+            nonlocal comparisons
+            comparisons += 1
+            return super().__ge__(other)
+
+    seen = SessionState()
+    for number in range(3 * KEYS_MAX):
+        seen.record_key(1, number, {1: 1}, Copies(1), copies_needed=2)
+    assert len(seen.keys) == 3 * KEYS_MAX and 0 < comparisons <= 3 * KEYS_MAX
+
+
+def test_a_session_stays_bounded_when_each_key_is_recorded_by_another_process() -> None:
+    seen = SessionState()
+    for number in range(KEYS_MAX + 20):
+        if number >= KEYS_MAX:
+            seen = SessionState.parse(str(seen))
+        seen.record_key(number % 7, number, {1: 1}, 2 if number else 1, copies_needed=2)
+    assert [key for _, key in seen.keys] == [0, *range(20, KEYS_MAX + 20)]
