@@ -86,11 +86,21 @@ class RecordingClient:
             return self._record_end(handle, error)
 
     async def call_many(
-        self, requests: Sequence[Request], responses: Awaitable[Sequence[CallResult | KvError]]
+        self,
+        requests: Sequence[Request],
+        responses: Awaitable[Sequence[CallResult | KvError]],
+        *,
+        unordered: bool = False,
     ) -> list[CallResult | None]:
-        """Record one call that consists of several operations, each with its own outcome."""
-        invoke = self.calls.history.invoke
-        handles = [invoke(self.name, *request, self.calls.now(), is_final=self.is_final) for request in requests]
+        """Record one call that consists of several operations, each with its own outcome.
+
+        `unordered`: each is recorded for another process, because the checker orders all operations of one.
+        """
+        names = [f"{self.name}.{nth}" if unordered and nth else self.name for nth in range(len(requests))]
+        invoke, at = self.calls.history.invoke, self.calls.now()
+        handles = [
+            invoke(name, *request, at, is_final=self.is_final) for name, request in zip(names, requests, strict=True)
+        ]
         try:
             ends = await responses
         except KvError as error:

@@ -4,7 +4,7 @@ append   transactions of reads and appends, over several keys: strictly serializ
 bank     transfers between accounts: every read of all accounts must show the same total
 """
 
-from collections.abc import Awaitable, Callable, Hashable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, ClassVar, Final
 
@@ -14,9 +14,11 @@ from chaos.checkers.isolation.levels import LEVELS
 from chaos.checkers.isolation.transactions import APPEND, READ, Part
 from chaos.history import Operation
 from chaos.recording import CheckResult
-from chaos.runner.recording_client import CallResult, RecordingClient
+from chaos.runner.recording_client import CallResult, RecordingClient, Request
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, read_back
 from kvstore.client.aio.transaction import AsyncTransaction
+from kvstore.client.records import Record
+from kvstore.core.errors import KvError
 
 PREFIX: Final = "l"
 """Common prefix of the keys of all lists."""
@@ -47,14 +49,16 @@ class Transactions(Workload):
 class Appends(Transactions):
     """Appends to lists. Elements are unique, so that each read shows the order of all appends before it.
 
-    Some transactions scan all lists, which includes new ones; some appends are made without a transaction, by
-    compare-and-set.
+    Some transactions scan all lists, which includes new ones. Some appends are made without a transaction, by
+    compare-and-set: alone, or to several lists in one call after a read or scan of all. Each of these reads and appends
+    is a transaction of its own in the history.
     """
 
     name = "append"
     about = "transactions of reads and appends to lists: strictly serializable"
     scan_share = 0.1
     single_key_share = 0.1
+    many_keys_share = 0.15
 
     def __init__(self, config: WorkloadConfig) -> None:
         super().__init__(config)
@@ -72,6 +76,9 @@ class Appends(Transactions):
         if draw < self.single_key_share:
             part = self._part(me, 1.0)
             await me.call("txn", None, (part,), self._append_alone(me, part))
+            return
+        if draw > 1 - self.many_keys_share:
+            await self._read_and_append_many(me)
             return
         parts = tuple(self._part(me, appends) for _ in range(me.rng.randint(1, PARTS_MAX)))
         scans = draw < self.single_key_share + self.scan_share
@@ -110,6 +117,42 @@ class Appends(Transactions):
         condition = record if record.exists else None
         written = await me.db.write(str(key), value, if_version=condition, if_absent=condition is None)
         return CallResult((part,), written.receipt)
+
+    async def _read_and_append_many(self, me: RecordingClient) -> None:
+        """Use calls that span partitions, beside the locks of running and prepared transactions."""
+        keys, records = self.lists, dict[str, Record[bytes]]()
+
+        async def read() -> Sequence[CallResult]:
+            if me.rng.random() < 0.3:
+                values: Mapping[str, bytes | None] = {key.decode(): value async for key, value in me.db.scan(PREFIX)}
+            else:
+                records.update(await me.db.read_many(keys))
+                values = {key: record.value for key, record in records.items()}
+            return [CallResult(((READ, key, _elements(values.get(key))),)) for key in keys]
+
+        await me.call_many([Request("txn", None, ((READ, key, None),)) for key in keys], read(), unordered=True)
+        parts = {part[1]: part for part in (self._part(me, 1.0) for _ in range(PARTS_MAX)) if part[1] in records}
+        if parts:
+            requests = [Request("txn", None, (part,)) for part in parts.values()]
+            await me.call_many(requests, self._append_many(me, list(parts.values()), records), unordered=True)
+
+    async def _append_many(
+        self, me: RecordingClient, parts: Sequence[Part], records: Mapping[str, Record[bytes]]
+    ) -> Sequence[CallResult | KvError]:
+        """Append in a batch that is not atomic, to each list if it is unchanged."""
+        batch = me.db.batch()
+        for _, key, element in parts:
+            record = records[str(key)]
+            value, condition = _encoded((*_elements(record.value), element)), record if record.exists else None
+            batch.put(str(key), value, if_version=condition, if_absent=condition is None)
+        try:
+            await batch.send()
+        except KvError as error:
+            return [
+                CallResult((part,)) if part[1] in batch.versions else batch.failed.get(str(part[1]), error)
+                for part in parts
+            ]
+        return [CallResult((part,)) for part in parts]
 
     async def finish(self, me: RecordingClient) -> None:
         count = self.config.profile.keys or LISTS
