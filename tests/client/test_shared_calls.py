@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import contextmanager
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -10,7 +11,7 @@ from kvstore.client.rpc import bulk, scan
 from kvstore.client.rpc.read_requests import ScanPageCall
 from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
 from kvstore.client.rpc.routing import Route
-from kvstore.core.errors import Corruption, KvError, PreconditionFailed, StorageFull
+from kvstore.core.errors import Corruption, KvError, PreconditionFailed, StorageFull, ValueTooLarge
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.node.leader import mvcc_store
 from kvstore.node.storage.disk_space import DiskSpace
@@ -279,3 +280,19 @@ def test_the_error_of_a_few_reads_names_the_damaged_key(monkeypatch):
     with damaged_row("multileader", monkeypatch) as (cluster, space), pytest.raises(Corruption) as raised:
         cluster.run(space.get_many(["good", "bad"]))
     assert raised.value.key == b"bad"
+
+
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+def test_a_value_beyond_a_lowered_limit_fails_only_its_own_write(cluster, mode):
+    async def work(db):
+        await db.create_keyspace("small", mode=mode, partitions=1, value_bytes_max=2_000)
+        space = db.keyspace("small")
+        route = await space._route(space._deadline(None))
+        route.info = replace(route.info, value_bytes_max=10_000)  # the client does not have the new limit yet
+        writes = [space.put("a", b"1"), space.put("large", bytes(5_000)), space.put("b", b"2")]
+        first, large, last = await asyncio.gather(*writes, return_exceptions=True)
+        assert isinstance(large, ValueTooLarge)
+        assert not isinstance(first, KvError) and not isinstance(last, KvError)
+        assert await space.get_many(["a", "large", "b"]) == {"a": b"1", "b": b"2"}
+
+    cluster.run(work(cluster.db))
