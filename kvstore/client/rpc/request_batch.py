@@ -309,11 +309,18 @@ class KeysBatch(RequestBatch):
         return runs
 
     def _halves(self) -> Sequence[RequestBatch]:
-        """Split into two batches for the same target. Empty if there is only one key."""
-        positions, middle = list(range(len(self.keys))), len(self.keys) // 2
-        if not middle:
+        """Split into two batches for the same target. Empty if there is only one operation.
+
+        The operations of a key stay together while there are other keys: one half may overtake the other.
+        """
+        if len(self.keys) < 2:
             return ()
-        first, second = self._split_into([(self.group, positions[:middle]), (self.group, positions[middle:])])
+        numbers = {key: number for number, key in enumerate(dict.fromkeys(self.keys))}
+        ranks = [numbers[key] for key in self.keys] if len(numbers) > 1 else range(len(self.keys))
+        middle = (max(ranks) + 1) // 2
+        lower = [position for position, rank in enumerate(ranks) if rank < middle]
+        upper = [position for position, rank in enumerate(ranks) if rank >= middle]
+        first, second = self._split_into([(self.group, lower), (self.group, upper)])
         first.may_span = second.may_span = self.may_span
         first.callers = second.callers = self.callers
         return first, second

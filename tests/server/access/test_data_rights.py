@@ -1,6 +1,7 @@
 """A user reaches only the keys that its grants name, by any request."""
 
 import asyncio
+from itertools import count
 from typing import get_args
 
 import grpc
@@ -98,6 +99,19 @@ async def test_a_refused_key_does_not_fail_the_others_of_its_batch(cluster):
         results = await asyncio.gather(*calls, return_exceptions=True)
         assert [isinstance(each, PermissionDenied) for each in results] == [key.startswith("theirs") for key in keys]
         assert not any(isinstance(each, Exception) for each in results[1::3])
+
+
+@pytest.mark.parametrize("mode", MODES)
+async def test_the_writes_of_a_key_keep_their_order_around_a_refused_key(cluster, mode):
+    db = (await (await add_user(cluster, *may("rw", mode, prefix=b"mine:"))).client()).keyspace(mode)
+    key, group = "mine:order", (await db.where("mine:order")).group
+    for number in count():
+        if (await db.where(refused := f"theirs:{number}")).group == group:
+            break
+    writes = [db.write(key, b"1"), db.write(refused, b""), db.write(key, b"2"), db.write(key, b"3")]
+    first, denied, second, third = await asyncio.gather(*writes, return_exceptions=True)
+    assert isinstance(denied, PermissionDenied)
+    assert first.version.stamp < second.version.stamp < third.version.stamp
 
 
 async def test_locks_and_transactions_need_only_the_prefix(cluster):
