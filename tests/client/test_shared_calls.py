@@ -296,3 +296,22 @@ def test_a_value_beyond_a_lowered_limit_fails_only_its_own_write(cluster, mode):
         assert await space.get_many(["a", "large", "b"]) == {"a": b"1", "b": b"2"}
 
     cluster.run(work(cluster.db))
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_a_few_writes_without_a_leader_share_a_call_and_keep_their_contexts(cluster, monkeypatch, mode):
+    async def replace_value(space, key, record):
+        async with space.batch() as batch:
+            batch.put(key, b"new", context=record)
+
+    async def work(db):
+        await db.create_keyspace("causal", mode=mode, partitions=1)
+        space = db.keyspace("causal")
+        await space.put_many({"a": b"old", "b": b"old"})
+        records, sent = await space.read_many(["a", "b"]), []
+        observe_calls(monkeypatch, lambda batch: sent.append(len(batch.keys)))
+        writes = [replace_value(space, key, record) for key, record in records.items()]
+        await asyncio.gather(*writes, space.put_many({"c": b"new", "d": b"new"}))
+        assert sent == [4] and await space.get_many(list("abcd")) == dict.fromkeys("abcd", b"new")
+
+    cluster.run(work(cluster.db))

@@ -140,10 +140,10 @@ class Bulk:
             self._check_atomic(writes)
         others_span = writes_may_span(self._route, mode)
         may_span = others_span and not atomic
-        may_share = may_span and self._route.may_span  # see `KeysBatch.callers`
-        if may_share and len(writes.keys) <= FEW_KEYS and (size := writes.weight) < CALL_BYTES_MAX:
+        may_share = self._may_share(mode, others_span)
+        if may_share and not atomic and len(writes.keys) <= FEW_KEYS and (size := writes.weight) < CALL_BYTES_MAX:
             return await self._write_few(writes, mode, size)
-        if others_span:  # later writes must not join a batch that is sent before these
+        if others_span or may_share:  # later writes must not join a batch that is sent before these
             self._runtime.batchers.writes(self._route, mode).seal_all()
         ended: list[Ended] = [None] * len(writes.keys)
         in_flight: list[tuple[list[int], BulkWriteCall, Future[Any]]] = []
@@ -166,8 +166,14 @@ class Bulk:
                 ended[position] = ending
         return ended
 
+    def _may_share(self, mode: ReadMode | WriteMode, may_span: bool) -> bool:
+        """Return whether a few keys may join the calls of other operations (`KeysBatch.callers`)."""
+        if self._route.is_causal:  # no key waits for a lock, so the call need not span
+            return mode.session is None
+        return may_span and self._route.may_span
+
     async def _write_few(self, writes: WriteColumns, mode: WriteMode, size: int) -> list[Ended]:
-        keys, values, special_fields, _ = writes
+        keys, values, special_fields, contexts = writes
         try:
             await acquire_capacity(self._runtime, self._route, len(keys), size, self._deadline)
         except KvError as error:
@@ -175,7 +181,8 @@ class Bulk:
         batcher, futures = self._runtime.batchers.writes(self._route, mode), []
         batcher.make_room(len(keys), CALL_BYTES_MAX - size)
         for position, (key, value) in enumerate(zip(keys, values, strict=True)):
-            kind, condition, stamp, context, ttl_ms = special_fields.get(position, _PLAIN_PUT)
+            kind, condition, stamp, _, ttl_ms = special_fields.get(position, _PLAIN_PUT)
+            context = contexts.get(position, b"")
             futures.append(batcher.add(kind, key, value, condition, stamp, self._deadline, context, ttl_ms))
         batcher.mark_caller(futures)
         ended: list[Ended] = []
@@ -268,8 +275,7 @@ class Bulk:
     async def read(self, keys: Sequence[bytes], mode: ReadMode) -> list[Row | None]:
         """Return the rows of the keys, in order. Raises the first error."""
         may_span, weight = reads_may_span(self._route, mode), self._route.value_bytes + OPERATION_BYTES
-        # Without a leader no key waits for a lock, so the call need not span.
-        may_share = mode.session is None if self._route.is_causal else may_span and self._route.may_span
+        may_share = self._may_share(mode, may_span)
         if may_share and not mode.as_of and len(keys) <= FEW_KEYS and len(keys) * weight < READ_BYTES_MAX:
             return await self._read_few(keys, mode, weight)
         rows: list[Row | None] = [None] * len(keys)

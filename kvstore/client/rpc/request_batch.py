@@ -245,7 +245,8 @@ class KeysBatch(RequestBatch):
     callers: Sequence[list[Future[Any]]]
     """The futures of each bulk operation that has joined it. These must not wait or fail because of other keys. So with
     a leader a batch of several callers always spans: a node refuses it then, and each of them gets calls of its own.
-    Without one, the dispatcher splits it after errors that a single row may cause.
+    Without one, the dispatcher splits it after errors that a single row may cause; only a context that a multileader
+    replica lacks delays the whole batch.
     """
     full: bool
     """Whether the futures of single operations get receipts, too."""
