@@ -14,7 +14,7 @@ from kvstore.node.leader import joint_commit, partition, reads, spanning, state_
 from kvstore.node.leader.client_table import Answer, ClientTable
 from kvstore.node.leader.mvcc_store import PartitionRows
 from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.leader.proposals import ClosedTimestamps
+from kvstore.node.leader.proposals import ClosedTimestamps, Proposals
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import OpenTransactions
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
@@ -210,6 +210,16 @@ RULES = (
         "reads-are-confirmed",
         "Values read in several partitions are confirmed to have been current at one instant.",
         replace_with(attempt, "validate_reads", _skip_confirmation),
+    ),
+    _rule(
+        "covering-snapshots-have-one-log",
+        "Reads of a snapshot need no validation only if one group carries the keyspace, and nothing is prepared there.",
+        replace_with(reads, "covers_keyspace", return_true),
+    ),
+    _rule(
+        "covering-snapshots-await-preparations",
+        "Reads of a snapshot need validation if it began while an entry prepared a two-phase commit.",
+        replace_with(Proposals, "is_preparing", False),
     ),
     _rule(
         "commits-keep-their-attempts",

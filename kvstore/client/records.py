@@ -55,6 +55,8 @@ class Receipt:
     """Writes: whether the write was retried after an attempt that may have been executed. In keyspaces with a leader
     it still takes effect once. In others the value may exist twice, as siblings.
     """
+    covers_keyspace: bool = False
+    """Reads that begin a snapshot: whether `stamp` is one instant of the whole keyspace, whatever the clocks are."""
 
     @classmethod
     def of(cls, receipt: pb.Receipt, repeated: bool = False) -> "Receipt":
@@ -74,6 +76,7 @@ class Receipt:
             receipt.siblings,
             receipt.repaired,
             repeated,
+            receipt.covers_keyspace,
         )
 
 

@@ -110,6 +110,8 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     """
     spans: bool = False
     """Leader mode: whether keys may belong to other partitions of the same group (`leader/spanning.py`)."""
+    covers_keyspace: bool = False
+    """Set by the leader when it chooses `as_of`, for the receipt (`spanning.covers_keyspace`)."""
 
 
 class PageRequest(msgspec.Struct, frozen=True, gc=False):
@@ -400,6 +402,7 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
     repaired: int = 0
     position: bytes = b""
     """Multileader: the position of the replica, for requests with `after`."""
+    covers_keyspace: bool = False
 
 
 class Failure(msgspec.Struct, frozen=True, gc=False):

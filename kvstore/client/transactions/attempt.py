@@ -113,6 +113,8 @@ class Attempt:
         """
         self.as_of = 0
         """Timestamp of the snapshot for reads without a lock; 0: not chosen yet."""
+        self.covered: Route | None = None
+        """The keyspace of which the snapshot is one instant in real time, if the leader has stated that."""
         self._clock_offset_ms: int | None = None
         """The time of the node that answered first, less this client's monotonic clock."""
         self.read_write_set = ReadWriteSet()
@@ -146,6 +148,11 @@ class Attempt:
     def precedence(self) -> Precedence:
         keys = self._written.union((route.info.name, key) for route, key in self.read_write_set.writes)
         return Precedence(self.started, keys)
+
+    @property
+    def reads_snapshot(self) -> bool:
+        """Whether all its reads are from its snapshot: none takes a lock."""
+        return self.strategy is Strategy.OPTIMISTIC
 
     @property
     def is_open(self) -> bool:
@@ -269,6 +276,7 @@ class Attempt:
                 if stamp < known:  # that node's clock is behind: the client has already seen a later stamp
                     self.as_of = known
                     return await self._read(route, key, deadline, False, False)
+                self.covered = route if receipt.covers_keyspace else None
         return row  # type: ignore[no-any-return]  # a StoredValue, since there is a leader
 
     async def now_ms(self, route: Route, key: bytes, deadline: float) -> int:
@@ -297,7 +305,7 @@ class Attempt:
     async def scan(self, route: Route, what: Range, until: Callable[[], float]) -> TransactionScan:
         """Scan a range as the transaction sees it now, including its own writes."""
         self.check(route)
-        snapshot = self.strategy is Strategy.OPTIMISTIC or not self.is_serializable
+        snapshot = self.reads_snapshot or not self.is_serializable
         if snapshot and not self.as_of:
             await self._read(route, what.start or b"\0", until(), False, False)
         return TransactionScan(self, route, what, until, self.as_of if snapshot else 0)

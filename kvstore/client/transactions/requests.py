@@ -4,7 +4,8 @@ The validation confirms that all rows which a transaction has read existed at th
 so rows of two partitions with the same timestamp need not have existed together. If all of them are unchanged when they
 are read again, they did exist together in between. But keys that did not exist may have been created and deleted
 meanwhile. Where the transaction depends on missing keys, everything is read once more from a snapshot that is later
-than all responses.
+than all responses. No validation is needed if one log has ordered the snapshot: that of a single partition, or of a
+group that carries the whole keyspace (`node/leader/spanning.py`).
 """
 
 from asyncio import Future, gather
@@ -24,7 +25,7 @@ from kvstore.client.rpc.request_batch import (
 )
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.client.transactions.read_write_set import ReadWriteSet, conflict_error
+from kvstore.client.transactions.read_write_set import conflict_error
 from kvstore.core.commands import Result, StoredValue, decode_results, encode
 from kvstore.core.errors import HistoryGone, KvError, MalformedFrame, TransactionConflict
 from kvstore.core.ids import ClientId, GroupId, OperationId
@@ -301,8 +302,8 @@ class Commits(RequestBatch):
 async def validate_reads(attempt: "Attempt", deadline: float) -> None:
     """Raise TransactionConflict if anything that was read has changed."""
     read = attempt.read_write_set
-    if read.operations <= 1 or (attempt.as_of and len(_partitions_of(read)) == 1):
-        return  # one partition returned everything from one snapshot
+    if read.operations <= 1 or (attempt.reads_snapshot and _is_ordered_by_one_log(attempt)):
+        return
     await _compare(attempt, deadline, LATEST)
     if read.ranges or 0 in read.checks.values():
         try:
@@ -314,8 +315,11 @@ async def validate_reads(attempt: "Attempt", deadline: float) -> None:
             ) from None
 
 
-def _partitions_of(read: ReadWriteSet) -> set[GroupId]:
-    return {route.group_of(key) for route, key in read.checks} | {group for _, group, _ in read.ranges}
+def _is_ordered_by_one_log(attempt: "Attempt") -> bool:
+    read = attempt.read_write_set
+    if all(route is attempt.covered for route, *_ in (*read.checks, *read.ranges)):
+        return True
+    return len({route.group_of(key) for route, key in read.checks} | {group for _, group, _ in read.ranges}) == 1
 
 
 async def _compare(attempt: "Attempt", deadline: float, mode: ReadMode) -> None:

@@ -119,6 +119,15 @@ class Proposals:
                 return True
         return False
 
+    @property
+    def is_preparing(self) -> bool:
+        """Whether an entry in progress prepares a share of a two-phase commit."""
+        return any(
+            write.joint is None and isinstance(write.batch, PrepareRequest) and not write.batch.is_single_partition
+            for proposed in self.entries.values()
+            for write in proposed.writes
+        )
+
     def propose_collected(self, out: StepOutput) -> None:
         """Propose the collected writes, and then the transactions, with as many in each entry as fit."""
         group = self._group

@@ -26,7 +26,7 @@ from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
 from kvstore.core.transaction_messages import LockRequest, decode_lock_request
 from kvstore.node.leader.read_results import NO_CLOCK, AnyRead, build_answer, finds_undecided
-from kvstore.node.leader.spanning import SpanningRead, merged_page, read_with_free_locks
+from kvstore.node.leader.spanning import SpanningRead, covers_keyspace, merged_page, read_with_free_locks
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import Admission
 from kvstore.node.requests import (
@@ -251,7 +251,7 @@ class LeaderPartitionReads:
         read = SpanningRead(self.carrier, keyspace, request)
         if request.level == _SNAPSHOT:
             if not request.as_of:
-                request = replace(request, as_of=self.carrier.closed_timestamps.now(out.now.wall, state.stamp))
+                request = self._with_new_stamp(out, state, request)
             values = None if self._is_snapshot_open(out, state, request) else read.values(out, request, NO_CLOCK)
         else:
             values = read.values(out, request, out.now.wall)
@@ -274,7 +274,15 @@ class LeaderPartitionReads:
         if any(prepared.stamp <= arrival_stamp for prepared in state.open.locks.prepared.values()):
             return request
         del self._arrival_stamps[handle]
+        if isinstance(request, ReadRequest):
+            return self._with_new_stamp(out, state, request)
         return replace(request, as_of=self.carrier.closed_timestamps.now(out.now.wall, state.stamp))
+
+    def _with_new_stamp(self, out: StepOutput, state: PartitionState, request: ReadRequest) -> ReadRequest:
+        as_of = self.carrier.closed_timestamps.now(out.now.wall, state.stamp)
+        return replace(
+            request, as_of=as_of, covers_keyspace=covers_keyspace(self.carrier, self._partition_place.keyspace)
+        )
 
     def _is_snapshot_open(self, out: StepOutput, state: PartitionState, request: ReadRequest | PageRequest) -> bool:
         """Return whether the snapshot is not final yet. Raises ClockTooFarAhead."""
@@ -362,6 +370,7 @@ class LeaderPartitionReads:
             stamp=_stamp_of(request) or state.stamp,
             staleness_ms=staleness_ms,
             by_lease=by_lease,
+            covers_keyspace=type(request) is ReadRequest and request.covers_keyspace,
         )
 
 

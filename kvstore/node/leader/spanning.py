@@ -150,6 +150,21 @@ def merged_page(
     return PageFound(encode([]), False, receipt)
 
 
+def covers_keyspace(group: "PartitionGroup", keyspace: Keyspace) -> bool:
+    """Return whether a new stamp of this leader is later than all finished writes of the keyspace, and earlier than
+    all that begin afterwards. A snapshot at it is then one instant in real time.
+
+    One log orders these writes, unless another clock takes part: that of a partition's next group, or that of the
+    anchor of a two-phase commit.
+    """
+    numbers = [each.group for each in keyspace.partitions[: MERGED_PARTITIONS_MAX + 1]]
+    if len(numbers) > MERGED_PARTITIONS_MAX or group.changes.being_sealed in numbers or group.proposals.is_preparing:
+        return False
+    with suppress(WrongPartition):
+        return not any(state.open.locks.prepared for state in _states_of(group, numbers).values())
+    return False
+
+
 class SpanningRead:
     """The keys of a read, and the states that have them. Raises WrongPartition."""
 

@@ -19,6 +19,7 @@ from kvstore.core.transaction_messages import (
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import ClientRequest
 from kvstore.node.leader import log_retention
+from kvstore.node.leader import spanning as spanning_requests
 from kvstore.node.leader.memtable import ROW_OVERHEAD_BYTES
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.requests import (
@@ -245,6 +246,43 @@ def test_a_snapshot_waits_for_a_write_in_progress_to_another_partition(cluster):
     assert handle not in cluster.answers
     cluster.settle()
     assert values(cluster.answers[handle]) == [b"v"]
+
+
+def covers_keyspace(cluster, **fields):
+    request = ReadRequest(cluster.group_of(KEYS[0]), KEYS[:1], ReadLevel.SNAPSHOT, **fields)
+    return cluster.answer(cluster.leader, request).receipt.covers_keyspace
+
+
+@pytest.mark.parametrize("spans", [False, True])
+def test_only_a_new_snapshot_covers_the_keyspace(cluster, spans):
+    assert covers_keyspace(cluster, spans=spans), "although it waits for an entry that closes its stamp"
+    assert not covers_keyspace(cluster, spans=spans, as_of=cluster.nodes[cluster.leader].clock.latest)
+
+
+def test_a_snapshot_does_not_cover_a_keyspace_with_a_two_phase_commit(cluster):
+    prepare(cluster, cluster.other_key)
+    cluster.step(cluster.leader, [])
+    assert not covers_keyspace(cluster), "its entry is in progress"
+    assert not covers_keyspace(cluster), "it is prepared"
+    from_node(cluster, Decision(9, 1, 0), cluster.other_key)
+    cluster.run(20)
+    assert covers_keyspace(cluster)
+
+
+def test_a_snapshot_does_not_cover_a_keyspace_from_the_proposal_of_a_seal_on(cluster, monkeypatch):
+    group, found = cluster.nodes[cluster.leader].groups.partition(cluster.group_of(KEYS[0])).carrier, []
+    keyspace, step = cluster.nodes[cluster.leader].groups.place_of(cluster.group_of(KEYS[0])).keyspace, cluster.step
+
+    def observed_step(*arguments):
+        step(*arguments)
+        if group.changes.being_sealed is not None:
+            found.append(spanning_requests.covers_keyspace(group, keyspace))
+
+    monkeypatch.setattr(cluster, "step", observed_step)
+    other = next(name for name in cluster.names if name != cluster.leader)
+    cluster.request("n1", HandOverRequest(cluster.group_of(cluster.other_key), other))
+    cluster.run(3_000)
+    assert found and not any(found) and not covers_keyspace(cluster)
 
 
 def test_a_read_does_not_return_a_value_that_has_expired_by_the_clock(cluster):
