@@ -300,7 +300,7 @@ class Attempt:
         if target is None:
             return lock_key(runtime, route, key, lock, weight, deadline, left_s)
         batch = runtime.batchers.open_locks.get(target) or LockBatch(runtime, route, target, deadline)
-        return batch.add(key, lock, weight, deadline, left_s)
+        return batch.add((key, lock, left_s), weight, deadline)
 
     async def scan(self, route: Route, what: Range, until: Callable[[], float]) -> TransactionScan:
         """Scan a range as the transaction sees it now, including its own writes."""

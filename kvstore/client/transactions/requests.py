@@ -10,12 +10,12 @@ group that carries the whole keyspace (`node/leader/spanning.py`).
 
 from asyncio import Future, gather
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
 
 from kvstore.client.options import ReadMode
 from kvstore.client.rpc.batching import LATEST, ReadBatcher
 from kvstore.client.rpc.bulk import acquire_capacity, cancel_all
-from kvstore.client.rpc.read_requests import MultiGetCall, ReadCall, ScanPageCall
+from kvstore.client.rpc.read_requests import MultiGetCall, ScanPageCall
 from kvstore.client.rpc.request_batch import (
     CALL_BYTES_MAX,
     CALL_OPERATIONS_MAX,
@@ -26,7 +26,7 @@ from kvstore.client.rpc.request_batch import (
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.transactions.read_write_set import conflict_error
-from kvstore.core.commands import Result, StoredValue, decode_results, encode
+from kvstore.core.commands import StoredValue, decode_results, encode
 from kvstore.core.errors import HistoryGone, KvError, MalformedFrame, TransactionConflict
 from kvstore.core.ids import ClientId, GroupId, OperationId
 from kvstore.core.transaction_messages import (
@@ -46,6 +46,7 @@ from kvstore.v1 import kv_pb2 as pb
 if TYPE_CHECKING:
     from kvstore.client.transactions.attempt import Attempt
 
+T = TypeVar("T")
 RELEASE_S_MAX: Final = 5.0
 """Seconds for which the client tries to release locks."""
 LockedRows = tuple[Sequence[StoredValue | None], int]
@@ -82,89 +83,102 @@ class LockedReads(MultiGetCall):
             self.futures[0].set_result((rows, reply.receipt.stamp))
 
 
-class LockBatch(ReadCall):
-    """Reads with locks, of any transactions, in the partitions of one keyspace that one Raft group carries.
+class SharedCall(RequestBatch, Generic[T]):
+    """Operations of any transactions, in the partitions of one keyspace that one Raft group carries.
 
-    Each future gets what that of `LockedReads` does. A read that would have to wait is sent again in a call of its own,
-    and so are all if the leader refuses the batch.
+    None of them waits at the leader. One that gets no result is sent again in a call of its own, and so are all if the
+    leader refuses the batch.
     """
 
-    __slots__ = ("_locks", "_runtime", "_waits_s")
+    __slots__ = ("_operations", "_runtime")
 
-    def __init__(self, runtime: ClientRuntime, route: Route, target: GroupId, deadline: float) -> None:
+    spans = proves_leader = True
+    bytes_max: ClassVar[int]
+
+    def __init__(
+        self, runtime: ClientRuntime, route: Route, target: GroupId, deadline: float, open_batches: dict[GroupId, Any]
+    ) -> None:
         """Open the batch of a target (`Route.common_target`), and queue it."""
-        super().__init__(route, target, deadline, LATEST)
-        self._runtime, self.spans = runtime, True
-        self._locks: list[LockRequest] = []
-        self._waits_s: list[float] = []
-        self.open_batches = runtime.batchers.open_locks
-        self.open_batches[target] = self
+        super().__init__(route, target, deadline)
+        self._runtime, self._operations = runtime, list[T]()
+        self.open_batches, open_batches[target] = open_batches, self
         runtime.dispatcher.enqueue(self)
 
-    def add(self, key: bytes, lock: LockRequest, size: int, deadline: float, wait_s: float) -> "Future[LockedRows]":
-        """Add a read. The caller has acquired its size from the in-flight limit."""
-        self.keys.append(key)
-        self._locks.append(lock)
-        self._waits_s.append(wait_s)
-        return _add_operation(self._runtime, self, size, deadline, LOCK_BATCH_BYTES_MAX)
+    def add(self, operation: T, size: int, deadline: float) -> Future[Any]:
+        """Add an operation. The caller has acquired its size from the in-flight limit."""
+        future = self._runtime.loop.create_future()
+        self._operations.append(operation)
+        self.futures.append(future)
+        self.deadlines.append(deadline)
+        if deadline < self.deadline:
+            self.deadline = deadline
+            self._runtime.dispatcher.wake_by(deadline)
+        self.size += size
+        if self.size >= self.bytes_max or len(self.futures) >= CALL_OPERATIONS_MAX:
+            self.seal()
+        return future
 
     def keep(self, positions: list[int]) -> None:
         super().keep(positions)
-        self._take_keys(self, positions)
-        self._locks = [self._locks[position] for position in positions]
-        self._waits_s = [self._waits_s[position] for position in positions]
+        self._operations = [self._operations[position] for position in positions]
 
-    def fill(self, call: pb.Call) -> None:
-        super().fill(call)
-        call.read.lock, call.read.spans = encode(self._locks), True
-
-    def settle(self, reply: pb.Reply) -> None:
-        grants = decode_lock_grants(reply.versions)
-        if len(grants) != len(self.futures):
-            raise MalformedFrame(f"{len(grants)} results for {len(self.futures)} locks")
-        for position, (future, grant) in enumerate(zip(self.futures, grants, strict=True)):
+    def _set_results(self, results: Sequence[object]) -> None:
+        """Resolve the futures; None: that operation is sent alone. Raises MalformedFrame."""
+        if len(results) != len(self.futures):
+            raise MalformedFrame(f"{len(results)} results for {len(self.futures)} operations")
+        for position, (future, result) in enumerate(zip(self.futures, results, strict=True)):
             if future.done():
                 continue
-            if grant is None:
+            if result is None:
                 self._runtime.dispatcher.enqueue_parts(self, [self._alone(position)])
             else:
-                future.set_result(((grant.row,), grant.started))
-        if granted := len(grants) - grants.count(None):
-            self.route.update_value_size(len(reply.versions) // granted)
+                future.set_result(result)
 
     def split_by_partition(self) -> Sequence[RequestBatch]:
         return [self._alone(position) for position in range(len(self.futures))]
 
+    def _alone(self, position: int) -> RequestBatch:
+        """Return a call for one of the operations, which continues its attempts."""
+        part = self._call_for(self._operations[position], self.deadlines[position])
+        part.futures, part.deadlines = [self.futures[position]], [self.deadlines[position]]
+        part.first_sent, part.maybe_applied = self.first_sent, self.maybe_applied
+        part.failed_attempts = self.failed_attempts
+        return part
+
+    def _call_for(self, operation: T, deadline: float) -> RequestBatch:
+        """Return a call with only this operation, and its size."""
+        raise NotImplementedError
+
+
+class LockBatch(SharedCall[tuple[bytes, LockRequest, float]]):
+    """Reads with locks: key, lock, and the seconds for which it may wait alone. Each future gets `LockedRows`."""
+
+    __slots__ = ()
+
+    bytes_max = LOCK_BATCH_BYTES_MAX
+
+    def __init__(self, runtime: ClientRuntime, route: Route, target: GroupId, deadline: float) -> None:
+        super().__init__(runtime, route, target, deadline, runtime.batchers.open_locks)
+
+    def fill(self, call: pb.Call) -> None:
+        keys, locks, _ = zip(*self._operations, strict=True)
+        call.read.keys.extend(keys)
+        call.read.level, call.read.lock, call.read.spans = pb.READ_LEVEL_LINEARIZABLE, encode(locks), True
+
+    def settle(self, reply: pb.Reply) -> None:
+        grants = decode_lock_grants(reply.versions)
+        self._set_results([None if grant is None else ((grant.row,), grant.started) for grant in grants])
+        if granted := len(grants) - grants.count(None):
+            self.route.update_value_size(len(reply.versions) // granted)
+
     def split(self) -> Sequence[RequestBatch]:
         return self.split_by_partition()
 
-    def _alone(self, position: int) -> LockedReads:
-        """Return a call for one of the reads, which continues its attempts."""
-        key, deadline = self.keys[position], self.deadlines[position]
-        part = LockedReads(self.route, key, deadline, self._locks[position], self._waits_s[position])
-        part.futures, part.deadlines = [self.futures[position]], [deadline]
-        part.size, part.first_sent, part.failed_attempts = (
-            self.size // self.count,
-            self.first_sent,
-            self.failed_attempts,
-        )
-        return part
-
-
-def _add_operation(
-    runtime: ClientRuntime, batch: RequestBatch, size: int, deadline: float, bytes_max: int
-) -> Future[Any]:
-    """Return the future for a further operation of an open batch, and seal the batch if it is full."""
-    future = runtime.loop.create_future()
-    batch.futures.append(future)
-    batch.deadlines.append(deadline)
-    if deadline < batch.deadline:
-        batch.deadline = deadline
-        runtime.dispatcher.wake_by(deadline)
-    batch.size += size
-    if batch.size >= bytes_max or len(batch.futures) >= CALL_OPERATIONS_MAX:
-        batch.seal()
-    return future
+    def _call_for(self, operation: tuple[bytes, LockRequest, float], deadline: float) -> LockedReads:
+        key, lock, wait_s = operation
+        call = LockedReads(self.route, key, deadline, lock, wait_s)
+        call.size = self.size // self.count
+        return call
 
 
 class TransactionEnd(RequestBatch):
@@ -235,64 +249,32 @@ def _operation_of(shares: Shares) -> OperationId:
     return OperationId(ClientId(share.client), share.sequence)
 
 
-class Commits(RequestBatch):
-    """Commits of transactions without locks, in the partitions of one keyspace that one Raft group carries.
+class Commits(SharedCall[Shares]):
+    """Commits of transactions. Each future gets a Result. One that is sent again keeps its operation id."""
 
-    Each future gets a Result. A commit that the leader leaves undecided is sent again in a call of its own, with the
-    same operation id, and so are all if it refuses the batch.
-    """
+    __slots__ = ("_acks",)
 
-    __slots__ = ("_acks", "_runtime", "_transactions")
-
-    is_write = spans = proves_leader = True
+    is_write = True
+    bytes_max = CALL_BYTES_MAX
 
     def __init__(self, runtime: ClientRuntime, route: Route, target: GroupId, deadline: float, acks: int) -> None:
-        """Open the batch of a target (`Route.common_target`), and queue it."""
-        super().__init__(route, target, deadline)
-        self._runtime, self._acks = runtime, acks
-        self._transactions: list[Shares] = []
-        self.open_batches = runtime.batchers.open_commits
-        self.open_batches[target] = self
-        runtime.dispatcher.enqueue(self)
-
-    def add(self, shares: Shares, size: int, deadline: float) -> "Future[Result]":
-        """Add a commit. The caller has acquired its size from the in-flight limit."""
-        self._transactions.append(shares)
-        return _add_operation(self._runtime, self, size, deadline, CALL_BYTES_MAX)
-
-    def keep(self, positions: list[int]) -> None:
-        super().keep(positions)
-        self._transactions = [self._transactions[position] for position in positions]
+        self._acks = acks
+        super().__init__(runtime, route, target, deadline, runtime.batchers.open_commits)
 
     def fill(self, call: pb.Call) -> None:
-        call.write.commands = encode(CommitBatch(self._transactions))
+        call.write.commands = encode(CommitBatch(self._operations))
         call.write.acks = self._acks  # type: ignore[assignment]  # the number of an enum; the stub wants the enum
 
     def settle(self, reply: pb.Reply) -> None:
-        results = decode_commit_results(reply.results)
-        if len(results) != len(self.futures):
-            raise MalformedFrame(f"{len(results)} results for {len(self.futures)} transactions")
-        for position, (future, result) in enumerate(zip(self.futures, results, strict=True)):
-            if future.done():
-                continue
-            if result is None:
-                self._runtime.dispatcher.enqueue_parts(self, [self._alone(position)])
-            else:
-                future.set_result(result)
+        self._set_results(decode_commit_results(reply.results))
 
-    def split_by_partition(self) -> Sequence[RequestBatch]:
-        return [self._alone(position) for position in range(len(self.futures))]
-
-    def _alone(self, position: int) -> TransactionEnd:
-        """Return a call for one of the commits, which continues its attempts."""
-        part = commit_request(self.route, self._transactions[position], self.deadlines[position], self._acks)
-        part.futures, part.deadlines = [self.futures[position]], [self.deadlines[position]]
-        part.size, part.first_sent = len(part.message), self.first_sent
-        part.maybe_applied, part.failed_attempts = self.maybe_applied, self.failed_attempts
-        return part
+    def _call_for(self, operation: Shares, deadline: float) -> TransactionEnd:
+        call = commit_request(self.route, operation, deadline, self._acks)
+        call.size = len(call.message)
+        return call
 
     def error_at(self, position: int, error: KvError) -> KvError:
-        shares = self._transactions[position]
+        shares = self._operations[position]
         return _error_of(_operation_of(shares), next(iter(shares)), error)
 
 
