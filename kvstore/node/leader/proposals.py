@@ -2,8 +2,8 @@
 
 Values expire by the log's time (`state_machine.py`), which stands still without writes. So a leader proposes an entry
 without commands when a value expires by its clock: one for all within `TIME_ENTRY_INTERVAL_MS`, and at once if a
-linearizable read finds such a value. The read waits for that entry. So no client gets a value that has expired by the
-leader's clock, and none gets the answer that it has expired before all replicas agree.
+linearizable or snapshot read finds such a value. The read waits for that entry. So no client gets a value that has
+expired by the leader's clock, and none gets the answer that it has expired before all replicas agree.
 
 *Closed timestamps* decide when a leader may serve a snapshot read, so that repeated reads return the same result.
 

@@ -4,12 +4,13 @@ The effort of each read is added to the step's (`reads.STEP_EFFORT_MAX`).
 """
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import repeat
 
 from msgspec.msgpack import encode
 
-from kvstore.core.errors import RequestTooLarge
+from kvstore.core.errors import Corruption, RequestTooLarge
 from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
@@ -44,6 +45,17 @@ AnyRead = PlainRead | HistoryRequest
 def has_expired(expires: int, wall: Millis) -> bool:
     """Return whether a value that exists by the log's time has expired by this node's clock."""
     return expires <= wall
+
+
+def finds_unlogged_expiry(state: PartitionState, keys: Iterable[bytes] | None, time: Millis) -> bool:
+    """Return whether one of the keys (None: any) has a value that has expired at `time`, but not by the log's time."""
+    if not state.is_expiring or state.next_expiry() > time:
+        return False
+    if keys is None:
+        return True
+    with suppress(Corruption):  # the read itself reports it
+        return any(row is not None and len(row) > 2 and has_expired(row[2], time) for row in map(state.read, keys))
+    return False
 
 
 def finds_undecided(

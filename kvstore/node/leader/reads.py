@@ -21,11 +21,11 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, NoLeader, NotLeader, TransactionConflict
-from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock
+from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
 from kvstore.core.transaction_messages import LockRequest, decode_lock_request
-from kvstore.node.leader.read_results import NO_CLOCK, AnyRead, build_answer, finds_undecided
+from kvstore.node.leader.read_results import NO_CLOCK, AnyRead, build_answer, finds_undecided, finds_unlogged_expiry
 from kvstore.node.leader.spanning import SpanningRead, covers_keyspace, merged_page, read_with_free_locks
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import Admission
@@ -252,7 +252,8 @@ class LeaderPartitionReads:
         if request.level == _SNAPSHOT:
             if not request.as_of:
                 request = self._with_new_stamp(out, state, request)
-            values = None if self._is_snapshot_open(out, state, request) else read.values(out, request, NO_CLOCK)
+            is_open = self._is_snapshot_open(out, state, request, read)
+            values = None if is_open else read.values(out, request, NO_CLOCK)
         else:
             values = read.values(out, request, out.now.wall)
         if values is None:
@@ -284,13 +285,24 @@ class LeaderPartitionReads:
             request, as_of=as_of, covers_keyspace=covers_keyspace(self.carrier, self._partition_place.keyspace)
         )
 
-    def _is_snapshot_open(self, out: StepOutput, state: PartitionState, request: ReadRequest | PageRequest) -> bool:
+    def _is_snapshot_open(
+        self,
+        out: StepOutput,
+        state: PartitionState,
+        request: ReadRequest | PageRequest,
+        spanning: SpanningRead | None = None,
+    ) -> bool:
         """Return whether the snapshot is not final yet. Raises ClockTooFarAhead."""
         as_of = request.as_of
         closed_timestamp = max(state.closed_timestamp, state.stamp)
         if not self.carrier.closed_timestamps.can_serve(as_of, closed_timestamp, out.now.wall):
             return True
         keys = request.keys if isinstance(request, ReadRequest) else None
+        time = wall_of(Stamp(as_of))
+        if finds_unlogged_expiry(state, keys, time) if spanning is None else spanning.finds_unlogged_expiry(time):
+            if self.carrier.proposals.time < time:  # a leader with a slower clock could still return the value
+                self.carrier.closed_timestamps.needs_entry = True
+            return True
         return self.is_writing(keys, as_of) or finds_undecided(state, request, as_of)
 
     def _with_start(self, out: StepOutput, state: PartitionState, request: ReadRequest) -> ReadRequest:

@@ -30,7 +30,13 @@ from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.core.log_entries import Run, parts_of
 from kvstore.core.transaction_messages import LOCK_BATCH_BYTES_MAX, decode_lock_batch
 from kvstore.node.leader.mvcc_store import ROW_EFFORT, Row
-from kvstore.node.leader.read_results import encode_values, finds_undecided, has_expired, read_page
+from kvstore.node.leader.read_results import (
+    encode_values,
+    finds_undecided,
+    finds_unlogged_expiry,
+    has_expired,
+    read_page,
+)
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.write_batches import check_rows
@@ -185,6 +191,14 @@ class SpanningRead:
             if partition in keys:
                 keys[partition].append(key)
         return [(self._states[partition], replace(self._request, keys=own)) for partition, own in keys.items()]
+
+    def finds_unlogged_expiry(self, time: Millis) -> bool:
+        """Return `read_results.finds_unlogged_expiry` of all keys."""
+        due = {each for each, state in self._states.items() if finds_unlogged_expiry(state, None, time)}
+        return bool(due) and any(
+            partition in due and finds_unlogged_expiry(self._states[partition], (key,), time)
+            for partition, key in zip(self._partitions, self._request.keys, strict=True)
+        )
 
     def values(self, out: StepOutput, request: ReadRequest, wall: Millis) -> bytes | None:
         """Return `read_results.encode_values`. Raises HistoryGone, RequestTooLarge or WrongPartition."""

@@ -1,8 +1,11 @@
 """Transactions that only read, beside writers, with the real client on simulated nodes."""
 
+import asyncio
+
 import pytest
 
 from kvstore.core.errors import TransactionConflict
+from kvstore.sim.faults import ClockJump
 from kvstore.testing import SimCluster
 
 KEYS = [b"key:%d" % i for i in range(12)]
@@ -60,3 +63,29 @@ def test_reads_whose_locks_were_lost_are_validated_although_the_transaction_has_
 
     with SimCluster(seed=1) as cluster, pytest.raises(TransactionConflict):
         cluster.run(work(cluster.async_client()))
+
+
+@pytest.mark.parametrize("how", ["get", "spanning", "scan"])
+def test_a_value_that_a_snapshot_found_expired_does_not_return_with_a_slower_clock(how):
+    async def work(cluster):
+        db = cluster.async_client()
+        await db.put("lease", b"mine", ttl=1)
+        place = await db.where("lease")
+        slow = next(name for name in cluster.nodes if name != place.leader)
+        cluster.inject(ClockJump(slow, -3_000))
+        await asyncio.sleep(0.9)
+        async with db.transaction() as tx:  # the log is closed beyond the expiry
+            await tx.get(KEYS[0])
+        await db.put("short", b"", ttl=0.05)  # after its expiry, the next entry for the time is not due at once
+        await asyncio.sleep(0.11)
+        async with db.transaction() as tx:
+            if how == "scan":
+                assert [key async for key, _ in tx.scan("lease", limit=1)] == []
+            else:
+                await tx.get(KEYS[0])
+                assert not any(await asyncio.gather(*map(tx.get, ["lease", *(KEYS if how == "spanning" else ())])))
+        await db.transfer_leader(place.group, slow)
+        return await db.get("lease")
+
+    with SimCluster(seed=1) as cluster:
+        assert cluster.run(work(cluster)) is None
