@@ -57,6 +57,8 @@ class Receipt:
     """
     covers_keyspace: bool = False
     """Reads that begin a snapshot: whether `stamp` is one instant of the whole keyspace, whatever the clocks are."""
+    covers_partition: bool = False
+    """The same, of the partition that was read."""
 
     @classmethod
     def of(cls, receipt: pb.Receipt, repeated: bool = False) -> "Receipt":
@@ -77,6 +79,7 @@ class Receipt:
             receipt.repaired,
             repeated,
             receipt.covers_keyspace,
+            receipt.covers_partition,
         )
 
 

@@ -112,6 +112,8 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     """Leader mode: whether keys may belong to other partitions of the same group (`leader/spanning.py`)."""
     covers_keyspace: bool = False
     """Set by the leader when it chooses `as_of`, for the receipt (`spanning.covers_keyspace`)."""
+    covers_partition: bool = False
+    """Likewise (`spanning.covers_partition`)."""
 
 
 class PageRequest(msgspec.Struct, frozen=True, gc=False):
@@ -403,6 +405,7 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
     position: bytes = b""
     """Multileader: the position of the replica, for requests with `after`."""
     covers_keyspace: bool = False
+    covers_partition: bool = False
 
 
 class Failure(msgspec.Struct, frozen=True, gc=False):

@@ -74,7 +74,7 @@ VERB_REMOVE: Verb
 VERB_ASSIGN: Verb
 
 class Receipt(_message.Message):
-    __slots__ = ("mode", "group", "partition", "term", "node", "acknowledged", "on_disk", "index", "stamp", "staleness_ms", "by_lease", "sloppy", "siblings", "repaired", "position", "covers_keyspace")
+    __slots__ = ("mode", "group", "partition", "term", "node", "acknowledged", "on_disk", "index", "stamp", "staleness_ms", "by_lease", "sloppy", "siblings", "repaired", "position", "covers_keyspace", "covers_partition")
     MODE_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
@@ -91,6 +91,7 @@ class Receipt(_message.Message):
     REPAIRED_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
     COVERS_KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    COVERS_PARTITION_FIELD_NUMBER: _ClassVar[int]
     mode: str
     group: int
     partition: int
@@ -107,7 +108,8 @@ class Receipt(_message.Message):
     repaired: int
     position: bytes
     covers_keyspace: bool
-    def __init__(self, mode: _Optional[str] = ..., group: _Optional[int] = ..., partition: _Optional[int] = ..., term: _Optional[int] = ..., node: _Optional[str] = ..., acknowledged: _Optional[int] = ..., on_disk: _Optional[int] = ..., index: _Optional[int] = ..., stamp: _Optional[int] = ..., staleness_ms: _Optional[int] = ..., by_lease: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., siblings: _Optional[int] = ..., repaired: _Optional[int] = ..., position: _Optional[bytes] = ..., covers_keyspace: _Optional[bool] = ...) -> None: ...
+    covers_partition: bool
+    def __init__(self, mode: _Optional[str] = ..., group: _Optional[int] = ..., partition: _Optional[int] = ..., term: _Optional[int] = ..., node: _Optional[str] = ..., acknowledged: _Optional[int] = ..., on_disk: _Optional[int] = ..., index: _Optional[int] = ..., stamp: _Optional[int] = ..., staleness_ms: _Optional[int] = ..., by_lease: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., siblings: _Optional[int] = ..., repaired: _Optional[int] = ..., position: _Optional[bytes] = ..., covers_keyspace: _Optional[bool] = ..., covers_partition: _Optional[bool] = ...) -> None: ...
 
 class Failure(_message.Message):
     __slots__ = ("code", "message", "definite", "retryable", "facts")

@@ -157,8 +157,8 @@ def _put_receipt(to: pb.Receipt, receipt: Receipt) -> None:
         to.acknowledged, to.on_disk = receipt.acknowledged, receipt.on_disk
     if receipt.by_lease:
         to.by_lease = True
-    if receipt.covers_keyspace:
-        to.covers_keyspace = True
+    if receipt.covers_keyspace or receipt.covers_partition:
+        to.covers_keyspace, to.covers_partition = receipt.covers_keyspace, receipt.covers_partition
     if receipt.staleness_ms or receipt.sloppy or receipt.siblings or receipt.repaired or receipt.position:
         to.staleness_ms, to.sloppy, to.position = receipt.staleness_ms, receipt.sloppy, receipt.position
         to.siblings, to.repaired = receipt.siblings, receipt.repaired
@@ -182,6 +182,7 @@ def decode_receipt(receipt: pb.Receipt) -> Receipt:
         repaired=receipt.repaired,
         position=receipt.position,
         covers_keyspace=receipt.covers_keyspace,
+        covers_partition=receipt.covers_partition,
     )
 
 

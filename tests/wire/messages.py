@@ -84,7 +84,7 @@ def _reply(accepted: bool) -> st.SearchStrategy[Any]:
 DATA_REQUESTS = st.one_of(
     *(drawn(kind, node=st.just("")) for kind in (requests.OutcomeRequest, requests.FeedRequest)),
     *(drawn(kind) for kind in (requests.WriteRequest, requests.PageRequest, requests.HistoryRequest)),
-    drawn(requests.ReadRequest, covers_keyspace=st.just(False)),  # set only by the leader
+    drawn(requests.ReadRequest, covers_keyspace=st.just(False), covers_partition=st.just(False)),  # not sent
 )
 SETTINGS = drawn(Settings, acks=st.text(max_size=6), sloppy=st.booleans())
 SESSIONS = st.lists(U64, max_size=3).map(tuple)

@@ -222,9 +222,9 @@ class Batchers:
         return batcher
 
     def snapshot_reads(self, route: Route, as_of: int) -> ReadBatcher[FullRow]:
-        """Return a batcher with `full` responses for a snapshot (0: a new one). Of a receipt only `stamp` and
-        `covers_keyspace` apply to every key. Transactions that began with the same response have the same snapshot, and
-        share batches.
+        """Return a batcher with `full` responses for a snapshot (0: a new one). Of a receipt only `stamp`,
+        `covers_keyspace` and `covers_partition` apply to every key. Transactions that began with the same response have
+        the same snapshot, and share batches.
         """
         batcher = self._snapshot_reads.get((route, as_of))
         if batcher is None:

@@ -115,6 +115,8 @@ class Attempt:
         """Timestamp of the snapshot for reads without a lock; 0: not chosen yet."""
         self.covered: Route | None = None
         """The keyspace of which the snapshot is one instant in real time, if the leader has stated that."""
+        self.covered_partition: GroupId | None = None
+        """Likewise, the partition of the first read."""
         self._clock_offset_ms: int | None = None
         """The time of the node that answered first, less this client's monotonic clock."""
         self.read_write_set = ReadWriteSet()
@@ -277,6 +279,7 @@ class Attempt:
                     self.as_of = known
                     return await self._read(route, key, deadline, False, False)
                 self.covered = route if receipt.covers_keyspace else None
+                self.covered_partition = route.group_of(key) if receipt.covers_partition else None
         return row  # type: ignore[no-any-return]  # a StoredValue, since there is a leader
 
     async def now_ms(self, route: Route, key: bytes, deadline: float) -> int:

@@ -4,8 +4,8 @@ The validation confirms that all rows which a transaction has read existed at th
 so rows of two partitions with the same timestamp need not have existed together. If all of them are unchanged when they
 are read again, they did exist together in between. But keys that did not exist may have been created and deleted
 meanwhile. Where the transaction depends on missing keys, everything is read once more from a snapshot that is later
-than all responses. No validation is needed if one log has ordered the snapshot: that of a single partition, or of a
-group that carries the whole keyspace (`node/leader/spanning.py`).
+than all responses. No validation is needed if the leader has stated that one log has ordered the snapshot: that of a
+single partition, or of a group that carries the whole keyspace (`node/leader/spanning.py`).
 """
 
 from asyncio import Future, gather
@@ -284,7 +284,9 @@ class Commits(SharedCall[Shares]):
 async def validate_reads(attempt: "Attempt", deadline: float) -> None:
     """Raise TransactionConflict if anything that was read has changed."""
     read = attempt.read_write_set
-    if read.operations <= 1 or (attempt.reads_snapshot and _is_ordered_by_one_log(attempt)):
+    if read.operations <= 1 and not (read.ranges and attempt.reads_snapshot):
+        return
+    if attempt.reads_snapshot and _is_ordered_by_one_log(attempt):
         return
     await _compare(attempt, deadline, LATEST)
     if read.ranges or 0 in read.checks.values():
@@ -301,7 +303,8 @@ def _is_ordered_by_one_log(attempt: "Attempt") -> bool:
     read = attempt.read_write_set
     if all(route is attempt.covered for route, *_ in (*read.checks, *read.ranges)):
         return True
-    return len({route.group_of(key) for route, key in read.checks} | {group for _, group, _ in read.ranges}) == 1
+    groups = {route.group_of(key) for route, key in read.checks} | {group for _, group, _ in read.ranges}
+    return groups == {attempt.covered_partition}
 
 
 async def _compare(attempt: "Attempt", deadline: float, mode: ReadMode) -> None:

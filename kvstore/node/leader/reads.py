@@ -26,7 +26,13 @@ from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
 from kvstore.core.transaction_messages import LockRequest, decode_lock_request
 from kvstore.node.leader.read_results import NO_CLOCK, AnyRead, build_answer, finds_undecided, finds_unlogged_expiry
-from kvstore.node.leader.spanning import SpanningRead, covers_keyspace, merged_page, read_with_free_locks
+from kvstore.node.leader.spanning import (
+    SpanningRead,
+    covers_keyspace,
+    covers_partition,
+    merged_page,
+    read_with_free_locks,
+)
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import Admission
 from kvstore.node.requests import (
@@ -282,7 +288,10 @@ class LeaderPartitionReads:
     def _with_new_stamp(self, out: StepOutput, state: PartitionState, request: ReadRequest) -> ReadRequest:
         as_of = self.carrier.closed_timestamps.now(out.now.wall, state.stamp)
         return replace(
-            request, as_of=as_of, covers_keyspace=covers_keyspace(self.carrier, self._partition_place.keyspace)
+            request,
+            as_of=as_of,
+            covers_keyspace=covers_keyspace(self.carrier, self._partition_place.keyspace),
+            covers_partition=covers_partition(self.carrier, state),
         )
 
     def _is_snapshot_open(
@@ -383,6 +392,7 @@ class LeaderPartitionReads:
             staleness_ms=staleness_ms,
             by_lease=by_lease,
             covers_keyspace=type(request) is ReadRequest and request.covers_keyspace,
+            covers_partition=type(request) is ReadRequest and request.covers_partition,
         )
 
 

@@ -171,6 +171,11 @@ def covers_keyspace(group: "PartitionGroup", keyspace: Keyspace) -> bool:
     return False
 
 
+def covers_partition(group: "PartitionGroup", state: PartitionState) -> bool:
+    """Return the same for one partition. The others of a `SpanningRead` have nothing prepared, or it is refused."""
+    return not (state.open.locks.prepared or group.changes.being_sealed is not None or group.proposals.is_preparing)
+
+
 class SpanningRead:
     """The keys of a read, and the states that have them. Raises WrongPartition."""
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvstore.core.errors import TransactionConflict
-from kvstore.sim.faults import ClockJump
+from kvstore.sim.faults import ClockJump, NetworkFaults, Weather, between
 from kvstore.testing import SimCluster
 
 KEYS = [b"key:%d" % i for i in range(12)]
@@ -89,3 +89,48 @@ def test_a_value_that_a_snapshot_found_expired_does_not_return_with_a_slower_clo
 
     with SimCluster(seed=1) as cluster:
         assert cluster.run(work(cluster)) is None
+
+
+def test_reads_in_one_partition_do_not_conflict_although_the_keyspace_has_two_groups(db):
+    moved = db.where(KEYS[1])
+    db.hand_over(moved.group, moved.replicas[1].id)
+    same = [key for key in (b"near:%d" % i for i in range(100)) if db.where(key).partition == moved.partition]
+    with db.transaction() as tx:
+        tx.get(same[0])
+        db.put_many(dict.fromkeys(same, b"new"))
+        assert not any(map(tx.get, same))
+
+
+@pytest.mark.parametrize("scans", [False, True])
+def test_reads_in_one_partition_are_validated_if_a_two_phase_commit_is_open_there(scans):
+    async def commit(db, key):
+        async with db.transaction() as tx:
+            await tx.keyspace("far").put(key, b"")
+            await tx.put(key, b"")
+
+    async def write_in_order(db):
+        await asyncio.sleep(0.04)
+        await commit(db, "key:first")  # its stamp is ahead, and its decision arrives after the next write
+        await db.put("key:second", b"")
+
+    async def read(db):
+        await asyncio.sleep(0.12)  # between the two preparations: it waits only for the earlier one
+        async with db.transaction() as tx:
+            if scans:
+                return [key async for key, _ in tx.scan("key:")]
+            return [key for key in (b"key:first", b"key:second") if await tx.get(key) is not None]
+
+    async def work(cluster):
+        db, reader = cluster.async_client(), cluster.async_client()
+        await db.create_keyspace("far", partitions=1)
+        far = (await db.keyspace("far").where("any")).leader
+        assert far != (await reader.where("any")).leader
+        await read(reader)
+        cluster.inject(ClockJump(far, 2_000))
+        others = [name for name in cluster.nodes if name != far]
+        cluster.inject(Weather(NetworkFaults(delay_us_min=100_000, delay_us_max=101_000), between([far], others)))
+        return await asyncio.gather(commit(db, "earlier"), write_in_order(db), read(reader), return_exceptions=True)
+
+    with SimCluster(seed=1, partitions=1) as cluster:
+        *written, found = cluster.run(work(cluster))
+    assert written == [None, None] and isinstance(found, TransactionConflict), found
