@@ -222,6 +222,16 @@ RULES = (
         replace_with(Proposals, "is_preparing", False),
     ),
     _rule(
+        "covered-partitions-have-nothing-prepared",
+        "Reads of one partition need validation if their snapshot began during a two-phase commit there.",
+        replace_with(reads, "covers_partition", return_true),
+    ),
+    _rule(
+        "snapshots-await-expiries",
+        "A snapshot finds a value expired only after the log has reached that time.",
+        replace_with(reads, "finds_unlogged_expiry", return_false),
+    ),
+    _rule(
         "commits-keep-their-attempts",
         "A commit that leaves its batch fails as unknown if an attempt of the batch may have been executed.",
         wrap_with(Commits, "_alone", _drop_earlier_attempts),

@@ -60,7 +60,7 @@ class TransactionSpace(EditableSpace[V]):
 
     def get_for_update(self, key: Key, default: D | None = None, *, timeout: float | str | None = None) -> V | D | None:
         """Return the value of a key like `get`, and prevent others from changing it until the commit, at any isolation
-        level. In an optimistic transaction that writes nothing, it acts like `get`.
+        level. An optimistic transaction that writes nothing may miss such a change.
 
         A pessimistic transaction takes an exclusive lock. Use this method before a `put`: if two transactions share a
         lock for reading, they cannot both write.

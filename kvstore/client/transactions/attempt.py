@@ -225,6 +225,8 @@ class Attempt:
                     raise conflict_error(key)
             if locks and exclusive:
                 self._exclusive.add((route, key))
+            elif exclusive:  # the caller wants to know if the key changes until the commit
+                self.covered = self.covered_partition = None
         except HistoryGone:
             raise self._fail(snapshot_gone(key)) from None
         except TransactionConflict as error:

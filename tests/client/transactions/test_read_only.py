@@ -33,6 +33,13 @@ def test_reads_in_a_keyspace_of_one_group_do_not_conflict(db, scans):
     assert read_during_write(db, scans=scans) == {b"old"}
 
 
+def test_reads_are_validated_after_get_for_update(db):
+    with pytest.raises(TransactionConflict), db.transaction() as tx:
+        tx.get_for_update(KEYS[0])
+        tx.get(KEYS[1])
+        db.put(KEYS[0], b"new")
+
+
 def test_reads_in_two_keyspaces_are_validated(db):
     db.create_keyspace("second")
     with pytest.raises(TransactionConflict):
