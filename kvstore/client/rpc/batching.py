@@ -275,6 +275,15 @@ class InFlightLimit:
         self.operations_free -= operations
         self.bytes_free -= size
 
+    def try_acquire_reserve(self, operations: int, size: int) -> bool:
+        """Acquire capacity ahead of waiting callers, up to twice the limit: for operations that those in flight may
+        wait for. Returns whether it was acquired.
+        """
+        if self.operations_free - operations < -self._operations_max or self.bytes_free - size < -self._bytes_max:
+            return False
+        self.acquire_now(operations, size)
+        return True
+
     def _fits(self, operations: int, size: int) -> bool:
         """Return whether this fits now. Operations larger than the whole limit fit when nothing else is in flight."""
         if self.operations_free == self._operations_max:

@@ -199,6 +199,13 @@ class Attempt:
         self._finish()
         return error
 
+    async def acquire_capacity(self, route: Route, size: int, deadline: float) -> None:
+        """Acquire capacity for one operation. With locks it uses the reserve: the client's writes that wait for these
+        locks may fill the in-flight limit.
+        """
+        if not (self._locked and route.is_valid and self.runtime.in_flight_limit.try_acquire_reserve(1, size)):
+            await acquire_capacity(self.runtime, route, 1, size, deadline)
+
     # --- reads --------------------------------------------------------------------------------------------------------
 
     async def get(self, route: Route, key: bytes, deadline: float, *, exclusive: bool = False) -> StoredValue | None:
@@ -258,7 +265,7 @@ class Attempt:
         if self.expires_at < deadline:
             deadline = self.expires_at
         try:
-            await acquire_capacity(runtime, route, 1, weight, deadline)
+            await self.acquire_capacity(route, weight, deadline)
             row: Any
             if locks:
                 (row,), stamp = await self._lock(route, key, deadline, weight, exclusive)
@@ -393,7 +400,7 @@ class Attempt:
         for group in [group for group in self._locked if group not in shares]:  # of reads that were cancelled
             release_locks(runtime, self._locked.pop(group), group, OperationId(ids.client, sequence))
         route, _ = next(iter(self.read_write_set.writes))
-        await acquire_capacity(runtime, route, 1, size, deadline)
+        await self.acquire_capacity(route, size, deadline)
         self._commit = self._send_commit(route, shares, size, deadline)
         if self._locked:  # a cancellation must not reach the commit; `shield` would log its error in Python 3.14
             await wait((self._commit,))

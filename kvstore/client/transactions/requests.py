@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
 
 from kvstore.client.options import ReadMode
 from kvstore.client.rpc.batching import LATEST, ReadBatcher
-from kvstore.client.rpc.bulk import acquire_capacity, cancel_all
+from kvstore.client.rpc.bulk import cancel_all
 from kvstore.client.rpc.read_requests import MultiGetCall, ScanPageCall
 from kvstore.client.rpc.request_batch import (
     CALL_BYTES_MAX,
@@ -323,7 +323,7 @@ async def _validate_keys(attempt: "Attempt", deadline: float, mode: ReadMode) ->
     try:
         for route, key in checks:
             weight = len(key) + OPERATION_BYTES + route.value_bytes
-            await acquire_capacity(runtime, route, 1, weight, deadline)
+            await attempt.acquire_capacity(route, weight, deadline)
             if route not in batchers:
                 batchers[route] = runtime.batchers.reads(route, mode)
             reads.append(batchers[route].add(key, deadline, weight))

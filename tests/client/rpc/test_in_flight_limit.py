@@ -51,6 +51,15 @@ def test_new_operations_do_not_overtake_waiting_ones() -> None:
     run(scenario())
 
 
+def test_the_reserve_is_as_large_as_the_limit() -> None:
+    limit = InFlightLimit(2, 100)
+    assert limit.try_acquire(2, 100)
+    assert not limit.try_acquire_reserve(3, 1) and not limit.try_acquire_reserve(1, 101)
+    assert limit.try_acquire_reserve(2, 100)
+    limit.release(2, 100)
+    assert not limit.try_acquire(1, 1)
+
+
 def test_an_operation_larger_than_the_limit_runs_alone() -> None:
     async def scenario() -> None:
         limit = InFlightLimit(10, 100)
