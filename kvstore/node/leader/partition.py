@@ -22,6 +22,7 @@ from kvstore.core.transaction_messages import (
     LogBatch,
     PrepareRequest,
     TransactionBatch,
+    keys_written,
     latest_earlier_stamp,
 )
 from kvstore.node.leader.client_table import CLIENT_WINDOW_STAMPS, Answers, expired
@@ -57,6 +58,8 @@ class QueuedWrite(NamedTuple):
     """The transaction of which this is one share."""
     runs: tuple[Run, ...] = ()
     """The partitions of a batch that spans several (`spanning.py`)."""
+    is_divisible: bool = False
+    """Whether its client sends the free keys again if it is refused because others are locked."""
 
     def concerns(self, partition: "LeaderPartition") -> bool:
         """Return whether it has commands for a partition."""
@@ -155,6 +158,7 @@ class LeaderPartition(LeaderPartitionReads):
                 are_locked = self.are_locked(batch.keys)
                 if not all(are_locked):
                     raise refusal_of_locked(are_locked)
+                write = write._replace(is_divisible=len(set(batch.keys)) > 1)
             self.block(write)
         else:
             self._collected_writes.append(write)
@@ -309,6 +313,7 @@ class LeaderPartition(LeaderPartitionReads):
         Return whether other requests can continue.
         """
         self._blocked_writes = [write for write in self._blocked_writes if is_open(write.handle)]
+        self._refuse_partly_free(out)
         self._reads = [(handle, request) for handle, request in self._reads if is_open(handle)]
         self._blocked_reads = [(handle, request) for handle, request in self._blocked_reads if is_open(handle)]
         self._lock_queue.drop_closed(is_open)
@@ -318,6 +323,16 @@ class LeaderPartition(LeaderPartitionReads):
         self._blocked_reads += self._lock_queue.take_refused(self.admission.locks)
         self.resume_blocked(out.now.monotonic)
         return True
+
+    def _refuse_partly_free(self, out: StepOutput) -> None:
+        """Refuse the divisible writes of which only some keys were released, so that these wait no longer."""
+        held, self._blocked_writes = self._blocked_writes, []
+        for write in held:
+            are_locked = self.are_locked(keys_written(write.batch)) if write.is_divisible else []
+            if any(are_locked) and not all(are_locked):
+                self.fail(out, [write.handle], refusal_of_locked(are_locked))
+            else:
+                self._blocked_writes.append(write)
 
     @property
     def is_idle(self) -> bool:

@@ -43,3 +43,17 @@ def test_a_transaction_ends_although_the_puts_that_wait_for_it_fill_the_in_fligh
         await puts
 
     run(work)
+
+
+def test_a_put_waits_only_for_the_lock_of_its_own_key(run):
+    async def work(db):
+        other = await neighbour_of(db, "key")
+        short, long = await holder_of(db, "key"), await holder_of(db, other)
+        puts = [asyncio.ensure_future(db.put(key, b"", timeout=30)) for key in ("key", other)]
+        await asyncio.sleep(8)  # the client has repeated the call by now, with growing pauses
+        await short.commit()
+        await asyncio.wait_for(puts[0], 0.3)
+        await long.commit()
+        await puts[1]
+
+    run(work)
