@@ -12,6 +12,10 @@ Wound-wait prevents deadlocks between running transactions (Rosenkrantz, Stearns
 Control for Distributed Database Systems", 1978): an older transaction takes the lock away from a younger one, which has
 to restart; a younger transaction waits. A transaction that is being committed keeps its locks, since that takes little
 time.
+
+A write that waits for such locks *reserves* its keys, or overlapping transactions could keep them locked for ever. It
+has the age of the youngest transaction that has a lock, and younger ones wait for it. So still nothing waits for
+anything younger, and there is no cycle.
 """
 
 from bisect import bisect_left, bisect_right
@@ -156,7 +160,7 @@ class LockResult(Enum):
     """Outcome of a lock request."""
 
     GRANTED = "locked"
-    WAIT = "an older transaction holds one"
+    WAIT = "an older transaction holds one, or a write has reserved it"
     WOUNDED = "an older transaction took one away: restart"
 
 
@@ -172,6 +176,10 @@ class LockTable:
         """Transactions that have ended, oldest first, and until when a delayed request of theirs may still arrive; it
         gets no lock.
         """
+        self._reservations: dict[int, tuple[int, list[bytes]]] = {}
+        """The age and the keys of each waiting write, by its handle."""
+        self._reserved: dict[bytes, int] = {}
+        """For each of these keys, the age of the oldest write."""
         self._has_wounded = False
         """Whether locks were freed by wounding since the last `expire`: waiting requests have to be retried."""
 
@@ -188,6 +196,8 @@ class LockTable:
         if requester in self._wounded or requester in self._ended:
             return LockResult.WOUNDED
         requested = list(keys)
+        if self._reserved and any(self._reserved.get(key, STAMP_MAX) < request.started for key in requested):
+            return LockResult.WAIT
         conflicting = {
             other
             for key in requested
@@ -206,7 +216,7 @@ class LockTable:
     def is_free(self, request: LockRequest, key: bytes) -> bool:
         """Return whether `acquire` would grant the lock without taking it from another transaction."""
         requester = TransactionId(request.client, request.sequence)
-        if requester in self._wounded or requester in self._ended:
+        if requester in self._wounded or requester in self._ended or key in self._reserved:
             return False
         return key not in self._holders or not self._conflicting_owners(requester, key, exclusive=request.exclusive)
 
@@ -218,6 +228,26 @@ class LockTable:
         for key in keys:
             owner.keys[key] = request.exclusive or owner.keys.get(key, False)
             self._holders.setdefault(key, set()).add(requester)
+
+    def reserve(self, handle: int, keys: list[bytes]) -> None:
+        """Let later transactions wait for a write, if it waits for the lock of a running one."""
+        if handle not in self._reservations and self.blocks_write(keys):
+            self._add_reservation(handle, max(owner.started for owner in self.owners.values()), keys)
+
+    def _add_reservation(self, handle: int, age: int, keys: list[bytes]) -> None:
+        self._reservations[handle] = (age, keys)
+        for key in keys:
+            self._reserved[key] = min(age, self._reserved.get(key, age))
+
+    def keep_reservations(self, handles: Iterable[int]) -> bool:
+        """End the reservations of all other writes. Return whether there were any."""
+        kept = {handle: self._reservations[handle] for handle in handles if handle in self._reservations}
+        if len(kept) == len(self._reservations):
+            return False
+        self._reservations, self._reserved = {}, {}
+        for handle, (age, keys) in kept.items():
+            self._add_reservation(handle, age, keys)
+        return True
 
     def age_of(self, request: LockRequest) -> int:
         """Return the stamp with which the transaction of a request holds locks; 0 if it has none."""

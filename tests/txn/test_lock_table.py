@@ -33,3 +33,17 @@ def test_a_lock_request_that_comes_after_the_end_of_its_transaction_gets_nothing
     assert locks.acquire(wish(2), [b"b"], NOW) is LockResult.GRANTED, (
         "it is remembered no longer than a transaction lasts"
     )
+
+
+def test_a_transaction_waits_for_the_oldest_write_that_has_reserved_a_key() -> None:
+    """If it passed that write at one key, and waited for it at another, each would wait for the other."""
+    locks = LockTable()
+    locks.acquire(wish(3, exclusive=False), [b"a"], NOW)
+    locks.acquire(wish(5), [b"c"], NOW)
+    locks.reserve(1, [b"a"])
+    locks.release(TransactionId(1, 5))
+    locks.reserve(2, [b"a", b"b"])
+    assert locks.acquire(wish(4, exclusive=False), [b"a"], NOW) is LockResult.WAIT
+    assert locks.acquire(wish(3), [b"b"], NOW) is LockResult.GRANTED
+    assert locks.keep_reservations([1])
+    assert locks.acquire(wish(4, exclusive=False), [b"a"], NOW) is LockResult.GRANTED

@@ -219,6 +219,7 @@ class LeaderPartition(LeaderPartitionReads):
         if self._is_dropped:
             return  # it was answered then
         self._blocked_writes.append(write)
+        self.admission.locks.reserve(write.handle, keys_written(write.batch))
         self.carrier.blocked[self.group] = self.carrier.active[self.group] = self
 
     @property
@@ -294,6 +295,7 @@ class LeaderPartition(LeaderPartitionReads):
         if free:
             self._collected_writes = free + self._collected_writes
             self.carrier.writing[self.group] = self
+            self._end_reservations()
         self._blocked_reads += self._lock_queue.grant(self.admission.locks, now)
         if self._blocked_reads:
             self._reads += self._blocked_reads
@@ -301,6 +303,10 @@ class LeaderPartition(LeaderPartitionReads):
             self.carrier.reading[self.group] = self
         if not (self._blocked_writes or self._lock_queue):
             self.carrier.blocked.pop(self.group, None)
+
+    def _end_reservations(self) -> bool:
+        """End the reservations of writes that wait no longer. Return whether there were any."""
+        return self.admission.locks.keep_reservations(write.handle for write in self._blocked_writes)
 
     def release(self, out: StepOutput, transaction: TransactionId) -> None:
         """Release the locks of a transaction that was given up."""
@@ -318,7 +324,8 @@ class LeaderPartition(LeaderPartitionReads):
         self._blocked_reads = [(handle, request) for handle, request in self._blocked_reads if is_open(handle)]
         self._lock_queue.drop_closed(is_open)
         self._arrival_stamps = {handle: stamp for handle, stamp in self._arrival_stamps.items() if is_open(handle)}
-        if not self.admission.locks.expire(out.now.monotonic):
+        were_reserved = self._end_reservations()
+        if not (self.admission.locks.expire(out.now.monotonic) or were_reserved):
             return False
         self._blocked_reads += self._lock_queue.take_refused(self.admission.locks)
         self.resume_blocked(out.now.monotonic)
@@ -371,6 +378,7 @@ class LeaderPartition(LeaderPartitionReads):
         self.fail(out, self._lock_queue.take_handles(), error)
         self._collected_writes, self._blocked_writes = [], []
         self._reads, self._blocked_reads = [], []
+        self._end_reservations()
 
     def fail_open_requests(self, out: StepOutput, error: KvError) -> None:
         """Answer all open requests, because the partition was dropped or has left its group."""

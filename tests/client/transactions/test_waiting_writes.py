@@ -3,6 +3,7 @@
 import asyncio
 
 import pytest
+from kvstore.errors import DeadlineExceeded
 
 from kvstore.testing import SimCluster
 
@@ -55,5 +56,76 @@ def test_a_put_waits_only_for_the_lock_of_its_own_key(run):
         await asyncio.wait_for(puts[0], 0.3)
         await long.commit()
         await puts[1]
+
+    run(work)
+
+
+async def put_atomically(db, keys):
+    async with db.batch(atomic=True) as batch:
+        for key in keys:
+            batch.put(key, b"new")
+
+
+async def put_in_transaction(db, keys):
+    async with db.transaction() as tx:
+        for key in keys:
+            await tx.put(key, b"new")
+
+
+async def put_each(db, keys):
+    await db.put_many(dict.fromkeys(keys, b"new"))
+
+
+@pytest.mark.parametrize("write", [put_each, put_atomically, put_in_transaction])
+@pytest.mark.parametrize("exclusive", [False, True])
+def test_a_write_succeeds_although_transactions_always_hold_one_of_its_keys(run, write, exclusive):
+    async def work(db):
+        keys = ["key", await neighbour_of(db, "key")]
+
+        async def hold(tx, key):
+            await (tx.get_for_update(key) if exclusive else tx.get(key))
+            await asyncio.sleep(0.04)
+
+        async def keep_holding(number):
+            await asyncio.sleep(number * 0.01)
+            while not written.done():
+                await db.run_transaction(hold, keys[number % 2], strategy="pessimistic")
+
+        written = asyncio.get_running_loop().create_future()
+        holders = asyncio.gather(*map(keep_holding, range(4)))
+        await asyncio.sleep(0.2)
+        try:
+            await asyncio.wait_for(write(db, keys), 0.5)
+        finally:
+            written.set_result(None)
+            await holders
+
+    run(work)
+
+
+def test_a_transaction_that_a_write_waits_for_does_not_wait_for_that_write(run):
+    async def work(db):
+        keys = ["key", await neighbour_of(db, "key")]
+        older = await holder_of(db, "elsewhere")
+        holder = await holder_of(db, "key")
+        write = asyncio.ensure_future(put_atomically(db, keys))
+        await asyncio.sleep(0.1)
+        for tx in (holder, older):
+            await tx.put(keys[1], b"old", timeout=0.1)
+            await tx.commit()
+        await write
+
+    run(work)
+
+
+def test_a_reader_waits_behind_a_write_only_until_that_expires(run):
+    async def work(db):
+        holder, reader = (db.transaction(strategy="pessimistic") for _ in range(2))
+        await holder.get("key")
+        write = asyncio.ensure_future(db.put("key", b"", timeout=0.5))
+        await asyncio.sleep(0.1)
+        assert await reader.get("key", timeout=0.8) is None
+        with pytest.raises(DeadlineExceeded):
+            await write
 
     run(work)
