@@ -276,8 +276,8 @@ class InFlightLimit:
         self.bytes_free -= size
 
     def try_acquire_reserve(self, operations: int, size: int) -> bool:
-        """Acquire capacity ahead of waiting callers, up to twice the limit: for operations that those in flight may
-        wait for. Returns whether it was acquired.
+        """Acquire capacity ahead of waiting callers, up to twice the limit: for operations that must not wait for
+        those in flight. Returns whether it was acquired.
         """
         if self.operations_free - operations < -self._operations_max or self.bytes_free - size < -self._bytes_max:
             return False

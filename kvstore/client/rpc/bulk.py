@@ -112,8 +112,21 @@ async def acquire_capacity(runtime: ClientRuntime, route: Route, operations: int
 
 
 async def wait_for_capacity(runtime: ClientRuntime, route: Route, operations: int, size: int, deadline: float) -> None:
-    """Wait for capacity and acquire it. Raises DeadlineExceeded, ClientClosed or UnknownKeyspace."""
-    await runtime.in_flight_limit.acquire(operations, size, deadline, runtime.loop)
+    """Wait for capacity and acquire it. Raises DeadlineExceeded, ClientClosed or UnknownKeyspace.
+
+    An unavailable keyspace may fill the limit. It has the oldest call then, and the others use the reserve.
+    """
+    limit, routes = (
+        runtime.in_flight_limit,
+        (each.route for each in runtime.dispatcher.pending if each.counts_towards_limit),
+    )
+    may_pass = not route.waiting_callers and next(routes, route) is not route
+    if not (may_pass and limit.try_acquire_reserve(operations, size)):
+        route.waiting_callers += 1
+        try:
+            await limit.acquire(operations, size, deadline, runtime.loop)
+        finally:
+            route.waiting_callers -= 1
     if not route.is_valid:
         runtime.in_flight_limit.release(operations, size)
         raise invalid_route_error(runtime, route)

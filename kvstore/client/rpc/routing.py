@@ -49,7 +49,7 @@ class Route:
 
     __slots__ = (
         "_has_estimate", "_may_span", "_targets", "_together", "groups", "info", "is_causal", "is_valid", "shift",
-        "timeline", "value_bytes", "version",
+        "timeline", "value_bytes", "version", "waiting_callers",
     )  # fmt: skip
 
     def __init__(self, keyspace: ring_pb2.RingKeyspace, timeline: int) -> None:
@@ -68,6 +68,8 @@ class Route:
         self.value_bytes = min(VALUE_BYTES_DEFAULT, self.info.value_bytes_max)
         """Estimated size of values in bytes, from recent reads. It limits the number of keys in a request."""
         self._has_estimate = False
+        self.waiting_callers = 0
+        """Number of its callers that wait at the in-flight limit. Later ones must not pass them."""
 
     def invalidate(self) -> None:
         """Handle that the keyspace was dropped, or that the client has ended."""

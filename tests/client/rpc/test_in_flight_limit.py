@@ -8,7 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.client.rpc.batching import InFlightLimit
-from kvstore.core.errors import ClientClosed, DeadlineExceeded
+from kvstore.core.errors import ClientClosed, DeadlineExceeded, KvError
+from kvstore.testing import SimCluster
 from tests.client.virtual_time import run, turns
 
 
@@ -141,3 +142,26 @@ def test_acquired_and_released_capacity_always_match(users: list[tuple[int, int,
         assert (limit.waiter_count, limit.operations_free, limit.bytes_free) == (0, 5, 100)
 
     run(scenario())
+
+
+@pytest.mark.parametrize("call", ["get", "put"])
+def test_an_unavailable_keyspace_that_fills_the_limit_does_not_delay_another(call):
+    async def work(cluster):
+        db = cluster.async_client()
+        await db.create_keyspace("lost", replicas=1, partitions=1)
+        lost, limit = db.keyspace("lost"), db._runtime.in_flight_limit
+        cluster.kill((await lost.where("any")).replicas[0].id)
+        watch = asyncio.ensure_future(anext(db.watch("silent")))  # its calls are older, and take no capacity
+        await asyncio.sleep(5)
+        calls = [lost.get(f"{n}") if call == "get" else lost.put(f"{n}", bytes(100_000)) for n in range(1_000)]
+        stuck = asyncio.gather(*calls, return_exceptions=True)
+        await asyncio.sleep(0.5)
+        waiting = limit.waiter_count
+        await asyncio.gather(*(db.put(f"{n}", b"v", timeout=0.2) for n in range(100)))
+        assert await db.get("0", timeout=0.2) == b"v" and limit.waiter_count == waiting > 0
+        assert all(isinstance(each, KvError) for each in await stuck)
+        watch.cancel()
+        assert (limit.operations_free, limit.bytes_free) == (limit._operations_max, limit._bytes_max)
+
+    with SimCluster(seed=1) as cluster:
+        cluster.run(work(cluster))
