@@ -272,6 +272,11 @@ RULES = (
         replace_with(spanning, "finds_undecided", return_false),
     ),
     _rule(
+        "waiting-writes-reserve-their-keys",
+        "Later transactions wait behind a write that waits for locks.",
+        replace_with(LockTable, "reserve", do_nothing),
+    ),
+    _rule(
         "transactions-have-one-age",
         "The repeated first request of a transaction gets the age with which it holds its lock.",
         replace_with(LockTable, "age_of", return_false),

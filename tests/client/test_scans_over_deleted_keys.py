@@ -53,6 +53,8 @@ def test_a_transaction_validates_empty_pages(cluster, writes, is_changed):
             db.put(KEYS[50], b"phantom")
         if writes:
             tx.put("other", b"v")
+        else:
+            tx.get_for_update("other")  # otherwise its snapshot needs no validation
 
     db.run_transaction(work)
     assert attempts == ([LEFT, [KEYS[50], *LEFT]] if is_changed else [LEFT])
