@@ -11,26 +11,33 @@ import click
 import uvloop
 
 from bench.kvstore_cluster import KvstoreCluster
-from bench.load import exit_on_failure, folder_option, nodes_option, output_option, print_figures
+from bench.load import exit_on_failure, folder_option, mode_option, nodes_option, output_option, print_figures
 from bench.processes import cpu_seconds
 from bench.workload import VALUE_BYTES, key_of
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.aio.space import AsyncSpace
 
 HEAD = ("call", "calls/s", "node µs/call", "client µs/call", "÷ get or put")
 KEYS = 20_000
 VALUE = bytes(VALUE_BYTES)
-Call = Callable[[AsyncClient, Callable[[], bytes]], Awaitable[object]]
-"""Gets the client, and a function that draws a key."""
+Call = Callable[[AsyncSpace[bytes], Callable[[], bytes]], Awaitable[object]]
+"""Gets the keyspace, and a function that draws a key."""
 
 
-async def scan(db: AsyncClient, prefix: bytes = b"", start: bytes = b"", limit: int | None = None) -> None:
+async def scan(db: AsyncSpace[bytes], prefix: bytes = b"", start: bytes = b"", limit: int | None = None) -> None:
     async for _ in db.scan(prefix, start=start, limit=limit):
         pass
 
 
-async def lock(db: AsyncClient, name: bytes) -> None:
+async def lock(db: AsyncSpace[bytes], name: bytes) -> None:
     async with db.lock(name):
         pass
+
+
+async def read_in_transaction(db: AsyncSpace[bytes], keys: list[bytes]) -> None:
+    async with db.transaction() as transaction:
+        for key in keys:
+            await transaction.get(key)
 
 
 READS: dict[str, Call] = {
@@ -38,13 +45,16 @@ READS: dict[str, Call] = {
     "get_many of 4": lambda db, key: db.get_many([key() for _ in range(4)]),
     "scan of a prefix with 10": lambda db, key: scan(db, key()[:-1]),
     "scan with limit 10": lambda db, key: scan(db, start=key(), limit=10),
+    "transaction that reads 4": lambda db, key: read_in_transaction(db, [key() for _ in range(4)]),
 }
 WRITES: dict[str, Call] = {
     "put": lambda db, key: db.put(key(), VALUE),
+    "put of one of 10 keys": lambda db, key: db.put(key()[-1:], VALUE),
     "put_many of 4": lambda db, key: db.put_many({key(): VALUE for _ in range(4)}),
     "increment": lambda db, key: db.increment(b"number:" + key()),
     "lock and release": lambda db, key: lock(db, b"lock:" + key()),
 }
+NEED_LEADER = ("transaction that reads 4", "increment", "lock and release")
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +67,7 @@ class CallCost:
     """Calls a second, divided by those of `get` for reads, and of `put` for writes."""
 
 
-async def repeat(db: AsyncClient, call: Call, rng: Random, until: float) -> int:
+async def repeat(db: AsyncSpace[bytes], call: Call, rng: Random, until: float) -> int:
     """Return the number of calls."""
     calls = 0
     while not calls or time.perf_counter() < until:
@@ -66,13 +76,18 @@ async def repeat(db: AsyncClient, call: Call, rng: Random, until: float) -> int:
     return calls
 
 
-async def measure(cluster: KvstoreCluster, outstanding: int, seconds: float) -> list[CallCost]:
+async def measure(cluster: KvstoreCluster, mode: str, outstanding: int, seconds: float) -> list[CallCost]:
     costs, rng = [], Random(1)
-    async with AsyncClient(cluster.running().url) as db:
+    async with AsyncClient(cluster.running().url) as client:
+        if mode != "leader":
+            await client.create_keyspace(mode, mode=mode, conflicts="lww")
+        db = client if mode == "leader" else client.keyspace(mode)
         await db.put_many(dict.fromkeys(map(key_of, range(KEYS)), VALUE), timeout=60)
         for kinds in (READS, WRITES):
             floor = 0.0
             for name, call in kinds.items():
+                if mode != "leader" and name in NEED_LEADER:
+                    continue
                 began, node_s, client_s = time.perf_counter(), cpu_seconds(cluster.pids), time.process_time()
                 calls = sum(await asyncio.gather(*(repeat(db, call, rng, began + seconds) for _ in range(outstanding))))
                 rate = calls / (time.perf_counter() - began)
@@ -90,11 +105,15 @@ def cells_of(cost: CallCost) -> list[str]:
 @click.command("calls")
 @click.option("--outstanding", type=click.IntRange(1, 10_000), default=64, show_default=True, help="Concurrent calls.")
 @click.option("--seconds", type=click.FloatRange(0.01), default=8.0, show_default=True, help="For each kind of call.")
+@mode_option
 @nodes_option
 @folder_option
 @output_option
-def command(outstanding: int, seconds: float, nodes: int, folder: Path | None, output: str) -> None:
-    """Measure calls with a few keys, short scans, increments and locks, beside single gets and puts."""
+def command(mode: str, outstanding: int, seconds: float, nodes: int, folder: Path | None, output: str) -> None:
+    """Measure calls with a few keys, short scans, increments and locks, beside single gets and puts.
+
+    A keyspace without a leader has last writer wins.
+    """
     with exit_on_failure("calls"), KvstoreCluster(nodes, folder) as cluster:
-        costs = uvloop.run(measure(cluster, outstanding, seconds))
+        costs = uvloop.run(measure(cluster, mode, outstanding, seconds))
     print_figures(costs, HEAD, cells_of, folder, output)
