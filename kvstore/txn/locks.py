@@ -196,8 +196,10 @@ class LockTable:
         if requester in self._wounded or requester in self._ended:
             return LockResult.WOUNDED
         requested = list(keys)
-        if self._reserved and any(self._reserved.get(key, STAMP_MAX) < request.started for key in requested):
-            return LockResult.WAIT
+        if self._reserved:
+            age = min(request.started, self.age_of(request) or STAMP_MAX)  # they differ after a cancelled first read
+            if any(self._reserved.get(key, STAMP_MAX) < age for key in requested):
+                return LockResult.WAIT
         conflicting = {
             other
             for key in requested

@@ -129,3 +129,19 @@ def test_a_reader_waits_behind_a_write_only_until_that_expires(run):
             await write
 
     run(work)
+
+
+def test_a_holder_whose_first_read_was_cancelled_does_not_wait_for_the_write_that_waits_for_it(run):
+    async def work(db):
+        earlier, tx = await holder_of(db, "key"), db.transaction(strategy="pessimistic")
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(tx.get("key"), 0.05)
+        await earlier.commit()  # it gets the lock, and does not learn its age
+        await tx.keyspace("default").get("elsewhere")
+        write = asyncio.ensure_future(db.put("key", b""))
+        await asyncio.sleep(0.05)
+        assert await tx.get("key", timeout=0.1) is None
+        await tx.commit()
+        await write
+
+    run(work)
