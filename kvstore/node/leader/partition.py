@@ -291,7 +291,10 @@ class LeaderPartition(LeaderPartitionReads):
         held, self._blocked_writes = self._blocked_writes, []
         free: list[QueuedWrite] = []
         for write in held:
-            (self._blocked_writes if self.must_wait(write.batch) else free).append(write)
+            if self.must_wait(write.batch):
+                self.block(write)  # it has no reservation yet if only a prepared transaction had its keys
+            else:
+                free.append(write)
         if free:
             self._collected_writes = free + self._collected_writes
             self.carrier.writing[self.group] = self

@@ -1,6 +1,8 @@
 """Writes that wait for the locks of transactions, with the real client on simulated nodes."""
 
 import asyncio
+from contextlib import asynccontextmanager
+from random import Random
 
 import pytest
 from kvstore.errors import DeadlineExceeded
@@ -145,3 +147,46 @@ def test_a_holder_whose_first_read_was_cancelled_does_not_wait_for_the_write_tha
         await write
 
     run(work)
+
+
+@asynccontextmanager
+async def overlapping_readers(db, keys, seconds):
+    """Three pessimistic transactions at a time hold each key, for about `seconds`."""
+    rng, is_over = Random(1), False
+
+    async def hold(tx, key):
+        await tx.get(key)
+        await asyncio.sleep(seconds * rng.uniform(0.8, 1.2))
+
+    async def keep_holding(number):
+        await asyncio.sleep(number * seconds / (3 * len(keys)))
+        while not is_over:
+            await db.run_transaction(hold, keys[number % len(keys)], strategy="pessimistic")
+
+    readers = asyncio.gather(*map(keep_holding, range(3 * len(keys))))
+    try:
+        yield
+    finally:
+        is_over = True
+        await readers
+
+
+@pytest.mark.parametrize("delay_s", [0.004, 0.006])
+def test_a_write_that_first_waits_for_a_two_phase_commit_reserves_its_key(delay_s):
+    async def commit(db):
+        async with db.transaction() as tx:
+            await tx.keyspace("far").put("key", b"")
+            await tx.put("key", b"")
+
+    async def work(db):
+        await db.create_keyspace("far", partitions=1)
+        await asyncio.gather(db.keyspace("far").get("key"), db.get("key"))
+        committed = asyncio.ensure_future(commit(db))
+        await asyncio.sleep(delay_s)
+        write = asyncio.ensure_future(asyncio.wait_for(db.put("key", b""), 0.2))
+        await asyncio.sleep(0.001)
+        async with overlapping_readers(db, ["key"], 0.04):
+            await asyncio.gather(committed, write)
+
+    with SimCluster(seed=1, partitions=1) as cluster:
+        cluster.run(work(cluster.async_client()))
