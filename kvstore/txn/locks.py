@@ -14,8 +14,8 @@ to restart; a younger transaction waits. A transaction that is being committed k
 time.
 
 A write that waits for such locks *reserves* its keys, or overlapping transactions could keep them locked for ever. It
-has the age of the youngest transaction that has a lock, and younger ones wait for it. So still nothing waits for
-anything younger, and there is no cycle.
+has the age of the youngest transaction that has locked one of them, and younger ones wait for it. So still nothing
+waits for anything younger, and there is no cycle. A write that is sent again does not become younger.
 """
 
 from bisect import bisect_left, bisect_right
@@ -233,8 +233,10 @@ class LockTable:
 
     def reserve(self, handle: int, keys: list[bytes]) -> None:
         """Let later transactions wait for a write, if it waits for the lock of a running one."""
-        if handle not in self._reservations and self.blocks_write(keys):
-            self._add_reservation(handle, max(owner.started for owner in self.owners.values()), keys)
+        if self.owners and handle not in self._reservations:
+            holders = {holder for key in set(keys) for holder in self._holders.get(key, ())}
+            if holders:
+                self._add_reservation(handle, max(self.owners[holder].started for holder in holders), keys)
 
     def _add_reservation(self, handle: int, age: int, keys: list[bytes]) -> None:
         self._reservations[handle] = (age, keys)

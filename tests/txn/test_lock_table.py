@@ -40,7 +40,7 @@ def test_a_transaction_waits_for_the_oldest_write_that_has_reserved_a_key() -> N
     locks = LockTable()
     locks.acquire(wish(3, exclusive=False), [b"a"], NOW)
     locks.acquire(wish(5), [b"c"], NOW)
-    locks.reserve(1, [b"a"])
+    locks.reserve(1, [b"a", b"c"])
     locks.release(TransactionId(1, 5))
     locks.reserve(2, [b"a", b"b"])
     assert locks.acquire(wish(4, exclusive=False), [b"a"], NOW) is LockResult.WAIT

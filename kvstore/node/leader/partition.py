@@ -118,6 +118,8 @@ class LeaderPartition(LeaderPartitionReads):
         self._collected_writes: list[QueuedWrite] = []
         self._blocked_writes: list[QueuedWrite] = []
         """Writes that wait until a transaction releases their keys."""
+        self._divided: list[int] = []
+        """Handles of the writes that the last heartbeat refused. Their keys stay reserved while the parts arrive."""
         self._is_dropped = False
         self._reads: list[tuple[int, AnyRead]] = []
         self._blocked_reads: list[tuple[int, AnyRead]] = []
@@ -309,7 +311,7 @@ class LeaderPartition(LeaderPartitionReads):
 
     def _end_reservations(self) -> bool:
         """End the reservations of writes that wait no longer. Return whether there were any."""
-        return self.admission.locks.keep_reservations(write.handle for write in self._blocked_writes)
+        return self.admission.locks.keep_reservations(self._divided + [write.handle for write in self._blocked_writes])
 
     def release(self, out: StepOutput, transaction: TransactionId) -> None:
         """Release the locks of a transaction that was given up."""
@@ -336,11 +338,12 @@ class LeaderPartition(LeaderPartitionReads):
 
     def _refuse_partly_free(self, out: StepOutput) -> None:
         """Refuse the divisible writes of which only some keys were released, so that these wait no longer."""
-        held, self._blocked_writes = self._blocked_writes, []
+        held, self._blocked_writes, self._divided = self._blocked_writes, [], []
         for write in held:
             are_locked = self.are_locked(keys_written(write.batch)) if write.is_divisible else []
             if any(are_locked) and not all(are_locked):
                 self.fail(out, [write.handle], refusal_of_locked(are_locked))
+                self._divided.append(write.handle)
             else:
                 self._blocked_writes.append(write)
 
@@ -348,7 +351,8 @@ class LeaderPartition(LeaderPartitionReads):
     def is_idle(self) -> bool:
         """Whether no request waits here, and nothing has to be remembered of transactions that run."""
         waiting = self._collected_writes or self._blocked_writes or self._reads or self._blocked_reads
-        return not (waiting or self._lock_queue or self._arrival_stamps or self.admission.locks.may_expire)
+        remembered = self._divided or self._arrival_stamps or self.admission.locks.may_expire
+        return not (waiting or self._lock_queue or remembered)
 
     def is_writing(self, keys: list[bytes] | None, until: int) -> bool:
         return self.carrier.proposals.is_writing(self, keys, until)

@@ -190,3 +190,13 @@ def test_a_write_that_first_waits_for_a_two_phase_commit_reserves_its_key(delay_
 
     with SimCluster(seed=1, partitions=1) as cluster:
         cluster.run(work(cluster.async_client()))
+
+
+def test_a_write_keeps_its_turn_while_its_free_keys_are_sent_apart(run):
+    async def work(db):
+        keys = [f"key{number}" for number in range(32)]
+        async with overlapping_readers(db, [*keys, "not written"], 1):
+            await asyncio.sleep(1.5)
+            await db.put_many(dict.fromkeys(keys, b""), timeout=1.5)
+
+    run(work)
