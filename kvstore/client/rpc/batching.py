@@ -284,6 +284,10 @@ class InFlightLimit:
         self.acquire_now(operations, size)
         return True
 
+    def is_over_half(self, operations: int, size: int) -> bool:
+        """Return whether this is more than half of the limit."""
+        return 2 * operations > self._operations_max or 2 * size > self._bytes_max
+
     def _fits(self, operations: int, size: int) -> bool:
         """Return whether this fits now. Operations larger than the whole limit fit when nothing else is in flight."""
         if self.operations_free == self._operations_max:

@@ -112,16 +112,9 @@ async def acquire_capacity(runtime: ClientRuntime, route: Route, operations: int
 
 
 async def wait_for_capacity(runtime: ClientRuntime, route: Route, operations: int, size: int, deadline: float) -> None:
-    """Wait for capacity and acquire it. Raises DeadlineExceeded, ClientClosed or UnknownKeyspace.
-
-    An unavailable keyspace may fill the limit. It has the oldest call then, and the others use the reserve.
-    """
-    limit, routes = (
-        runtime.in_flight_limit,
-        (each.route for each in runtime.dispatcher.pending if each.counts_towards_limit),
-    )
-    may_pass = not route.waiting_callers and next(routes, route) is not route
-    if not (may_pass and limit.try_acquire_reserve(operations, size)):
+    """Wait for capacity and acquire it. Raises DeadlineExceeded, ClientClosed or UnknownKeyspace."""
+    limit = runtime.in_flight_limit
+    if not (_may_pass(runtime, route) and limit.try_acquire_reserve(operations, size)):
         route.waiting_callers += 1
         try:
             await limit.acquire(operations, size, deadline, runtime.loop)
@@ -130,6 +123,21 @@ async def wait_for_capacity(runtime: ClientRuntime, route: Route, operations: in
     if not route.is_valid:
         runtime.in_flight_limit.release(operations, size)
         raise invalid_route_error(runtime, route)
+
+
+def _may_pass(runtime: ClientRuntime, route: Route) -> bool:
+    """Return whether a keyspace may use the reserve, because another one, which may be unavailable, fills the limit.
+
+    That one has the oldest call. But so may any keyspace when a burst begins: the first that has to wait is therefore
+    the one that has most of the limit.
+    """
+    calls = (each for each in runtime.dispatcher.pending if each.counts_towards_limit)
+    if route.waiting_callers or (oldest := next(calls, None)) is None or oldest.route is route:
+        return False
+    if runtime.in_flight_limit.waiter_count:
+        return True
+    own = [each for each in calls if each.route is route]
+    return not runtime.in_flight_limit.is_over_half(sum(each.count for each in own), sum(each.size for each in own))
 
 
 def invalid_route_error(runtime: ClientRuntime, route: Route) -> KvError:

@@ -144,8 +144,9 @@ def test_acquired_and_released_capacity_always_match(users: list[tuple[int, int,
     run(scenario())
 
 
+@pytest.mark.parametrize("is_busy", [False, True], ids=["idle", "the other has an older call"])
 @pytest.mark.parametrize("call", ["get", "put"])
-def test_an_unavailable_keyspace_that_fills_the_limit_does_not_delay_another(call):
+def test_an_unavailable_keyspace_that_fills_the_limit_does_not_delay_another(call, is_busy):
     async def work(cluster):
         db = cluster.async_client()
         await db.create_keyspace("lost", replicas=1, partitions=1)
@@ -153,8 +154,10 @@ def test_an_unavailable_keyspace_that_fills_the_limit_does_not_delay_another(cal
         cluster.kill((await lost.where("any")).replicas[0].id)
         watch = asyncio.ensure_future(anext(db.watch("silent")))  # its calls are older, and take no capacity
         await asyncio.sleep(5)
-        calls = [lost.get(f"{n}") if call == "get" else lost.put(f"{n}", bytes(100_000)) for n in range(1_000)]
+        calls = [lost.get(f"{n}") if call == "get" else lost.put(f"{n}", bytes(100_000)) for n in range(1_400)]
+        older = asyncio.ensure_future(db.put("older", b"") if is_busy else asyncio.sleep(0))
         stuck = asyncio.gather(*calls, return_exceptions=True)
+        await older
         await asyncio.sleep(0.5)
         waiting = limit.waiter_count
         await asyncio.gather(*(db.put(f"{n}", b"v", timeout=0.2) for n in range(100)))
