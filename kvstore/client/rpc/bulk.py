@@ -135,7 +135,7 @@ def _may_pass(runtime: ClientRuntime, route: Route) -> bool:
     if route.waiting_callers or (oldest := next(calls, None)) is None or oldest.route is route:
         return False
     if runtime.in_flight_limit.waiter_count:
-        return True
+        return oldest.route.waiting_callers > 0  # if not, it is the turn of those that wait
     own = [each for each in calls if each.route is route]
     return not runtime.in_flight_limit.is_over_half(sum(each.count for each in own), sum(each.size for each in own))
 

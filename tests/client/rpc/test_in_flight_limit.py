@@ -2,6 +2,7 @@
 
 import asyncio
 from math import inf
+from random import Random
 
 import pytest
 from hypothesis import given
@@ -168,3 +169,24 @@ def test_an_unavailable_keyspace_that_fills_the_limit_does_not_delay_another(cal
 
     with SimCluster(seed=1) as cluster:
         cluster.run(work(cluster))
+
+
+def test_keyspaces_that_use_the_reserve_do_not_starve_one_that_waits():
+    async def work(db):
+        names, rng = [f"k{number}" for number in range(16)], Random(1)
+        for name in names:
+            await db.create_keyspace(name, partitions=1)
+            await db.keyspace(name).get("any")
+        limit, clock = db._runtime.in_flight_limit, db._runtime.clock
+        limit._operations_max = limit.operations_free = 100
+        end = clock() + 0.3
+
+        async def keep_writing(name):
+            while clock() < end:
+                await db.keyspace(name).put_many(dict.fromkeys("abcdefghijkl", b""), timeout=0.06)
+                await asyncio.sleep(rng.random() * 0.001)
+
+        await asyncio.gather(*map(keep_writing, [*names, names[0]]))
+
+    with SimCluster(seed=1) as cluster:
+        cluster.run(work(cluster.async_client()))
