@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from kvstore.core.commands import Command, Kind
 from kvstore.core.errors import Corruption, KvError, OperationExpired, WrongPartition
-from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at, wall_of
+from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, stamp_at, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import Run
 from kvstore.core.transaction_messages import (
@@ -356,6 +356,12 @@ class LeaderPartition(LeaderPartitionReads):
 
     def is_writing(self, keys: list[bytes] | None, until: int) -> bool:
         return self.carrier.proposals.is_writing(self, keys, until)
+
+    def will_write(self, keys: list[bytes]) -> bool:
+        if self.is_writing(keys, STAMP_MAX):
+            return True
+        passed = (write.batch for write in self._collected_writes if not write.runs)  # spanning ones are checked later
+        return bool(self._collected_writes) and any(not set(keys).isdisjoint(keys_written(batch)) for batch in passed)
 
     def on_validated(self, out: StepOutput, share: PrepareRequest, answers: Answers) -> None:
         """Handle that the log has validated a share of a transaction."""

@@ -21,7 +21,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, NoLeader, NotLeader, TransactionConflict
-from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, wall_of
+from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
 from kvstore.core.transaction_messages import LockRequest, decode_lock_request
@@ -108,6 +108,10 @@ class LeaderPartitionReads:
 
     def is_writing(self, keys: list[bytes] | None, until: int) -> bool:
         """Return whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
+        raise NotImplementedError
+
+    def will_write(self, keys: list[bytes]) -> bool:
+        """Return whether a write to one of the keys is in progress, or has passed the locks and waits for its entry."""
         raise NotImplementedError
 
     def queue_read(self, handle: int, request: AnyRead) -> None:
@@ -230,7 +234,7 @@ class LeaderPartitionReads:
                 request = self._with_start(out, state, request)
                 if not self._take_lock(out, handle, request):
                     return
-                is_late = self.is_writing(request.keys, STAMP_MAX) or finds_undecided(state, request)
+                is_late = self.will_write(request.keys) or finds_undecided(state, request)
             else:
                 is_late, wall = finds_undecided(state, request), NO_CLOCK if request.as_of else out.now.wall
         except KvError as error:
@@ -332,7 +336,7 @@ class LeaderPartitionReads:
 
     def can_lock_at_once(self, state: PartitionState, key: bytes, lock: LockRequest) -> bool:
         """Return whether a read with this lock would neither wait, nor fail, nor wound another transaction."""
-        is_changing = state.open.locks.writer_of(key) is not None or self.is_writing([key], STAMP_MAX)
+        is_changing = state.open.locks.writer_of(key) is not None or self.will_write([key])
         return not is_changing and self.admission.locks.is_free(lock, key)
 
     def take_free_lock(self, out: StepOutput, state: PartitionState, key: bytes, lock: LockRequest) -> int:

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from functools import partial
 from random import Random
 
 import pytest
@@ -198,5 +199,26 @@ def test_a_write_keeps_its_turn_while_its_free_keys_are_sent_apart(run):
         async with overlapping_readers(db, [*keys, "not written"], 1):
             await asyncio.sleep(1.5)
             await db.put_many(dict.fromkeys(keys, b""), timeout=1.5)
+
+    run(work)
+
+
+def test_a_read_with_a_lock_waits_for_a_write_that_has_passed_the_locks_before_it(run):
+    async def work(db):
+        until = asyncio.get_running_loop().time() + 0.4
+
+        async def repeat(call):
+            rng = Random(1)
+            while asyncio.get_running_loop().time() < until:
+                await call()
+                await asyncio.sleep(rng.random() * 0.004)
+
+        async def replace():  # a conflict fails the test
+            async with db.transaction(strategy="pessimistic") as tx:
+                await tx.get_for_update("hot")
+                await tx.put("hot", b"")
+
+        puts = [partial(db.put, key, b"") for key in ("hot", "a", "b", "c")]
+        await asyncio.gather(*map(repeat, [replace, replace, replace, *puts]))
 
     run(work)
