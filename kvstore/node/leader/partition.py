@@ -11,7 +11,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.commands import Command, Kind
-from kvstore.core.errors import Corruption, KvError, OperationExpired, WrongPartition
+from kvstore.core.errors import Corruption, KvError, OperationExpired, OutcomeUnknown, WrongPartition
 from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, stamp_at, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import Run
@@ -162,9 +162,20 @@ class LeaderPartition(LeaderPartitionReads):
                     raise refusal_of_locked(are_locked)
                 write = write._replace(is_divisible=len(set(batch.keys)) > 1)
             self.block(write)
+            self._replace_earlier_copy(out, write)
         else:
             self._collected_writes.append(write)
             self.carrier.writing[self.group] = self.carrier.active[self.group] = self
+
+    def _replace_earlier_copy(self, out: StepOutput, write: QueuedWrite) -> None:
+        """Give the write that was just blocked the place of its earlier copy. A client repeats a write that waits, and
+        the copies would fill the node's queue.
+        """
+        blocked = self._blocked_writes
+        place = next((place for place, each in enumerate(blocked) if each.data == write.data), len(blocked))
+        if place < len(blocked) - 1:
+            self.fail(out, [blocked[place].handle], OutcomeUnknown("a repetition of the write waits in its place"))
+            blocked[place] = blocked.pop()
 
     def take_writes(self, out: StepOutput) -> list[QueuedWrite]:
         """Return the collected writes for a log entry, and refuse those that it must not have: retries that are older

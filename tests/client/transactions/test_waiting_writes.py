@@ -222,3 +222,21 @@ def test_a_read_with_a_lock_waits_for_a_write_that_has_passed_the_locks_before_i
         await asyncio.gather(*map(repeat, [replace, replace, replace, *puts]))
 
     run(work)
+
+
+def test_repetitions_of_waiting_puts_do_not_fill_the_queue_of_the_leader():
+    async def work(db):
+        await db.get("connect")
+        tx, puts = await holder_of(db, "hot"), []
+        for number in range(10):
+            puts.append(asyncio.ensure_future(db.put("hot", bytes([number]) * 100_000, timeout=30)))
+            await asyncio.sleep(0.01)
+        await asyncio.sleep(16)
+        await db.put("free", bytes(200_000), timeout=0.5)
+        await tx.put("hot", bytes(200_000))
+        await tx.commit(timeout=0.5)
+        stamps = [version.stamp for version in await asyncio.gather(*puts)]
+        assert stamps == sorted(stamps) and len(await db.history("hot")) == 11
+
+    with SimCluster(seed=1, settings={"limits": {"queue_bytes_max": 4 << 20}}) as cluster:
+        cluster.run(work(cluster.async_client()))
