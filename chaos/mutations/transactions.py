@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.client.transactions import attempt
-from kvstore.client.transactions.requests import Commits, TransactionEnd
+from kvstore.client.transactions.requests import SharedCall, TransactionEnd
 from kvstore.core.commands import Result, Status, StoredValue
 from kvstore.core.transaction_messages import DecisionQuery, LockRequest, LogBatch, PrepareRequest
 from kvstore.node.leader import joint_commit, partition, reads, spanning, state_machine, transactions
@@ -91,7 +91,7 @@ def _forget_results(self: ClientTable, client: int, sequence: int, stamp: int) -
 
 
 def _drop_earlier_attempts(alone: Callable[..., TransactionEnd]) -> Callable[..., TransactionEnd]:
-    def broken(self: Commits, position: int) -> TransactionEnd:
+    def broken(self: SharedCall[Any], position: int) -> TransactionEnd:
         part = alone(self, position)
         part.maybe_applied = False
         return part
@@ -234,7 +234,7 @@ RULES = (
     _rule(
         "commits-keep-their-attempts",
         "A commit that leaves its batch fails as unknown if an attempt of the batch may have been executed.",
-        wrap_with(Commits, "_alone", _drop_earlier_attempts),
+        wrap_with(SharedCall, "_alone", _drop_earlier_attempts),
     ),
     _rule(
         "batched-commits-are-admitted",
