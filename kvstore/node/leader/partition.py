@@ -400,7 +400,7 @@ class LeaderPartition(LeaderPartitionReads):
         self.fail(out, [write.handle for write in self._collected_writes + self._blocked_writes], error)
         self.fail(out, [handle for handle, _ in self._reads + self._blocked_reads], error)
         self.fail(out, self._lock_queue.take_handles(), error)
-        self._collected_writes, self._blocked_writes = [], []
+        self._collected_writes, self._blocked_writes, self._divided = [], [], []
         self._reads, self._blocked_reads = [], []
         self._end_reservations()
 
