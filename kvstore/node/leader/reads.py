@@ -291,12 +291,9 @@ class LeaderPartitionReads:
 
     def _with_new_stamp(self, out: StepOutput, state: PartitionState, request: ReadRequest) -> ReadRequest:
         as_of = self.carrier.closed_timestamps.now(out.now.wall, state.stamp)
-        return replace(
-            request,
-            as_of=as_of,
-            covers_keyspace=covers_keyspace(self.carrier, self._partition_place.keyspace),
-            covers_partition=covers_partition(self.carrier, state),
-        )
+        covers_all = covers_keyspace(self.carrier, self._partition_place.keyspace)
+        covers_own = covers_all or covers_partition(self.carrier, state)
+        return replace(request, as_of=as_of, covers_keyspace=covers_all, covers_partition=covers_own)
 
     def _is_snapshot_open(
         self,
