@@ -19,6 +19,7 @@ from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import OpenTransactions
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
 from kvstore.txn.locks import LockTable, PreparedLocks
+from kvstore.txn.range_index import RangeIndex
 
 Validation = Callable[..., Any]
 
@@ -275,6 +276,16 @@ RULES = (
         "waiting-writes-reserve-their-keys",
         "Later transactions wait behind a write that waits for locks.",
         replace_with(LockTable, "reserve", do_nothing),
+    ),
+    _rule(
+        "repeated-scans-lock-their-ranges",
+        "A write waits while a transaction has locked a range with its key.",
+        replace_with(RangeIndex, "owners_of", lambda self, key: ()),
+    ),
+    _rule(
+        "locked-ranges-exclude-each-other",
+        "The exclusive lock of a range conflicts with the locks of all ranges that overlap it.",
+        replace_with(RangeIndex, "owners_overlapping", lambda self, keys: ()),
     ),
     _rule(
         "transactions-have-one-age",

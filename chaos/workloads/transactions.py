@@ -4,8 +4,9 @@ append   transactions of reads and appends, over several keys: strictly serializ
 bank     transfers between accounts: every read of all accounts must show the same total
 """
 
-from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import count
 from typing import Any, ClassVar, Final
 
 from chaos.checkers import bank
@@ -18,7 +19,7 @@ from chaos.runner.recording_client import CallResult, RecordingClient, Request
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig, check_readable, read_back
 from kvstore.client.aio.transaction import AsyncTransaction
 from kvstore.client.records import Record
-from kvstore.core.errors import KvError
+from kvstore.core.errors import KvError, TransactionConflict
 
 PREFIX: Final = "l"
 """Common prefix of the keys of all lists."""
@@ -32,7 +33,7 @@ ALL_ACCOUNTS: Final = "everything"
 
 
 class Transactions(Workload):
-    """Common part of the workloads with transactions. A transaction is not repeated after a conflict."""
+    """Common part of the workloads with transactions. A transaction is not repeated after a real conflict."""
 
     modes = (LEADER,)
     strategies: ClassVar[tuple[str, ...]] = ("optimistic", "optimistic", "pessimistic")
@@ -41,9 +42,19 @@ class Transactions(Workload):
         self, me: RecordingClient, work: Callable[[AsyncTransaction[bytes]], Awaitable[Hashable]]
     ) -> CallResult:
         """Run `work` in a transaction and commit it."""
-        async with me.db.transaction(strategy=me.rng.choice(self.strategies), level=self.config.isolation) as tx:
+        strategy, level = me.rng.choice(self.strategies), self.config.isolation
+        is_repeated = strategy == "pessimistic" and me.rng.random() < 0.5
+
+        async def attempt(tx: AsyncTransaction[bytes], tries: Iterator[int]) -> Hashable:
+            is_last = next(tries) == is_repeated
             output = await work(tx)
-        return CallResult(output)
+            if not is_last:
+                raise TransactionConflict("only a second attempt locks the ranges that it scans")
+            return output
+
+        return CallResult(
+            await me.db.run_transaction(attempt, count(), retries=int(is_repeated), strategy=strategy, level=level)
+        )
 
 
 class Appends(Transactions):

@@ -1,6 +1,9 @@
 """Key ranges: from a start key to before an end key; an empty end means no end."""
 
+from collections.abc import Iterable
 from math import ceil, sqrt
+
+import msgspec
 
 
 def range_after(prefix: bytes) -> bytes:
@@ -20,6 +23,32 @@ def is_within(key: bytes, start: bytes, end: bytes) -> bool:
     (True, False, True)
     """
     return key >= start and (not end or key < end)
+
+
+class KeyRange(msgspec.Struct, array_like=True, frozen=True, gc=False):
+    """A range as a set of keys."""
+
+    start: bytes
+    end: bytes
+
+    def __contains__(self, key: bytes) -> bool:
+        return is_within(key, self.start, self.end)
+
+    def isdisjoint(self, keys: Iterable[bytes]) -> bool:
+        """Return whether it has none of the keys, as a set does."""
+        return not any(map(self.__contains__, keys))
+
+    def overlaps(self, other: "KeyRange") -> bool:
+        """Return whether two ranges have a common key.
+
+        >>> KeyRange(b"a", b"c").overlaps(KeyRange(b"b", b"")), KeyRange(b"a", b"b").overlaps(KeyRange(b"b", b""))
+        (True, False)
+        """
+        first = max(self.start, other.start)
+        return first in self and first in other
+
+
+KeySet = frozenset[bytes] | KeyRange
 
 
 def page_limit(left: int, partitions: int, pages: int) -> int:

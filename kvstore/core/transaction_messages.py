@@ -43,6 +43,7 @@ from kvstore.core.errors import InvalidRequest, KeyTooLarge, MalformedFrame, Ver
 from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.ids import GroupId
 from kvstore.core.limits import KEY_BYTES_MAX
+from kvstore.core.ranges import KeyRange
 
 T = TypeVar("T")
 OPERATIONS_MAX: Final = 10_000
@@ -346,6 +347,8 @@ class LockRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
     exclusive: bool
     lease_ms: int
     """The locks expire after this time."""
+    range: KeyRange | None = None
+    """The range to lock, in a read without keys. Not in a batch of locks. The release ignores this field."""
 
 
 class LockGrant(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -380,6 +383,8 @@ def check_lock_batch(data: bytes, keys: int) -> None:
         raise InvalidRequest(f"{len(requests)} locks for {keys} keys: send one for each, and at most {OPERATIONS_MAX}")
     for request in requests:
         _check_lock_request(request)
+        if request.range is not None:
+            raise InvalidRequest("a batch of locks has a range: lock it in a read of its own")
 
 
 def decode_lock_grants(data: bytes) -> list[LockGrant | None]:

@@ -190,13 +190,14 @@ class OpenRequests:
         if isinstance(request, ReadRequest) and request.lock:
             if request.spans:
                 check_lock_batch(request.lock, len(request.keys))
-            else:
-                decode_lock_request(request.lock)
+            elif (locked := decode_lock_request(request.lock).range) is not None:
+                _check_bounds(locked.start, locked.end)
+                if request.keys:
+                    raise InvalidRequest("a read locks either keys or a range: send one for each")
             if request.level > ReadLevel.LINEARIZABLE:
                 raise InvalidRequest("locks require linearizable reads, which return the latest version")
         if isinstance(request, PageRequest):
-            for bound in filter(None, (request.start, request.end)):
-                check_bound(bound)
+            _check_bounds(request.start, request.end)
             if request.spans:
                 _check_may_span(place, is_plain=request.level <= ReadLevel.LINEARIZABLE and not request.after)
             return
@@ -261,6 +262,11 @@ def _check_shares(batch: CommitBatch, place: Place) -> None:
     for (group, key), number in zip(named, partitions_of([key for _, key in named], len(partitions)), strict=True):
         if partitions[number].group != group:
             raise WrongPartition(f"key {quoted(key)} does not belong to the partition of its share", key=key)
+
+
+def _check_bounds(start: bytes, end: bytes) -> None:
+    for bound in filter(None, (start, end)):
+        check_bound(bound)
 
 
 def _check_may_span(place: Place, *, is_plain: bool) -> None:

@@ -160,7 +160,9 @@ def transaction_metrics(status: TransactionsStatus) -> Iterator[Metric]:
         "Prepared transactions that lock keys until the decision.",
         value=status.prepared,
     )
-    yield GaugeMetricFamily("kvstore_locked_keys", "Keys locked by running transactions.", value=status.locked_keys)
+    yield GaugeMetricFamily(
+        "kvstore_locked_keys", "Keys and ranges that running transactions have locked.", value=status.locked_keys
+    )
 
 
 def conflict_metrics(status: ConflictsStatus) -> Iterator[Metric]:

@@ -9,6 +9,7 @@
     validation.py    whether a transaction may commit: one rule for all strategies and isolation levels
     locks.py         locks of prepared transactions until they are decided, and of pessimistic ones while they run
     lock_queue.py    the order in which waiting requests get a lock
+    range_index.py   the locked ranges of both kinds
     coordinator.py   two-phase commit over replicated logs
 
 Everything here is pure. `node/leader/transactions.py` applies log entries, `node/leader/transaction_coordinator.py`

@@ -9,6 +9,7 @@ from heapq import heapify, heappop, heappush
 from typing import Generic, TypeVar
 
 from kvstore.core.ids import Millis
+from kvstore.core.ranges import KeyRange
 from kvstore.core.transaction_messages import LockRequest
 from kvstore.txn.locks import LockResult, LockTable, TransactionId
 
@@ -19,8 +20,10 @@ class LockQueue(Generic[T]):
     """The waiting requests of one partition. Each has a handle of its own."""
 
     def __init__(self) -> None:
-        self._heaps: dict[tuple[bytes, ...], list[tuple[int, int, int, int, LockRequest, T]]] = {}
-        """By the keys that they need. Age and id of the transaction come first, and then the handle."""
+        self._heaps: dict[
+            tuple[tuple[bytes, ...], KeyRange | None], list[tuple[int, int, int, int, LockRequest, T]]
+        ] = {}
+        """By the keys or the range that they need. Age and id of the transaction come first, and then the handle."""
         self._ages: dict[tuple[int, int], int] = {}
 
     def __bool__(self) -> bool:
@@ -33,17 +36,17 @@ class LockQueue(Generic[T]):
     def add(self, handle: int, lock: LockRequest, keys: Sequence[bytes], request: T) -> None:
         self._ages[lock.client, lock.sequence] = lock.started
         waiting = (lock.started, lock.client, lock.sequence, handle, lock, request)
-        heappush(self._heaps.setdefault(tuple(keys), []), waiting)
+        heappush(self._heaps.setdefault((tuple(keys), lock.range), []), waiting)
 
     def grant(self, locks: LockTable, now: Millis) -> Iterator[tuple[int, T]]:
         """Give free locks to the next requests. Yield these, and those that will never get theirs."""
-        for keys, heap in list(self._heaps.items()):
-            while heap and locks.acquire(heap[0][-2], keys, now) is not LockResult.WAIT:
+        for needed, heap in list(self._heaps.items()):
+            while heap and locks.acquire(heap[0][-2], needed[0], now) is not LockResult.WAIT:
                 _, client, sequence, handle, _, request = heappop(heap)
                 self._ages.pop((client, sequence), None)
                 yield handle, request
             if not heap:
-                del self._heaps[keys]
+                del self._heaps[needed]
 
     def take_refused(self, locks: LockTable) -> list[tuple[int, T]]:
         """Remove the requests of wounded transactions, which may hold locks in other partitions."""
@@ -59,11 +62,11 @@ class LockQueue(Generic[T]):
 
     def drop_closed(self, is_open: Callable[[int], bool]) -> None:
         """Drop the requests whose clients have given up."""
-        for keys, heap in list(self._heaps.items()):
+        for needed, heap in list(self._heaps.items()):
             heap[:] = [waiting for waiting in heap if is_open(waiting[3])]
             heapify(heap)
             if not heap:
-                del self._heaps[keys]
+                del self._heaps[needed]
         self._ages = {waiting[1:3]: waiting[0] for heap in self._heaps.values() for waiting in heap}
 
     def take_handles(self) -> list[int]:

@@ -4,9 +4,10 @@
 write what a prepared one has read, nor read or write what it writes. These locks are part of the replicated state
 machine: every replica has the same.
 
-*Running transactions* may lock keys in the memory of the partition's leader (`LockTable`). Such a lock keeps others
-from changing what the transaction has read, so that it need not restart. It is only an optimisation: when the leader
-changes the locks are lost, and the commit validates the transaction's reads like those of any other (`validation.py`).
+*Running transactions* may lock keys and ranges in the memory of the partition's leader (`LockTable`). Such a lock keeps
+others from changing what the transaction has read, so that it need not restart. It is only an optimisation: when the
+leader changes the locks are lost, and the commit validates the transaction's reads like those of any other
+(`validation.py`). The lock of a range has the effect of a lock on each of its keys, including those that do not exist.
 
 Wound-wait prevents deadlocks between running transactions (Rosenkrantz, Stearns & Lewis, "System Level Concurrency
 Control for Distributed Database Systems", 1978): an older transaction takes the lock away from a younger one, which has
@@ -18,19 +19,21 @@ has the age of the youngest transaction that has locked one of them, and younger
 waits for anything younger, and there is no cycle. A write that is sent again does not become younger.
 """
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 from enum import Enum
-from itertools import chain, takewhile
-from typing import NamedTuple
+from itertools import takewhile
+from typing import Final, NamedTuple
 
 import msgspec
 
 from kvstore.core.commands import Command
 from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.ids import Millis
+from kvstore.core.ranges import KeyRange
 from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest, PrepareRequest
+from kvstore.txn.range_index import RangeIndex
 
 
 class TransactionId(NamedTuple):
@@ -62,25 +65,6 @@ class Prepared(msgspec.Struct, array_like=True, frozen=True, gc=False, tag="p"):
         return TransactionId(self.client, self.sequence)
 
 
-def _union(ranges: Iterable[tuple[bytes, bytes]]) -> list[bytes]:
-    """Return start and end, in turn, of the union of ranges. If it has no end, a start is last.
-
-    >>> _union([(b"a", b"c"), (b"b", b"d"), (b"x", b"")])
-    [b'a', b'd', b'x']
-    """
-    bounds: list[bytes] = []
-    for start, end in sorted(ranges):
-        if end and end <= start:
-            continue
-        reached = bounds.pop() if bounds and start <= bounds[-1] else None
-        if reached is None:
-            bounds.append(start)
-        if not end:
-            break
-        bounds.append(max(end, reached or b""))
-    return bounds
-
-
 class PreparedLocks:
     """Prepared transactions, indexed by key and by range."""
 
@@ -88,10 +72,9 @@ class PreparedLocks:
         self.prepared: dict[TransactionId, Prepared] = {}
         self._written: dict[bytes, Prepared] = {}
         self._read: Counter[bytes] = Counter()
-        self._ranges: dict[TransactionId, list[tuple[bytes, bytes]]] = {}
+        self._ranges: RangeIndex[TransactionId] = RangeIndex()
         self._sorted_writes: list[bytes] | None = None
-        self._bounds: list[bytes] | None = None
-        """The `_union` of the ranges. Both lists are built at their first use after a change."""
+        """Built at its first use after a change."""
 
     def __bool__(self) -> bool:
         return bool(self.prepared)
@@ -101,8 +84,8 @@ class PreparedLocks:
         self._written.update((command.key, prepared) for command in prepared.writes)
         self._read.update(prepared.reads)
         self._sorted_writes = None
-        if prepared.ranges:
-            self._ranges[prepared.id], self._bounds = prepared.ranges, None
+        for start, end in prepared.ranges:
+            self._ranges.add(prepared.id, KeyRange(start, end))
 
     def remove(self, transaction: TransactionId) -> Prepared | None:
         """Free the locks of a transaction and return its share; None if it held none here."""
@@ -116,8 +99,7 @@ class PreparedLocks:
             if not self._read[key]:
                 del self._read[key]
         self._sorted_writes = None
-        if self._ranges.pop(transaction, None):
-            self._bounds = None
+        self._ranges.remove(transaction)
         return prepared
 
     def writer_of(self, key: bytes) -> Prepared | None:
@@ -134,11 +116,7 @@ class PreparedLocks:
 
     def blocks_write(self, key: bytes) -> bool:
         """Return whether the key is locked against writes."""
-        if key in self._written or key in self._read:
-            return True
-        if self._bounds is None:
-            self._bounds = _union(chain.from_iterable(self._ranges.values()))
-        return bisect_right(self._bounds, key) % 2 == 1
+        return key in self._written or key in self._read or key in self._ranges
 
     def blocks_any_write(self, keys: Iterable[bytes]) -> bool:
         """Return whether one of the keys is locked against writes."""
@@ -164,12 +142,18 @@ class LockResult(Enum):
     WOUNDED = "an older transaction took one away: restart"
 
 
+_NO_OWNERS: Final[Set[TransactionId]] = frozenset()
+
+
 class LockTable:
     """The locks of one partition."""
 
     def __init__(self) -> None:
         self.owners: dict[TransactionId, _Owner] = {}
         self._holders: dict[bytes, set[TransactionId]] = {}
+        self._ranges: RangeIndex[TransactionId] = RangeIndex()
+        self._exclusive_ranges: RangeIndex[TransactionId] = RangeIndex()
+        """Those of `_ranges` that are not shared."""
         self._wounded: dict[TransactionId, Millis] = {}
         """Transactions that lost a lock to an older one, and until when they may still ask for more."""
         self._ended: dict[TransactionId, Millis] = {}
@@ -187,24 +171,26 @@ class LockTable:
         return bool(self.owners)
 
     def __len__(self) -> int:
-        """Number of locked keys."""
-        return len(self._holders)
+        """Number of locked keys and ranges."""
+        return len(self._holders) + len(self._ranges)
 
     def acquire(self, request: LockRequest, keys: Iterable[bytes], now: Millis) -> LockResult:
-        """Lock all of the keys, or none."""
+        """Lock all of the keys, or none; or the range of the request."""
         requester = TransactionId(request.client, request.sequence)
         if requester in self._wounded or requester in self._ended:
             return LockResult.WOUNDED
-        requested = list(keys)
+        wanted, exclusive = request.range, request.exclusive
+        requested = (
+            list(keys) if wanted is None else [key for key in (*self._holders, *self._reserved) if key in wanted]
+        )
         if self._reserved:
             age = min(request.started, self.age_of(request) or STAMP_MAX)  # they differ after a cancelled first read
             if any(self._reserved.get(key, STAMP_MAX) < age for key in requested):
                 return LockResult.WAIT
-        conflicting = {
-            other
-            for key in requested
-            for other in self._conflicting_owners(requester, key, exclusive=request.exclusive)
-        }
+        conflicting = {other for key in requested for other in self._conflicting_owners(key, exclusive=exclusive)}
+        if wanted is not None:
+            conflicting.update(self._conflicting_ranges(exclusive=exclusive).owners_overlapping(wanted))
+        conflicting.discard(requester)
         for other in conflicting:
             holder = self.owners[other]
             if (request.started, requester) < (holder.started, other) and not holder.is_committing:
@@ -212,7 +198,7 @@ class LockTable:
                 self.release(other)
         if any(other in self.owners for other in conflicting):
             return LockResult.WAIT
-        self.grant(request, request.started, requested, now)
+        self.grant(request, request.started, requested if wanted is None else (), now)
         return LockResult.GRANTED
 
     def is_free(self, request: LockRequest, key: bytes) -> bool:
@@ -220,7 +206,7 @@ class LockTable:
         requester = TransactionId(request.client, request.sequence)
         if requester in self._wounded or requester in self._ended or key in self._reserved:
             return False
-        return key not in self._holders or not self._conflicting_owners(requester, key, exclusive=request.exclusive)
+        return self._conflicting_owners(key, exclusive=request.exclusive) <= {requester}
 
     def grant(self, request: LockRequest, started: int, keys: Iterable[bytes], now: Millis) -> None:
         """Give free locks to a transaction that began at this stamp."""
@@ -230,11 +216,15 @@ class LockTable:
         for key in keys:
             owner.keys[key] = request.exclusive or owner.keys.get(key, False)
             self._holders.setdefault(key, set()).add(requester)
+        if request.range is not None:
+            self._ranges.add(requester, request.range)
+            if request.exclusive:
+                self._exclusive_ranges.add(requester, request.range)
 
     def reserve(self, handle: int, keys: list[bytes]) -> None:
         """Let later transactions wait for a write, if it waits for the lock of a running one."""
         if self.owners and handle not in self._reservations:
-            holders = {holder for key in set(keys) for holder in self._holders.get(key, ())}
+            holders = {holder for key in set(keys) for holder in self._conflicting_owners(key, exclusive=True)}
             if holders:
                 self._add_reservation(handle, max(self.owners[holder].started for holder in holders), keys)
 
@@ -258,18 +248,21 @@ class LockTable:
         owner = self.owners.get(TransactionId(request.client, request.sequence))
         return 0 if owner is None else owner.started
 
-    def _conflicting_owners(
-        self, requester: TransactionId | None, key: bytes, *, exclusive: bool
-    ) -> list[TransactionId]:
-        """Return the other transactions whose locks on the key conflict with such a lock."""
-        others = self._holders.get(key, ())
-        if not exclusive and len(others) > 1:
-            return []  # they share it
-        return [other for other in others if other != requester and (exclusive or self.owners[other].keys[key])]
+    def _conflicting_owners(self, key: bytes, *, exclusive: bool) -> Set[TransactionId]:
+        """Return the transactions whose locks conflict with such a lock on the key, unless it is their own."""
+        owners = self._holders.get(key, _NO_OWNERS)
+        if owners and not exclusive and (len(owners) > 1 or not self.owners[next(iter(owners))].keys[key]):
+            owners = _NO_OWNERS  # they share it
+        ranges = self._conflicting_ranges(exclusive=exclusive)
+        return {*owners, *ranges.owners_of(key)} if ranges else owners
+
+    def _conflicting_ranges(self, *, exclusive: bool) -> RangeIndex[TransactionId]:
+        return self._ranges if exclusive else self._exclusive_ranges
 
     def blocks_write(self, keys: Iterable[bytes], requester: TransactionId | None = None) -> bool:
         """Return whether another transaction has locked one of the keys against writes."""
-        return bool(self.owners) and any(self._conflicting_owners(requester, key, exclusive=True) for key in keys)
+        own = {requester}
+        return bool(self.owners) and not all(self._conflicting_owners(key, exclusive=True) <= own for key in keys)
 
     def is_wounded(self, transaction: TransactionId) -> bool:
         return transaction in self._wounded
@@ -287,6 +280,8 @@ class LockTable:
             self._holders[key].discard(transaction)
             if not self._holders[key]:
                 del self._holders[key]
+        self._ranges.remove(transaction)
+        self._exclusive_ranges.remove(transaction)
         return owner is not None
 
     def end(self, transaction: TransactionId, now: Millis) -> bool:

@@ -40,6 +40,23 @@ def db(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
         yield db
 
 
+def test_a_transaction_that_scans_and_writes_commits_although_a_put_follows_each_scan(db: Client) -> None:
+    space, puts = db.space("range:"), []
+
+    def total(tx: Transaction) -> int:
+        found = len(list(tx.scan("item:")))
+        puts.append(threading.Thread(target=space.put, args=(f"item:{len(puts)}", b"")))
+        puts[-1].start()
+        puts[-1].join(2)  # it ends unless the range is locked
+        tx.put("total", b"%d" % found)
+        return found
+
+    found = space.run_transaction(total)
+    for put in puts:
+        put.join()
+    assert found < len(puts) == len(list(space.scan("item:"))) <= 3
+
+
 @pytest.mark.parametrize("level", ["snapshot", "serializable"])
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_everything_over_partitions_and_keyspaces(db: Client, strategy: str, level: str) -> None:

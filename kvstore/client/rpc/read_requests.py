@@ -152,7 +152,8 @@ class ReadCall(KeysBatch):
             raise MalformedFrame(f"invalid response to a read: {error}") from error
         if len(rows) != len(self.keys):
             raise MalformedFrame(f"{len(rows)} values for {len(self.keys)} keys")
-        self.route.update_value_size(len(encoded) // len(rows))
+        if rows:  # the lock of a range has none
+            self.route.update_value_size(len(encoded) // len(rows))
         if session is not None:
             found = enumerate(zip(self.keys, rows, strict=True))
             session.read(self, [row for position, row in found if self._is_awaited(position)], reply.receipt)

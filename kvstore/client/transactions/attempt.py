@@ -25,6 +25,7 @@ from kvstore.client.transactions.requests import (
     OpenOperation,
     commit_request,
     lock_key,
+    lock_range,
     release_locks,
     validate_reads,
 )
@@ -35,6 +36,7 @@ from kvstore.core.errors import (
     HistoryGone,
     InvalidRequest,
     KvError,
+    PermissionDenied,
     PreconditionFailed,
     TransactionConflict,
     TransactionExpired,
@@ -44,10 +46,14 @@ from kvstore.core.errors import (
 )
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import GroupId, OperationId
+from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.ranges import KeyRange
 from kvstore.core.transaction_messages import DURATION_MS_MAX, LockRequest, PrepareRequest, Shares
 from kvstore.v1 import kv_pb2 as pb
 
 DURATION_S_MAX: Final = DURATION_MS_MAX / 1000
+LOCKED_RANGES_MAX: Final = 100
+"""Number of ranges that an attempt locks. Its later scans take no locks."""
 
 
 class Strategy(StrEnum):
@@ -56,7 +62,9 @@ class Strategy(StrEnum):
     OPTIMISTIC = "optimistic"
     """Without locks: conflicts are detected at the commit. Best if few transactions use the same keys."""
     PESSIMISTIC = "pessimistic"
-    """With a lock on each key, acquired before it is read or written. Other transactions wait."""
+    """With a lock on each key, acquired before it is read or written. Other transactions wait. After a conflict, scans
+    lock their ranges, too.
+    """
 
 
 class Isolation(StrEnum):
@@ -111,6 +119,7 @@ class Attempt:
         """The stamp of the first response, kept when the transaction is run again: the older transaction wins a
         lock. 0: not known yet.
         """
+        self._is_repeated = bool(self.started)
         self.as_of = 0
         """Timestamp of the snapshot for reads without a lock; 0: not chosen yet."""
         self.covered: Route | None = None
@@ -136,6 +145,8 @@ class Attempt:
         self._locked: dict[GroupId, Route] = {}
         self._exclusive: set[RoutedKey] = set()
         """The keys that were locked exclusively, for a read or for a write."""
+        self._locked_ranges: dict[tuple[Route, KeyRange], bool] = {}
+        """Maps each locked range to whether the lock is exclusive."""
         self._keyspace_ids: dict[str, int] = {}
         self._timer: TimerHandle | None = None
 
@@ -149,7 +160,7 @@ class Attempt:
     @property
     def precedence(self) -> Precedence:
         keys = self._written.union((route.info.name, key) for route, key in self.read_write_set.writes)
-        return Precedence(self.started, keys)
+        return Precedence(self.started or self.runtime.latest_stamp, keys)  # a scan without a lock sets no age
 
     @property
     def reads_snapshot(self) -> bool:
@@ -221,7 +232,12 @@ class Attempt:
         if locks and not exclusive:
             exclusive = (route.info.name, key) in self._written
         try:
-            row = await self._read(route, key, deadline, locks, exclusive)
+            try:
+                row = await self._read(route, key, deadline, locks, exclusive)
+            except PermissionDenied:  # a lock needs the right to write, which the earlier attempts may not have needed
+                if exclusive or not (locks and self._is_repeated):
+                    raise
+                row = await self._read(route, key, deadline, False, False)
             found = 0 if row is None else row.stamp
             if is_checked:
                 self.read_write_set.read(route, key, found)
@@ -300,11 +316,7 @@ class Attempt:
 
     def _lock(self, route: Route, key: bytes, deadline: float, weight: int, exclusive: bool) -> "Future[LockedRows]":
         """Send a read that locks its key."""
-        left_s = max(0.001, self.expires_at - self.runtime.clock())
-        lease_ms = int(min(left_s, self.lease_s) * 1000)
-        lock = LockRequest(
-            self.runtime.operation_ids.client, self._id_for_locks().first, self.started, exclusive, lease_ms
-        )
+        lock, left_s = self._lock_request(exclusive)
         runtime, group = self.runtime, route.group_of(key)
         self._locked[group] = route
         is_contended = (route.info.name, key) in self._written  # a batch would only return it
@@ -314,13 +326,47 @@ class Attempt:
         batch = runtime.batchers.open_locks.get(target) or LockBatch(runtime, route, target, deadline)
         return batch.add((key, lock, left_s), weight, deadline)
 
+    def _lock_request(self, exclusive: bool, keys: KeyRange | None = None) -> tuple[LockRequest, float]:
+        """Return the request for a lock, and the seconds for which it may wait."""
+        left_s = max(0.001, self.expires_at - self.runtime.clock())
+        client, lease_ms = self.runtime.operation_ids.client, int(min(left_s, self.lease_s) * 1000)
+        return LockRequest(client, self._id_for_locks().first, self.started, exclusive, lease_ms, keys), left_s
+
     async def scan(self, route: Route, what: Range, until: Callable[[], float]) -> TransactionScan:
         """Scan a range as the transaction sees it now, including its own writes."""
         self.check(route)
         snapshot = self.reads_snapshot or not self.is_serializable
         if snapshot and not self.as_of:
             await self._read(route, what.start or b"\0", until(), False, False)
+        if not snapshot and self._is_repeated and not what.is_empty:
+            await self._lock_range(route, KeyRange(what.start, what.end), until())
         return TransactionScan(self, route, what, until, self.as_of if snapshot else 0)
+
+    async def _lock_range(self, route: Route, keys: KeyRange, deadline: float) -> None:
+        """Lock a range, if the nodes, the user's rights and `LOCKED_RANGES_MAX` allow it.
+
+        A first attempt does not: the lock delays all writers of the range, and most scans meet no conflict.
+        """
+        runtime, locked = self.runtime, self._locked_ranges
+        if runtime.cluster_map.level < GROUPS_LEVEL or (route, keys) in locked or len(locked) >= LOCKED_RANGES_MAX:
+            return
+        exclusive = any(name == route.info.name and key in keys for name, key in self._written)
+        lock, left_s = self._lock_request(exclusive, keys)
+        self._locked.update(dict.fromkeys(route.groups, route))
+        try:
+            await lock_range(runtime, route, lock, min(deadline, self.expires_at), left_s)
+        except PermissionDenied:  # a lock needs the right to write
+            return
+        except TransactionConflict as error:
+            self._fail(error)
+            raise
+        except DeadlineExceeded:
+            self.check()
+            raise DeadlineExceeded(
+                f"the keys from {keys.start!r} on could not be locked before the deadline: another transaction may "
+                "have one of them"
+            ) from None
+        locked[route, keys] = exclusive
 
     # --- writes -------------------------------------------------------------------------------------------------------
 
@@ -339,12 +385,16 @@ class Attempt:
         self.read_write_set.add(route, key, amount)
 
     async def _lock_for_write(self, route: Route, key: bytes, deadline: float) -> None:
-        if (route, key) not in self._exclusive:
+        if (route, key) not in self._exclusive and not (self._locked_ranges and self._is_in_own_range(route, key)):
             try:
                 await self.get(route, key, deadline, exclusive=True)
             except TransactionConflict:
                 self._written |= {(route.info.name, key)}
                 raise
+
+    def _is_in_own_range(self, route: Route, key: bytes) -> bool:
+        """Return whether the key is in a range that was locked exclusively."""
+        return any(exclusive and its is route and key in keys for (its, keys), exclusive in self._locked_ranges.items())
 
     # --- commit and rollback ------------------------------------------------------------------------------------------
 

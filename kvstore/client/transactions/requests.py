@@ -65,13 +65,15 @@ class OpenOperation:
 
 
 class LockedReads(MultiGetCall):
-    """A read that waits for the lock of its key. The future gets `LockedRows`."""
+    """A read that waits for the lock of its key, or of a range. The future gets `LockedRows`."""
 
     __slots__ = ("lock", "poll_s")
 
-    def __init__(self, route: Route, key: bytes, deadline: float, lock: LockRequest, wait_s: float) -> None:
-        super().__init__(route, route.group_of(key), deadline, LATEST)
-        self.keys, self.lock, self.poll_s = [key], lock, wait_s
+    def __init__(
+        self, route: Route, group: GroupId, keys: list[bytes], deadline: float, lock: LockRequest, wait_s: float
+    ) -> None:
+        super().__init__(route, group, deadline, LATEST)
+        self.keys, self.lock, self.poll_s = keys, lock, wait_s
 
     def fill(self, call: pb.Call) -> None:
         super().fill(call)
@@ -176,7 +178,7 @@ class LockBatch(SharedCall[tuple[bytes, LockRequest, float]]):
 
     def _call_for(self, operation: tuple[bytes, LockRequest, float], deadline: float) -> LockedReads:
         key, lock, wait_s = operation
-        call = LockedReads(self.route, key, deadline, lock, wait_s)
+        call = LockedReads(self.route, self.route.group_of(key), [key], deadline, lock, wait_s)
         call.size = self.size // self.count
         return call
 
@@ -219,11 +221,24 @@ def lock_key(
     runtime: ClientRuntime, route: Route, key: bytes, lock: LockRequest, size: int, deadline: float, wait_s: float
 ) -> "Future[LockedRows]":
     """Send a read that locks its key. The caller has acquired its size from the in-flight limit."""
-    batch = LockedReads(route, key, deadline, lock, wait_s)
+    batch = LockedReads(route, route.group_of(key), [key], deadline, lock, wait_s)
     batch.size = size
     future = batch.create_future(runtime.loop)
     runtime.dispatcher.enqueue(batch)
     return future
+
+
+async def lock_range(runtime: ClientRuntime, route: Route, lock: LockRequest, deadline: float, wait_s: float) -> None:
+    """Lock a range in all partitions. Like pages, these calls do not count towards the in-flight limit."""
+    granted: list[Future[LockedRows]] = []
+    for group in route.groups:
+        batch = LockedReads(route, group, [], deadline, lock, wait_s)
+        granted.append(batch.create_future(runtime.loop))
+        runtime.dispatcher.enqueue(batch)
+    try:
+        await gather(*granted)
+    finally:
+        cancel_all(granted)
 
 
 def release_locks(runtime: ClientRuntime, route: Route, group: GroupId, operation: OperationId) -> None:

@@ -15,6 +15,7 @@ from kvstore.core.errors import Corruption, KvError, OperationExpired, OutcomeUn
 from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, stamp_at, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import Run
+from kvstore.core.ranges import KeySet
 from kvstore.core.transaction_messages import (
     PLAIN_BATCHES,
     Decision,
@@ -365,14 +366,14 @@ class LeaderPartition(LeaderPartitionReads):
         remembered = self._divided or self._arrival_stamps or self.admission.locks.may_expire
         return not (waiting or self._lock_queue or remembered)
 
-    def is_writing(self, keys: list[bytes] | None, until: int) -> bool:
+    def is_writing(self, keys: KeySet | None, until: int) -> bool:
         return self.carrier.proposals.is_writing(self, keys, until)
 
-    def will_write(self, keys: list[bytes]) -> bool:
+    def will_write(self, keys: KeySet) -> bool:
         if self.is_writing(keys, STAMP_MAX):
             return True
         passed = (write.batch for write in self._collected_writes if not write.runs)  # spanning ones are checked later
-        return bool(self._collected_writes) and any(not set(keys).isdisjoint(keys_written(batch)) for batch in passed)
+        return bool(self._collected_writes) and any(not keys.isdisjoint(keys_written(batch)) for batch in passed)
 
     def on_validated(self, out: StepOutput, share: PrepareRequest, answers: Answers) -> None:
         """Handle that the log has validated a share of a transaction."""

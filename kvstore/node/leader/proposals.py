@@ -37,6 +37,7 @@ from kvstore.core.log_entries import (
     Share,
     encode_entry,
 )
+from kvstore.core.ranges import KeySet
 from kvstore.core.transaction_messages import (
     Decision,
     DecisionForgotten,
@@ -81,11 +82,11 @@ class ProposedEntry:
     def fail(self, out: StepOutput, error: KvError) -> None:
         _fail(out, self.writes, error)
 
-    def changes(self, partition: LeaderPartition, keys: list[bytes] | None) -> bool:
+    def changes(self, partition: LeaderPartition, keys: KeySet | None) -> bool:
         """Return whether it writes any key of a partition (None), or one of these keys of the partition's keyspace."""
         if keys is None:
             return any(write.concerns(partition) for write in self.writes)
-        return not self._keys_of(partition.settings.keyspace).isdisjoint(keys)
+        return not keys.isdisjoint(self._keys_of(partition.settings.keyspace))
 
     def _keys_of(self, keyspace: int) -> frozenset[bytes]:
         """Return the keys that it writes. They are computed when needed, which is only with transactions."""
@@ -110,7 +111,7 @@ class Proposals:
         self._clock_offset: int | None = None
         self._budget = ApplyBudget(self.entries)
 
-    def is_writing(self, partition: LeaderPartition, keys: list[bytes] | None, until: int) -> bool:
+    def is_writing(self, partition: LeaderPartition, keys: KeySet | None, until: int) -> bool:
         """Return whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
         for proposed in self.entries.values():
             if proposed.first_stamp > until:

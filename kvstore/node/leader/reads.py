@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, NoLeader, NotLeader, TransactionConflict
 from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.ranges import KeySet
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
 from kvstore.core.transaction_messages import LockRequest, decode_lock_request
 from kvstore.node.leader.read_results import NO_CLOCK, AnyRead, build_answer, finds_undecided, finds_unlogged_expiry
@@ -106,11 +107,11 @@ class LeaderPartitionReads:
         """The data id of the partition's rows; None while its state is not open."""
         return self.carrier.data_of(self.group)
 
-    def is_writing(self, keys: list[bytes] | None, until: int) -> bool:
+    def is_writing(self, keys: KeySet | None, until: int) -> bool:
         """Return whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
         raise NotImplementedError
 
-    def will_write(self, keys: list[bytes]) -> bool:
+    def will_write(self, keys: KeySet) -> bool:
         """Return whether a write to one of the keys is in progress, or has passed the locks and waits for its entry."""
         raise NotImplementedError
 
@@ -232,9 +233,10 @@ class LeaderPartitionReads:
                 is_late = not request.as_of or self._is_snapshot_open(out, state, request)
             elif isinstance(request, ReadRequest) and request.lock:
                 request = self._with_start(out, state, request)
-                if not self._take_lock(out, handle, request):
+                lock = decode_lock_request(request.lock)
+                if not self._take_lock(out, handle, lock, request):
                     return
-                is_late = self.will_write(request.keys) or finds_undecided(state, request)
+                is_late = self.will_write(lock.range or frozenset(request.keys)) or finds_undecided(state, request)
             else:
                 is_late, wall = finds_undecided(state, request), NO_CLOCK if request.as_of else out.now.wall
         except KvError as error:
@@ -307,7 +309,7 @@ class LeaderPartitionReads:
         closed_timestamp = max(state.closed_timestamp, state.stamp)
         if not self.carrier.closed_timestamps.can_serve(as_of, closed_timestamp, out.now.wall):
             return True
-        keys = request.keys if isinstance(request, ReadRequest) else None
+        keys = frozenset(request.keys) if isinstance(request, ReadRequest) else None
         time = wall_of(Stamp(as_of))
         if finds_unlogged_expiry(state, keys, time) if spanning is None else spanning.finds_unlogged_expiry(time):
             if self.carrier.proposals.time < time:  # a leader with a slower clock could still return the value
@@ -333,7 +335,7 @@ class LeaderPartitionReads:
 
     def can_lock_at_once(self, state: PartitionState, key: bytes, lock: LockRequest) -> bool:
         """Return whether a read with this lock would neither wait, nor fail, nor wound another transaction."""
-        is_changing = state.open.locks.writer_of(key) is not None or self.will_write([key])
+        is_changing = state.open.locks.writer_of(key) is not None or self.will_write(frozenset((key,)))
         return not is_changing and self.admission.locks.is_free(lock, key)
 
     def take_free_lock(self, out: StepOutput, state: PartitionState, key: bytes, lock: LockRequest) -> int:
@@ -342,9 +344,8 @@ class LeaderPartitionReads:
         self.admission.locks.grant(lock, started, [key], out.now.monotonic)
         return started
 
-    def _take_lock(self, out: StepOutput, handle: int, request: ReadRequest) -> bool:
+    def _take_lock(self, out: StepOutput, handle: int, lock: LockRequest, request: ReadRequest) -> bool:
         """Return whether the read has its lock; if not, it waits. Raises TransactionConflict if it must restart."""
-        lock = decode_lock_request(request.lock)
         answer = self.admission.locks.acquire(lock, request.keys, out.now.monotonic)
         if answer is LockAnswer.WOUNDED:
             raise TransactionConflict("an older transaction took a lock of this one: run it again")

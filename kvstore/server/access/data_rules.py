@@ -23,6 +23,7 @@ from kvstore.core.transaction_messages import (
     PrepareRequest,
     Release,
     decode_any,
+    decode_lock_request,
     latest_earlier_stamp,
 )
 from kvstore.core.watch_groups import WATCH_GROUPS
@@ -114,6 +115,9 @@ class DataRules:
         self._keys(READ, keyspace, request.keys)
         if request.lock:  # even a shared lock blocks writers, and aborts younger transactions
             self._keys(WRITE, keyspace, request.keys)
+            if not request.spans and (locked := decode_lock_request(request.lock).range) is not None:
+                self._caller.require_range(READ, keyspace, locked.start, locked.end)
+                self._caller.require_range(WRITE, keyspace, locked.start, locked.end)
         self._stamp(request.as_of)
 
     def page(self, keyspace: str, request: PageRequest) -> None:

@@ -13,8 +13,9 @@ from kvstore.core.causality import decode_context
 from kvstore.core.change_feed import decode_changes
 from kvstore.core.commands import Command, CommandBatch, Condition, Kind, PutBatch, decode_results, encode
 from kvstore.core.crdt import updates
-from kvstore.core.errors import NotReady, PermissionDenied, TransactionExpired, UnknownKeyspace
+from kvstore.core.errors import NotReady, PermissionDenied, TransactionConflict, TransactionExpired, UnknownKeyspace
 from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.ranges import KeyRange
 from kvstore.core.transaction_messages import (
     AnyBatch,
     Check,
@@ -126,6 +127,20 @@ async def test_locks_and_transactions_need_only_the_prefix(cluster):
         assert await db.get("mine:tx7") == strategy.encode()
 
 
+async def test_a_transaction_that_turns_to_locks_still_reads_what_its_user_may_not_write(cluster):
+    db = (await (await add_user(cluster, *may("r"), *may("w", prefix=b"mine:"))).client()).keyspace("leader")
+    tries = []
+
+    async def copy(tx):
+        tries.append([await tx.get(THEIRS), *[value async for _, value in tx.scan(THEIRS)]])
+        await tx.put("mine:copy", b"".join(tries[-1]))
+        if len(tries) < 3:
+            raise TransactionConflict("once more")
+
+    await db.run_transaction(copy)
+    assert await db.get("mine:copy") == b"secretsecret"
+
+
 async def test_the_client_repeats_a_read_of_the_near_future_until_its_time_has_come(cluster):
     db = (await (await add_user(cluster, *may("r"))).client()).keyspace("leader")
     then = cluster.one.now().wall + 60
@@ -216,6 +231,8 @@ async def test_a_reader_can_neither_write_nor_lock(cluster):
     assert error_of(await user.call(group, read=pb.Read(keys=[THEIRS]))) is None
     lock = encode(LockRequest(CLIENT, 1, 1, False, 1000))
     assert is_denied(await user.call(group, read=pb.Read(keys=[THEIRS], lock=lock)))
+    lock = encode(LockRequest(CLIENT, 1, 1, False, 1000, KeyRange(b"a", b"z")))
+    assert is_denied(await user.call(group, read=pb.Read(lock=lock)))
     deletion = CommandBatch(CLIENT, 0, True, [Command(1, Kind.DELETE, THEIRS)])
     for batch in (PutBatch(CLIENT, 0, 1, [THEIRS], [b""]), deletion, share(put(THEIRS))):
         assert is_denied(await user.write(group, batch))
