@@ -19,7 +19,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index
 from kvstore.core.log_entries import parts_of
 from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest
-from kvstore.node.leader.partition import QueuedWrite
+from kvstore.node.leader.queued_writes import QueuedWrite
 
 ROWS_MAX = 20_000
 """They take some 50 ms. The last write that is admitted may exceed them."""

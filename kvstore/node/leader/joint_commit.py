@@ -15,7 +15,8 @@ from kvstore.core.ids import GroupId, Index
 from kvstore.core.transaction_messages import Shares
 from kvstore.node.leader.apply_budget import Turn, beyond_budget, range_rows
 from kvstore.node.leader.client_table import Answer, Answers
-from kvstore.node.leader.partition import LeaderPartition, QueuedWrite, refuse
+from kvstore.node.leader.partition import LeaderPartition
+from kvstore.node.leader.queued_writes import QueuedWrite, refuse
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import KEY_IS_LOCKED
 from kvstore.node.leader.write_batches import check_rows

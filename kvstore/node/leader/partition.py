@@ -5,16 +5,15 @@ returns their results.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.commands import Command, Kind
-from kvstore.core.errors import Corruption, KvError, OperationExpired, OutcomeUnknown, WrongPartition
+from kvstore.core.errors import Corruption, KvError, OperationExpired, WrongPartition
 from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, stamp_at, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
-from kvstore.core.log_entries import Run
 from kvstore.core.ranges import KeySet
 from kvstore.core.transaction_messages import (
     PLAIN_BATCHES,
@@ -28,6 +27,7 @@ from kvstore.core.transaction_messages import (
 )
 from kvstore.node.leader.client_table import CLIENT_WINDOW_STAMPS, Answers, expired
 from kvstore.node.leader.mvcc_store import History
+from kvstore.node.leader.queued_writes import BlockedWrites, QueuedWrite
 from kvstore.node.leader.read_results import AnyRead
 from kvstore.node.leader.reads import LeaderPartitionReads
 from kvstore.node.leader.spanning import check_spanning_write, refusal_of_locked, runs_of
@@ -41,36 +41,7 @@ from kvstore.placement.keyspace_table import Place
 from kvstore.txn.locks import TransactionId
 
 if TYPE_CHECKING:
-    from kvstore.node.leader.joint_commit import JointCommit
     from kvstore.node.leader.partition_group import PartitionGroup
-
-
-class QueuedWrite(NamedTuple):
-    """A write that will go into the next log entry."""
-
-    partition: "LeaderPartition"
-    handle: int
-    data: bytes
-    batch: LogBatch
-    stamps: int
-    """Number of stamps that the batch takes."""
-    acks: int
-    joint: "JointCommit | None" = None
-    """The transaction of which this is one share."""
-    runs: tuple[Run, ...] = ()
-    """The partitions of a batch that spans several (`spanning.py`)."""
-    is_divisible: bool = False
-    """Whether its client sends the free keys again if it is refused because others are locked."""
-
-    def concerns(self, partition: "LeaderPartition") -> bool:
-        """Return whether it has commands for a partition."""
-        return any(each == partition.group for each, _ in self.runs) if self.runs else self.partition is partition
-
-
-def refuse(out: StepOutput, writes: list[QueuedWrite]) -> None:
-    """Answer writes that are in no log and never will be, because this node does not lead."""
-    for write in writes:
-        write.partition.fail(out, [write.handle], write.partition.not_leader())
 
 
 def _is_unconditional_write(batch: LogBatch) -> bool:
@@ -117,10 +88,7 @@ class LeaderPartition(LeaderPartitionReads):
         self.history = History(self.settings.history_versions, self.settings.history_seconds)
         self.follow_settings(where)
         self._collected_writes: list[QueuedWrite] = []
-        self._blocked_writes: list[QueuedWrite] = []
-        """Writes that wait until a transaction releases their keys."""
-        self._divided: list[int] = []
-        """Handles of the writes that the last heartbeat refused. Their keys stay reserved while the parts arrive."""
+        self._blocked_writes = BlockedWrites(self.admission)
         self._is_dropped = False
         self._reads: list[tuple[int, AnyRead]] = []
         self._blocked_reads: list[tuple[int, AnyRead]] = []
@@ -163,20 +131,10 @@ class LeaderPartition(LeaderPartitionReads):
                     raise refusal_of_locked(are_locked)
                 write = write._replace(is_divisible=len(set(batch.keys)) > 1)
             self.block(write)
-            self._replace_earlier_copy(out, write)
+            self._blocked_writes.replace_earlier_copy(out, write)
         else:
             self._collected_writes.append(write)
             self.carrier.writing[self.group] = self.carrier.active[self.group] = self
-
-    def _replace_earlier_copy(self, out: StepOutput, write: QueuedWrite) -> None:
-        """Give the write that was just blocked the place of its earlier copy. A client repeats a write that waits, and
-        the copies would fill the node's queue.
-        """
-        blocked = self._blocked_writes
-        place = next((place for place, each in enumerate(blocked) if each.data == write.data), len(blocked))
-        if place < len(blocked) - 1:
-            self.fail(out, [blocked[place].handle], OutcomeUnknown("a repetition of the write waits in its place"))
-            blocked[place] = blocked.pop()
 
     def take_writes(self, out: StepOutput) -> list[QueuedWrite]:
         """Return the collected writes for a log entry, and refuse those that it must not have: retries that are older
@@ -232,8 +190,7 @@ class LeaderPartition(LeaderPartitionReads):
         """Let a write wait until a transaction releases its keys."""
         if self._is_dropped:
             return  # it was answered then
-        self._blocked_writes.append(write)
-        self.admission.locks.reserve(write.handle, keys_written(write.batch))
+        self._blocked_writes.add(write)
         self.carrier.blocked[self.group] = self.carrier.active[self.group] = self
 
     @property
@@ -302,17 +259,9 @@ class LeaderPartition(LeaderPartitionReads):
 
     def resume_blocked(self, now: Millis) -> None:
         """Resume writes and reads whose keys may have been released."""
-        held, self._blocked_writes = self._blocked_writes, []
-        free: list[QueuedWrite] = []
-        for write in held:
-            if self.must_wait(write.batch):
-                self.block(write)  # it has no reservation yet if only a prepared transaction had its keys
-            else:
-                free.append(write)
-        if free:
+        if free := self._blocked_writes.take_free():
             self._collected_writes = free + self._collected_writes
             self.carrier.writing[self.group] = self
-            self._end_reservations()
         self._blocked_reads += self._lock_queue.grant(self.admission.locks, now)
         if self._blocked_reads:
             self._reads += self._blocked_reads
@@ -320,10 +269,6 @@ class LeaderPartition(LeaderPartitionReads):
             self.carrier.reading[self.group] = self
         if not (self._blocked_writes or self._lock_queue):
             self.carrier.blocked.pop(self.group, None)
-
-    def _end_reservations(self) -> bool:
-        """End the reservations of writes that wait no longer. Return whether there were any."""
-        return self.admission.locks.keep_reservations(self._divided + [write.handle for write in self._blocked_writes])
 
     def release(self, out: StepOutput, transaction: TransactionId) -> None:
         """Release the locks of a transaction that was given up."""
@@ -335,36 +280,24 @@ class LeaderPartition(LeaderPartitionReads):
 
         Return whether other requests can continue.
         """
-        self._blocked_writes = [write for write in self._blocked_writes if is_open(write.handle)]
-        self._refuse_partly_free(out)
+        self._blocked_writes.on_heartbeat(out, is_open)
         self._reads = [(handle, request) for handle, request in self._reads if is_open(handle)]
         self._blocked_reads = [(handle, request) for handle, request in self._blocked_reads if is_open(handle)]
         self._lock_queue.drop_closed(is_open)
         self._arrival_stamps = {handle: stamp for handle, stamp in self._arrival_stamps.items() if is_open(handle)}
-        were_reserved = self._end_reservations()
+        were_reserved = self._blocked_writes.end_reservations()
         if not (self.admission.locks.expire(out.now.monotonic) or were_reserved):
             return False
         self._blocked_reads += self._lock_queue.take_refused(self.admission.locks)
         self.resume_blocked(out.now.monotonic)
         return True
 
-    def _refuse_partly_free(self, out: StepOutput) -> None:
-        """Refuse the divisible writes of which only some keys were released, so that these wait no longer."""
-        held, self._blocked_writes, self._divided = self._blocked_writes, [], []
-        for write in held:
-            are_locked = self.are_locked(keys_written(write.batch)) if write.is_divisible else []
-            if any(are_locked) and not all(are_locked):
-                self.fail(out, [write.handle], refusal_of_locked(are_locked))
-                self._divided.append(write.handle)
-            else:
-                self._blocked_writes.append(write)
-
     @property
     def is_idle(self) -> bool:
         """Whether no request waits here, and nothing has to be remembered of transactions that run."""
-        waiting = self._collected_writes or self._blocked_writes or self._reads or self._blocked_reads
-        remembered = self._divided or self._arrival_stamps or self.admission.locks.may_expire
-        return not (waiting or self._lock_queue or remembered)
+        waiting = self._collected_writes or self._reads or self._blocked_reads or self._lock_queue
+        remembered = self._arrival_stamps or self.admission.locks.may_expire
+        return self._blocked_writes.is_idle and not (waiting or remembered)
 
     def is_writing(self, keys: KeySet | None, until: int) -> bool:
         return self.carrier.proposals.is_writing(self, keys, until)
@@ -398,12 +331,10 @@ class LeaderPartition(LeaderPartitionReads):
 
     def fail_waiting(self, out: StepOutput, error: KvError) -> None:
         """Answer the requests that wait here and are in no log entry."""
-        self.fail(out, [write.handle for write in self._collected_writes + self._blocked_writes], error)
+        self.fail(out, [write.handle for write in self._collected_writes + self._blocked_writes.take_all()], error)
         self.fail(out, [handle for handle, _ in self._reads + self._blocked_reads], error)
         self.fail(out, self._lock_queue.take_handles(), error)
-        self._collected_writes, self._blocked_writes, self._divided = [], [], []
-        self._reads, self._blocked_reads = [], []
-        self._end_reservations()
+        self._collected_writes, self._reads, self._blocked_reads = [], [], []
 
     def fail_open_requests(self, out: StepOutput, error: KvError) -> None:
         """Answer all open requests, because the partition was dropped or has left its group."""

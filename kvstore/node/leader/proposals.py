@@ -48,7 +48,8 @@ from kvstore.core.transaction_messages import (
 from kvstore.node.leader.apply_budget import ApplyBudget
 from kvstore.node.leader.client_table import Answers
 from kvstore.node.leader.memtable import NEVER
-from kvstore.node.leader.partition import LeaderPartition, QueuedWrite, refuse
+from kvstore.node.leader.partition import LeaderPartition
+from kvstore.node.leader.queued_writes import QueuedWrite, refuse
 from kvstore.node.requests import Acks, Failure, Receipt, Written
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft.effects import ProposalRequested
