@@ -345,6 +345,20 @@ def test_a_file_that_lacks_only_free_pages_is_whole(open_engine: Open, folder: P
     assert list(open_engine().scan(b"", b"\xff")) == found
 
 
+def test_a_file_whose_creation_met_a_full_disk_is_created_again(
+    open_engine: Open, folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def write_one_page(path: str, **options: Any) -> None:
+        lmdb.Environment(path, **options).close()
+        os.truncate(folder / DATA_FILE, 4096)
+        raise lmdb.DiskError("No space left on device")
+
+    with monkeypatch.context() as patch, pytest.raises(StorageFull):
+        patch.setattr(lmdb, "open", write_one_page)
+        open_engine()
+    open_engine().commit(put(a=b"1"))
+
+
 def test_a_file_that_is_no_database_is_refused(open_engine: Open, folder: Path) -> None:
     folder.mkdir()
     (folder / DATA_FILE).write_bytes(b"not a database " * 1_000)

@@ -63,8 +63,14 @@ _GET_FLAGS, _SET_FLAGS, _NO_COPY_ON_WRITE = 0x8008_6601, 0x4008_6602, 0x0080_000
 
 
 def open_environment(path: Path, map_bytes: int, readonly: bool) -> lmdb.Environment:
+    is_new = not readonly and file_bytes(path) == 0
     with nullcontext() if readonly else _lock_file_in_memory(path):
-        return _open(path, map_bytes, readonly)
+        try:
+            return _open(path, map_bytes, readonly)
+        except lmdb.Error:
+            if is_new:  # a full disk may have taken a part of its first pages, which would count as damage
+                (path / DATA_FILE).unlink(missing_ok=True)
+            raise
 
 
 def _open(path: Path, map_bytes: int, readonly: bool) -> lmdb.Environment:
