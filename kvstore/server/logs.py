@@ -1,7 +1,8 @@
 """Structured logs: one line per event, as text or JSON, always with the node's name.
 
 A node logs to stderr. If stderr is a file, `reopen_logs` opens it again by its name, as logrotate requires. With
-KVSTORE_LOG_BYTES_MAX the node rotates the file itself. If it is a pipe that is not read, lines are dropped.
+KVSTORE_LOG_BYTES_MAX the node rotates the file itself. If it is a pipe that is not read, or a file on a full disk,
+lines are dropped and counted.
 """
 
 import logging
@@ -57,40 +58,45 @@ class StderrHandler(logging.StreamHandler[TextIO]):
         self._path = _path_of(STDERR)
         self._descriptors = [end for end in (STDOUT, STDERR) if self._path is not None and _path_of(end) == self._path]
         self._dropped = 0
+        self._drop_reason = ""
         self._is_line_cut = False
         self._room = select.poll()
         self._room.register(STDERR, select.POLLOUT)
 
     def emit(self, record: logging.LogRecord) -> None:
-        if not self._room.poll(0 if self._dropped else READER_WAIT_MS):  # a write would block the event loop
-            self._dropped += 1
-            return
         if self._dropped:
-            if self._is_line_cut:
-                self.stream.write("\n")
-            text = f"{self._dropped} lines were dropped, because stderr was not read"
-            super().emit(log.makeRecord(log.name, logging.WARNING, "", 0, text, (), None))
-            self._dropped, self._is_line_cut = 0, False
-        if self._path is None:
-            self._write_in_parts(record)
-        else:
-            super().emit(record)
+            text = f"{self._dropped} lines were dropped, because {self._drop_reason}"
+            if self._write(log.makeRecord(log.name, logging.WARNING, "", 0, text, (), None), wait_ms=0):
+                self._dropped = 0
+        if self._dropped or not self._write(record, READER_WAIT_MS):
+            self._dropped += 1
         if self._path is not None and 0 < self._bytes_max <= os.fstat(STDERR).st_size:
             with suppress(OSError):  # continue with the open file
                 with suppress(FileNotFoundError):  # it was renamed last time, and the new file could not be opened
                     os.replace(self._path, f"{self._path}.1")
                 self.reopen()
 
-    def _write_in_parts(self, record: logging.LogRecord) -> None:
-        """Write a line, or as much as the reader takes: a pipe that has room may have it for only PIPE_BUF bytes."""
+    def _write(self, record: logging.LogRecord, wait_ms: int) -> bool:
+        """Write a line, or as much as stderr takes. Return False if it did not take all.
+
+        The buffer of `sys.stderr` is not used: if it cannot be written at the end, Python's exit status is 120.
+        """
         try:
-            rest = (self.format(record) + "\n").encode(errors="backslashreplace")
-            while rest := rest[os.write(STDERR, rest[: select.PIPE_BUF]) :]:
-                if not self._room.poll(READER_WAIT_MS):
-                    self._dropped, self._is_line_cut = self._dropped + 1, True
-                    return
+            rest = ("\n" * self._is_line_cut + self.format(record) + "\n").encode(errors="backslashreplace")
         except Exception:  # as in the base class
             self.handleError(record)
+            return True
+        # a pipe that has room may have it for only PIPE_BUF bytes
+        part_bytes = select.PIPE_BUF if self._path is None else len(rest)
+        try:
+            while rest and self._room.poll(wait_ms):  # without room a write would block the event loop
+                written = os.write(STDERR, rest[:part_bytes])
+                self._is_line_cut, rest = not rest.endswith(b"\n", 0, written), rest[written:]
+                wait_ms = READER_WAIT_MS
+            self._drop_reason = "stderr was not read"
+        except OSError as error:
+            self._drop_reason = f"stderr could not be written: {error.strerror}"
+        return not rest
 
     def reopen(self) -> bool:
         """Open the log file again by its name. Return False if stderr is not a file.

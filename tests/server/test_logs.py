@@ -102,3 +102,30 @@ def test_long_lines_do_not_block_either(logger) -> None:
     ) as process:
         assert process.wait(60) == 0
         assert process.stderr.readline().endswith(b" " + b"x" * 9_000 + b"\n")
+
+
+FILE_BECOMES_FULL = """
+import logging, resource, sys
+from kvstore.node.config import LogConfig
+from kvstore.server.logs import set_up_logs
+
+set_up_logs(LogConfig(), "n1")
+before = resource.getrlimit(resource.RLIMIT_FSIZE)
+resource.setrlimit(resource.RLIMIT_FSIZE, (10, before[1]))
+for number in range(3):
+    logging.getLogger("kvstore").info("line %d", number)
+if "freed" in sys.argv:
+    resource.setrlimit(resource.RLIMIT_FSIZE, before)
+    logging.getLogger("kvstore").info("last")
+"""
+
+
+def test_lines_that_the_disk_does_not_take_are_counted(tmp_path: Path) -> None:
+    run(FILE_BECOMES_FULL, tmp_path / "node.log", "freed")
+    cut, notice, last = (tmp_path / "node.log").read_text().splitlines()
+    assert len(cut) == 10 and last.endswith(" last")
+    assert notice.endswith(" 3 lines were dropped, because stderr could not be written: File too large")
+
+
+def test_a_full_log_file_does_not_change_the_exit_status(tmp_path: Path) -> None:
+    run(FILE_BECOMES_FULL, tmp_path / "node.log", PYTHONUNBUFFERED="")
