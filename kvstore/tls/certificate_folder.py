@@ -42,11 +42,16 @@ def make_certificates(
     if existing and not renew:
         raise ConfigError(f"{existing[0]} exists, and nothing was written: --renew replaces it")
     folder.mkdir(parents=True, exist_ok=True)
-    for name, pair in made.items():
-        certificate, key = _files(folder, name)
-        may_replace = renew and name != AUTHORITY
-        _write(key, pair.key_pem, 0o600, may_replace)
-        _write(certificate, pair.certificate_pem, 0o644, may_replace)
+    # All files are complete before one appears: a full disk must not leave a key without its certificate.
+    with tempfile.TemporaryDirectory(dir=folder, prefix=".") as private:
+        for name, pair in made.items():
+            certificate, key = _files(Path(private), name)
+            _write(key, pair.key_pem, 0o600)
+            _write(certificate, pair.certificate_pem, 0o644)
+        for name in made:
+            publish = os.replace if renew and name != AUTHORITY else os.link
+            for file in reversed(_files(folder, name)):
+                publish(Path(private) / file.name, file)
     return made
 
 
@@ -54,13 +59,9 @@ def _files(folder: Path, name: str) -> tuple[Path, Path]:
     return folder / f"{name}.pem", folder / f"{name}.key"
 
 
-def _write(file: Path, content: bytes, mode: int, may_replace: bool) -> None:
-    """Write a file so that no reader finds a part of it, or wider permissions."""
-    with tempfile.TemporaryDirectory(dir=file.parent, prefix=".") as private:
-        fresh = Path(private) / file.name
-        with fresh.open("wb") as opened:
-            os.fchmod(opened.fileno(), mode)
-            opened.write(content)
-            opened.flush()
-            os.fsync(opened.fileno())
-        (os.replace if may_replace else os.link)(fresh, file)
+def _write(file: Path, content: bytes, mode: int) -> None:
+    with file.open("wb") as opened:
+        os.fchmod(opened.fileno(), mode)
+        opened.write(content)
+        opened.flush()
+        os.fsync(opened.fileno())

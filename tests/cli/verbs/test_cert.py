@@ -3,6 +3,8 @@
 import json
 import os
 import ssl
+from errno import ENOSPC
+from unittest.mock import Mock
 
 import pytest
 
@@ -87,3 +89,17 @@ def test_files_are_replaced_only_with_renew_and_the_authority_never(kvstore, tmp
 def test_mistakes_write_nothing(kvstore, tmp_path, words, message):
     assert message in kvstore("cert", *words).err
     assert [file.name for file in tmp_path.iterdir()] == ["n1.toml"]
+
+
+def test_a_full_disk_leaves_no_key_without_its_certificate(kvstore, tmp_path, monkeypatch):
+    def run_with_room_for_one_file(*words):
+        with monkeypatch.context() as patch:
+            patch.setattr(os, "fsync", Mock(side_effect=[None, OSError(ENOSPC, os.strerror(ENOSPC))]))
+            assert "No space left on device" in kvstore("cert", "n1=localhost", *words).err
+
+    run_with_room_for_one_file()
+    assert contents(tmp_path / "certs") == {}
+    assert kvstore("cert", "n1=localhost").code == 0
+    before = contents(tmp_path / "certs")
+    run_with_room_for_one_file("--renew")
+    assert contents(tmp_path / "certs") == before
