@@ -304,6 +304,10 @@ class PrivateHistory(FileHistory):
         if not (string.startswith(" ") or has_secret(string)):
             super().append_string(string)
 
+    def store_string(self, string: str) -> None:
+        with suppress(OSError):  # on a full disk the line is only kept in memory
+            super().store_string(string)
+
 
 class BoundedHistory(InMemoryHistory):
     """History in memory, for --no-history."""

@@ -217,6 +217,13 @@ def test_history_that_cannot_be_written_is_kept_in_memory(shell: ShellDriver, st
     assert set(shell.rows) == {b"a"}
 
 
+def test_history_on_a_full_disk_is_kept_in_memory(state: Path) -> None:
+    history = PrivateHistory(state)
+    history.filename = "/dev/full"
+    history.append_string("put a 1")
+    assert history.get_strings() == ["put a 1"]
+
+
 def test_the_default_location_of_the_history(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.delenv("XDG_STATE_HOME", raising=False)
     monkeypatch.setenv("HOME", str(tmp_path))
