@@ -149,12 +149,13 @@ def run_program(
         if tab := variables.get(COMPLETE_VARIABLE):
             print_completions(tab, verbs)
             return 0
-        with verbs.make_context(PROGRAM, list(words)) as ctx:
-            return int(verbs.invoke(ctx))
-    except HelpRequested as request:
-        terminal.print_line(terminal.fold(request.text(terminal.paint)))
-        terminal.flush()
-        return 0
+        try:
+            with verbs.make_context(PROGRAM, list(words)) as ctx:
+                return int(verbs.invoke(ctx))
+        except HelpRequested as request:
+            terminal.print_line(terminal.fold(request.text(terminal.paint)))
+            terminal.flush()
+            return 0
     except click.UsageError as error:
         return _usage(terminal, error)
     except KeyboardInterrupt:
@@ -164,6 +165,10 @@ def run_program(
         terminal.discard_output()
         return 0
     except OSError as error:  # standard output cannot be written, for example because the disk is full
+        try:
+            terminal.flush()
+        except OSError:  # Python would try again at its end, and exit with 120
+            terminal.discard_output()
         return error_messages.print_error(terminal, [str(error)], FAILED)
 
 

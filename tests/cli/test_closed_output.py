@@ -62,6 +62,8 @@ def test_exit_codes_with_a_closed_output(kvstore: CommandLine) -> None:
         (closed_pipe, ["put", "b", "1"], 0, b""),
         (closed_pipe, ["get", "a"], 0, b""),
         (closed_pipe, ["export"], 1, b"the reader closed it after 2 keys"),
+        (closed_pipe, ["put", "--help"], 0, b""),
+        (full_disk, ["--version"], 1, b"No space left on device"),
         (full_disk, ["export"], 1, b"No space left on device"),
         (full_disk, ["put", "c", "1"], 1, b"No space left on device. The command has succeeded"),
     )
