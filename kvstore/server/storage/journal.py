@@ -27,6 +27,7 @@ from kvstore.storage.lmdb_engine import LmdbEngine
 from kvstore.storage.lmdb_engine.transactions import fsync_folder
 
 _NOT_RESERVABLE = (EOPNOTSUPP, EINVAL)  # by POSIX the second also means that the file system cannot
+_STAT_BLOCK_BYTES = 512
 
 
 class Journal:
@@ -218,6 +219,9 @@ def _create_file(file: Path, size_bytes: int) -> int:
 
 
 def _reserve(descriptor: int, size_bytes: int) -> None:
+    """Allocate the file's blocks, unless it has them: XFS would need as much free space again."""
+    if os.fstat(descriptor).st_blocks * _STAT_BLOCK_BYTES >= size_bytes:
+        return
     try:
         os.posix_fallocate(descriptor, 0, size_bytes)
     except OSError as error:

@@ -358,6 +358,13 @@ def test_no_room_for_the_file(data_folder: DataFolder, monkeypatch: pytest.Monke
     assert data_folder.entries() == [1]
 
 
+def test_a_file_that_has_its_blocks_needs_no_room(data_folder: DataFolder, monkeypatch: pytest.MonkeyPatch) -> None:
+    with data_folder.opened() as (_, journal):
+        append_all(journal, 1)
+    monkeypatch.setattr(os, "posix_fallocate", failing(ENOSPC))  # as on a full XFS, also for blocks that are allocated
+    assert data_folder.entries() == [1]
+
+
 def test_another_error_is_passed_on(data_folder: DataFolder, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "posix_fallocate", failing(EIO))
     with pytest.raises(OSError, match="Input/output"):
