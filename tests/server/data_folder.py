@@ -57,7 +57,7 @@ class DataFolder:
             return [int.from_bytes(key[5:], "big") for key, _ in engine.scan(LOG, bytes([LOG[0] + 1]))]
 
     def copy(self, folder: Path) -> "DataFolder":
-        shutil.copytree(self.folder, folder)
+        shutil.copytree(self.folder, folder, symlinks=True)
         return DataFolder(folder)
 
 

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from errno import ENOSPC
 from pathlib import Path
 from random import Random
 from textwrap import dedent
@@ -514,6 +515,24 @@ def test_the_lock_file_is_in_memory_also_without_os_memfd_create(
     assert engine.get(b"a") == b"1"
     assert "/memfd:lock.mdb" in Path("/proc/self/maps").read_text()
     assert not (folder / "lock.mdb").is_symlink()
+
+
+def test_a_disk_that_takes_no_new_name_is_opened(
+    open_engine: Open, folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def link_elsewhere(name: Path, target: Path | str) -> None:
+        if name.parent == folder:
+            raise OSError(ENOSPC, os.strerror(ENOSPC))
+        os.symlink(target, name)
+
+    open_engine().commit(put(a=b"1"))
+    (memory := tmp_path / "memory").mkdir()
+    with monkeypatch.context() as patch:
+        patch.setattr("kvstore.storage.lmdb_engine.transactions._MEMORY_FOLDER", str(memory))
+        patch.setattr(Path, "symlink_to", link_elsewhere)
+        open_engine().commit(put(b=b"2"))
+    assert not list(memory.iterdir())
+    assert open_engine().get_many([b"a", b"b"]) == [b"1", b"2"]
 
 
 def test_accepted_rows_use_the_pages_that_the_last_commit_freed(open_engine: Open) -> None:

@@ -29,10 +29,11 @@ import fcntl
 import mmap
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from errno import ENOSPC
 from pathlib import Path
 from struct import Struct, iter_unpack, unpack_from
+from tempfile import TemporaryDirectory
 from threading import get_ident
 from typing import TYPE_CHECKING, Final
 
@@ -56,6 +57,7 @@ if TYPE_CHECKING:
 
 DATA_FILE = "data.mdb"
 LOCK_FILE = "lock.mdb"
+_MEMORY_FOLDER = "/dev/shm"
 _FLAGS = Struct("l")
 _MFD_CLOEXEC = 1  # linux/memfd.h
 _READERS_MAX = 510  # largest number of open read transactions: snapshots and scans
@@ -64,9 +66,9 @@ _GET_FLAGS, _SET_FLAGS, _NO_COPY_ON_WRITE = 0x8008_6601, 0x4008_6602, 0x0080_000
 
 def open_environment(path: Path, map_bytes: int, readonly: bool) -> lmdb.Environment:
     is_new = not readonly and file_bytes(path) == 0
-    with nullcontext() if readonly else _lock_file_in_memory(path):
+    with nullcontext(path) if readonly else _lock_file_in_memory(path) as folder:
         try:
-            return _open(path, map_bytes, readonly)
+            return _open(folder, map_bytes, readonly)
         except lmdb.Error:
             if is_new:  # a full disk may have taken a part of its first pages, which would count as damage
                 (path / DATA_FILE).unlink(missing_ok=True)
@@ -94,23 +96,32 @@ def _open(path: Path, map_bytes: int, readonly: bool) -> lmdb.Environment:
 
 
 @contextmanager
-def _lock_file_in_memory(path: Path) -> Iterator[None]:
+def _lock_file_in_memory(path: Path) -> Iterator[Path]:
     """Let LMDB find a lock file that has no blocks on this disk; its name is there only while LMDB opens it.
 
     LMDB maps the file and writes to it with each transaction. If the disk is full, a page may get no block, and the
     kernel ends the process with SIGBUS: where the file is sparse, and on btrfs at each write, since that needs a new
     block. Opening without the file (MDB_NOLOCK) is no way out: it has the table of readers, without which the writer
     uses pages again that an open snapshot reads. No other process needs the table: one at a time opens the folder.
+
+    Yield the folder that LMDB must open. A disk without free inodes, or a full XFS, takes no new name: then that is a
+    folder in memory, with a link to the data file.
     """
-    name = path / LOCK_FILE
-    descriptor = _file_in_memory(LOCK_FILE)
-    try:
-        name.unlink(missing_ok=True)
-        name.symlink_to(f"/proc/self/fd/{descriptor}")
-        yield
-    finally:
-        name.unlink(missing_ok=True)
-        os.close(descriptor)
+    with ExitStack() as cleanup:
+        descriptor = _file_in_memory(LOCK_FILE)
+        cleanup.callback(os.close, descriptor)
+        folder, lock = path, f"/proc/self/fd/{descriptor}"
+        (path / LOCK_FILE).unlink(missing_ok=True)
+        cleanup.callback((path / LOCK_FILE).unlink, missing_ok=True)
+        try:
+            (path / LOCK_FILE).symlink_to(lock)
+        except OSError as error:
+            if error.errno != ENOSPC or not os.access(_MEMORY_FOLDER, os.W_OK):
+                raise
+            folder = Path(cleanup.enter_context(TemporaryDirectory(prefix="kvstore-", dir=_MEMORY_FOLDER)))
+            (folder / DATA_FILE).symlink_to(path.absolute() / DATA_FILE)
+            (folder / LOCK_FILE).symlink_to(lock)
+        yield folder
 
 
 def _file_in_memory(name: str) -> int:
