@@ -1,6 +1,7 @@
 """An embedded database: the whole API on a folder, one owner at a time, and damage that is refused, never returned."""
 
 import asyncio
+import gc
 import subprocess
 import sys
 from dataclasses import replace
@@ -328,3 +329,10 @@ def test_the_data_of_a_cluster_node_is_not_opened_as_a_database(tmp_path: Path) 
     DataDirectory.open_or_create(tmp_path / "db", ClusterId("production"), NodeId("n1")).close()
     with pytest.raises((ForeignData, VersionSkew), match="belongs to"):
         kvstore.open(tmp_path / "db")
+
+
+def test_a_database_that_was_collected_without_close_can_be_opened_at_once(tmp_path: Path) -> None:
+    kvstore.open(tmp_path / "data").put("key", b"value")
+    gc.collect()
+    with kvstore.open(tmp_path / "data") as db:
+        assert db.get("key") == b"value"

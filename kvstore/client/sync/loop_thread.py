@@ -18,6 +18,10 @@ from kvstore.core.errors import ClientClosed, KvError, OutcomeUnknown
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
 Last = Callable[[], Coroutine[Any, Any, None]]
+COLLECTED_S_MAX = 3.0
+"""Seconds for which the finalizer of a client waits for its loop. It waits, so that the folder of an embedded database
+can be opened again; but the collector may run it while its thread holds a lock of gRPC that the loop needs.
+"""
 REST_S_MAX = 1.0
 """So long may what is still under way take to end."""
 
@@ -143,11 +147,11 @@ class _RunningLoop:
         if self._first_stop.acquire(blocking=False):
             self._ended = asyncio.run_coroutine_threadsafe(_end(self._last), self.loop)
 
-    def stop(self) -> None:
+    def stop(self, wait_s: float | None = None) -> None:
         """End the loop. A client may be collected on the loop's own thread; then that ends after this returns."""
         self.begin_stop()
         if get_ident() != self.thread_id:
-            self.thread.join()
+            self.thread.join(wait_s)
             if self._ended.done():
                 self._ended.result()
 
@@ -174,7 +178,7 @@ class LoopThread:
                 raise _error_for_caller(ClientClosed())
             if self._running is None:
                 self._running = _RunningLoop(self._last)
-                self._finalizer = finalize(self, self._running.stop)
+                self._finalizer = finalize(self, self._running.stop, COLLECTED_S_MAX)
                 self._finalizer.atexit = False  # `stop_all` does that, in an order that applications can know
             return self._running
 

@@ -165,6 +165,20 @@ def test_a_client_is_closed_when_neither_it_nor_a_view_of_it_is_left(cluster: Fa
     assert client_threads() == [] and not any(node.links for node in cluster.nodes.values())
 
 
+def test_a_collected_client_waits_for_its_loop_only_for_a_while(cluster: FakeCluster, monkeypatch) -> None:
+    monkeypatch.setattr("kvstore.client.sync.loop_thread.COLLECTED_S_MAX", 0.1)
+    db = Client(cluster.url, timeout=60, link=cluster.link)
+    db.put("a", b"1")
+    lock, acquired = threading.Lock(), []
+    with lock:  # as the one that gRPC holds while it opens or closes a channel
+        db._thread.post(lambda: acquired.append(lock.acquire(timeout=10)))
+        del db
+        gc.collect()
+    for thread in client_threads():
+        thread.join(10)
+    assert acquired == [True]
+
+
 def test_a_group_can_be_left_after_the_client_was_closed(cluster: FakeCluster) -> None:
     db = Client(cluster.url, link=cluster.link)
     events = db.watch(group="mailer")
