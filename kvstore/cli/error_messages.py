@@ -61,7 +61,7 @@ REMEDIES = {
     "MalformedFrame": "client and server may have different versions: kvstore version --all",
     "CodecError": "read the key with another codec",
     "ConfigError": "kvstore local ls lists the clusters of this machine; help options explains how one is chosen",
-    "StorageFull": "delete keys (this still works), or increase storage.map_bytes_max and restart the node",
+    "StorageFull": "delete keys (this still works), free disk space, or increase storage.map_bytes_max and restart",
     "Corruption": "try again, another replica may have the data; then check the node with: kvstore node verify DIR",
     "VersionSkew": "use the newer version of kvstore",
     "ForeignData": "check node.data and node.id in the node's configuration",
