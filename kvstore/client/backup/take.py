@@ -14,7 +14,7 @@ from kvstore.client.backup.copiers import COPIERS, Copier
 from kvstore.client.backup.manifest import Block, KeyspaceCopy, Manifest, PartitionCopy, Setting, write_manifest
 from kvstore.client.backup.pages import EarlierRows, encode_difference, encode_whole, read_pages
 from kvstore.client.backup.results import BackupInfo, BackupProgress, Location, ProgressCallback
-from kvstore.client.backup.targets import open_target
+from kvstore.client.backup.targets import Target, open_target
 from kvstore.client.records import KeyspaceInfo
 from kvstore.client.rpc.connection_pool import fetch_ring
 from kvstore.client.rpc.routing import Route
@@ -124,23 +124,38 @@ async def take_backup(runtime: ClientRuntime, location: Location, options: Backu
 
 
 def _newest(catalog: Catalog, options: BackupOptions) -> Manifest | None:
-    """Return the newest complete backup. Raises BackupError if a file is missing or truncated that is needed.
-
-    A backup that follows the logs must begin soon after the one before, so it checks only both ends of a long chain.
-    """
+    """Return the newest complete backup. Raises BackupError if a file is missing or truncated that is needed."""
     try:
         newest = next(catalog.newest_first(), None)
         if newest is not None and options.incremental:
-            needed = list(islice(catalog.chain(newest), 2 if options.follow_s else None))
-            if needed[-1].parent:
-                needed.append(catalog.get(needed[-1].base or needed[-1].parent))
-            for manifest in needed:
+            for manifest in _read_chain(catalog, newest, options):
                 check_file_sizes(catalog.target, manifest)
     except BackupError as error:
         if options.incremental:
             raise BackupError(f"{error}; take a full backup") from error
         return None
     return newest
+
+
+def _read_chain(catalog: Catalog, manifest: Manifest, options: BackupOptions) -> list[Manifest]:
+    """Return a backup and those that it needs. Raises BackupError if one is missing.
+
+    A backup that follows the logs must begin soon after the one before, so it reads only both ends of a long chain.
+    """
+    needed = list(islice(catalog.chain(manifest), 2 if options.follow_s else None))
+    if needed[-1].parent:
+        needed.append(catalog.get(needed[-1].base or needed[-1].parent))
+    return needed
+
+
+def _complete(target: Target, manifest: Manifest, options: BackupOptions) -> None:
+    """Write the manifest, if the data files and the backups that it needs still exist. Raises BackupError."""
+    try:
+        check_file_sizes(target, manifest)
+        _read_chain(Catalog(target), manifest, options)  # a new catalog reads the manifests again
+    except BackupError as error:
+        raise BackupError(f"the backup {manifest.name} was not completed: {error}") from error
+    write_manifest(target, manifest)
 
 
 class BackupRun:
@@ -188,7 +203,7 @@ class BackupRun:
             await copier.flush()
         await self._writer.close()
         manifest = self._manifest(self._checkpoint)
-        await to_thread(write_manifest, self._catalog.target, manifest)
+        await to_thread(_complete, self._catalog.target, manifest, self._options)
         return info_of(manifest)
 
     async def _raise_failure(self) -> None:

@@ -99,6 +99,22 @@ def test_a_chain_is_not_continued_without_the_files_of_its_base(db, target, foll
         db.backup(target, keyspaces=["default"], incremental=True, follow=follow)
 
 
+@pytest.mark.parametrize("follow", [0, 0.01])
+@pytest.mark.parametrize("deleted", [0, 1, 2], ids=["base", "parent", "itself"])
+def test_a_backup_fails_if_a_folder_that_it_needs_is_deleted_meanwhile(db, target, monkeypatch, deleted, follow):
+    close = blocks.BlockWriter.close
+
+    async def close_and_delete(writer):
+        await close(writer)
+        shutil.rmtree(sorted(target.iterdir())[deleted])
+
+    monkeypatch.setattr(blocks.BlockWriter, "close", close_and_delete)
+    db.put("later", b"value")
+    with pytest.raises(errors.BackupError, match=r"was not completed: .* (is missing|has no backup)"):
+        db.backup(target, keyspaces=["default"], incremental=True, follow=follow)
+    assert len(list(target.glob("*/manifest.json"))) == (2 if deleted == 2 else 1)
+
+
 def test_wrong_targets(db, target, tmp_path, monkeypatch):
     with pytest.raises(errors.BackupError, match="it is one backup itself; name the target"):
         db.restore(min(target.iterdir()))
