@@ -58,7 +58,7 @@ from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.session import ServerSession, SessionStream
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import kv_pb2_grpc
-from kvstore.wire.client_messages import encode_failure, encode_receipt
+from kvstore.wire.client_messages import RESPONSE_BYTES_MAX, encode_failure, encode_receipt
 
 # ── the Session stream ────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -368,10 +368,16 @@ class KvService(kv_pb2_grpc.KvServicer):
         for position, key in enumerate(keys):
             groups.setdefault(encoder.group_of(key), []).append(position)
         rows: dict[int, tuple[KeyState, Receipt]] = {}
+        size = 0
         for group, positions in groups.items():
             group_keys = [keys[position] for position in positions]
             request = ReadRequest(group, group_keys, level, staleness_ms, original.read_quorum, as_of=as_of)
             found = _expect(await self._request(context, request), Found)
+            if (size := size + len(found.versions)) > RESPONSE_BYTES_MAX:
+                raise RequestTooLarge(
+                    f"these {len(keys)} records have more than {RESPONSE_BYTES_MAX} bytes together, the most that a "
+                    "node sends: ask for fewer keys in a call"
+                )
             for position, row in zip(positions, encoder.rows(found.versions), strict=True):
                 rows[position] = (row, found.receipt)
         return [rows[position] for position in range(len(keys))]

@@ -11,6 +11,7 @@ from kvstore.core import errors
 from kvstore.core.versions import Version
 from kvstore.node.leader import mvcc_store
 from kvstore.node.node import Node
+from kvstore.server.grpc_api import kv_service
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster
@@ -354,3 +355,15 @@ async def test_an_empty_field_is_not_taken_for_an_absent_one(cluster: InProcessC
         await kv.Get(pb.GetRequest(key=b"key", as_of_ms=0))
     found = await kv.Get(pb.GetRequest(key=b"key", level=pb.READ_LEVEL_FOLLOWER, max_staleness_ms=0))
     assert found.record.version == written.version and found.receipt.staleness_ms <= 1
+
+
+async def test_get_many_stops_reading_when_the_reply_cannot_be_sent(
+    cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(kv_service, "RESPONSE_BYTES_MAX", 2_500)
+    kv, keys = cluster.kv(), [b"key%d" % number for number in range(40)]
+    await kv.PutMany(pb.PutManyRequest(pairs=[{"key": key, "value": bytes(1_000)} for key in keys]))
+    assert len((await kv.GetMany(pb.GetManyRequest(keys=keys[:2]))).records) == 2
+    async with refused(errors.RequestTooLarge, INVALID):
+        await kv.GetMany(pb.GetManyRequest(keys=keys))
+    assert cluster.one.node.operations["read"] < len(keys) // 2
