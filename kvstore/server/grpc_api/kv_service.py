@@ -53,6 +53,7 @@ from kvstore.server.grpc_api.cross_partition import Scan, TransactCall
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms, write_error
 from kvstore.server.grpc_api.record_encoding import KeyState, RecordEncoder, decode_update, split_messages
 from kvstore.server.grpc_api.retry import first_known, retry
+from kvstore.server.grpc_api.unread_replies import UnreadReplies
 from kvstore.server.grpc_api.watch import WatchBackend, WatchCall
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.session import ServerSession, SessionStream
@@ -150,6 +151,7 @@ class KvService(kv_pb2_grpc.KvServicer):
         self._runtime, self._open_session = runtime, open_session
         self._client = secrets.randbits(62) | 1
         self._sequence = 0
+        self._unread = UnreadReplies(runtime.config.limits.queue_bytes_max)
 
     # ── Session stream ────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -161,7 +163,9 @@ class KvService(kv_pb2_grpc.KvServicer):
 
     async def Get(self, request: pb.GetRequest, context: Context) -> pb.GetReply:
         async with handle_errors(context):
-            return await self._get(context, request)
+            reply = await self._get(context, request)
+            self._unread.add(context, reply.ByteSize())
+            return reply
 
     async def GetMany(self, request: pb.GetManyRequest, context: Context) -> pb.GetManyReply:
         async with handle_errors(context):
@@ -177,6 +181,7 @@ class KvService(kv_pb2_grpc.KvServicer):
                         f"these {len(keys)} records have more than reply_bytes_max, {bytes_max} bytes, together: ask "
                         "for fewer keys in a call, or let the client receive more"
                     )
+            self._unread.add(context, size)
             return reply
 
     async def Put(self, request: pb.PutRequest, context: Context) -> pb.WriteReply:
