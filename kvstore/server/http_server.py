@@ -5,6 +5,7 @@ gateway, which has the API and the page.
 import asyncio
 import logging
 import time
+from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final
 from urllib.parse import parse_qs
@@ -58,6 +59,7 @@ class HttpServer:
         )
         hosts = [self._host, *(split_address(member.http)[0] for member in config.cluster.nodes)]
         self._browsers = BrowserRules(config.http, hosts)
+        self._reporting = asyncio.Lock()
         self._routes: dict[str, Handler] = {
             "/": self._index,
             "/healthz": self._healthz,
@@ -169,13 +171,20 @@ class HttpServer:
         return Response(f"not ready: {problems}\n".encode(), HTTPStatus.SERVICE_UNAVAILABLE)
 
     async def _metrics(self, request: Request) -> Response:
-        text = metrics_for(await self._admit_monitor(request), self._runtime.metrics)
+        caller = await self._admit_monitor(request)
+        text = await self._report(lambda: metrics_for(caller, self._runtime.metrics))
         return Response(text, content_type="text/plain; version=0.0.4")
 
     async def _status(self, request: Request) -> Response:
         caller = await self._admit_monitor(request)
-        body = msgspec.json.encode(node_status(self._runtime.node, self._runtime.now()))
+        body = await self._report(lambda: msgspec.json.encode(node_status(self._runtime.node, self._runtime.now())))
         return Response(status_for(caller, body), content_type=JSON)
+
+    async def _report(self, build: Callable[[], bytes]) -> bytes:
+        """Build one report at a time, and let the node run in between: many in a row would delay its heartbeats."""
+        async with self._reporting:
+            await asyncio.sleep(0)
+            return build()
 
 
 def _error(status: HTTPStatus) -> Response:

@@ -8,6 +8,7 @@ import aiohttp
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from kvstore.server import http_server
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster
@@ -199,3 +200,18 @@ async def test_connections_carry_several_requests_and_end_at_bodies_and_long_hea
         assert await raw(cluster, b"GET / HTTP/1.1\r\n" + b"a: b\r\n" * 10_000) == b""
         assert cluster.listeners["n1"]._http._limits.free_bytes == cluster.one.config.limits.queue_bytes_max
         assert (await fetch(cluster, "n1", "/healthz"))[0] == 200
+
+
+@pytest.mark.parametrize(("path", "build"), [("/metrics", "metrics_for"), ("/api/v1/status", "node_status")])
+async def test_the_node_runs_between_reports_that_are_requested_together(tmp_path, monkeypatch, path, build):
+    loop, original, order = asyncio.get_running_loop(), getattr(http_server, build), []
+
+    def recorded(*arguments):
+        order.append("report")
+        loop.call_soon(order.append, "other work")
+        return original(*arguments)
+
+    monkeypatch.setattr(http_server, build, recorded)
+    async with running_cluster(tmp_path, 1) as cluster:
+        await asyncio.gather(*(raw(cluster, f"GET {path} HTTP/1.0\n\n".encode()) for _ in range(5)))
+    assert order == ["report", "other work"] * 5
