@@ -538,8 +538,12 @@ def problems_of(node: "Node") -> list[str]:
     if without:
         problems.append(f"{without} groups have no leader" if without > 1 else "1 group has no leader")
     arriving = {change.group for change in node.groups.metadata.changes if node.me in change.arriving}
-    recovering = sum(bool(host.group_metadata.voter_status) for host in node.groups.all() if host.group not in arriving)
-    if recovering:
+    hosts = [host for host in node.groups.all() if host.group_metadata.voter_status and host.group not in arriving]
+    if merging := sum(isinstance(host, MultileaderPartition) for host in hosts):  # both causes have this status
+        problems.append(
+            f"{merging} multileader replicas are recovering from a long outage, or from the loss of this node's disk"
+        )
+    if recovering := len(hosts) - merging:
         advice = "; if a majority of the disks is lost, run kvstore cluster recover" if without else ""
         problems.append(f"{recovering} replicas are recovering from the loss of this node's disk{advice}")
     if any(host.group_metadata.voter_status and host.raft.is_only_voter for host in node.groups.settled_raft_groups()):

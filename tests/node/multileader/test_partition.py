@@ -33,6 +33,7 @@ from kvstore.node.requests import (
     WriteRequest,
     Written,
 )
+from kvstore.node.status import problems_of
 from kvstore.placement.keyspaces import ALL_TO_ALL, STAR, Settings
 from tests.node.three_nodes import SteppedCluster
 
@@ -224,6 +225,30 @@ def test_a_leader_that_was_down_too_long_gets_the_state_and_others_serve_meanwhi
     cluster.run(5_000)
     assert known(cluster, N3, group, b"3").values == [b"v" * 100] and known(cluster, N1, group, b"mine").values == [
         b"own"
+    ]
+
+
+def test_a_leader_that_merges_a_large_state_does_not_report_a_lost_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster, group = made(log_bytes_max=KIB)
+    replica = host(cluster, N3, group).replica
+    replica.settings = replica.settings._replace(kept_bytes_max=1, page_records=2)
+    cluster.cut = {N3}
+    cluster.run(2_000)
+    for number in range(40):
+        cluster.answer(N1, put(cluster, group, b"v" * 100, b"%d" % number))
+        cluster.run(50)
+    cluster.cut = set()
+    node, step = cluster.nodes[N3], replica.step
+    seen: set[str] = set()
+
+    def observed_step(*arguments: Any) -> Any:
+        seen.update(problems_of(node))
+        return step(*arguments)
+
+    monkeypatch.setattr(replica, "step", observed_step)
+    cluster.run(5_000)
+    assert [each for each in seen if "disk" in each] == [
+        "1 multileader replicas are recovering from a long outage, or from the loss of this node's disk"
     ]
 
 
