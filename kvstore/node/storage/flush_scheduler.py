@@ -15,6 +15,8 @@ FREED_PER_STEP = 500
 """Flushed rows that one step frees at least, which takes some 50 µs."""
 FREED_SHARE: Final = 32
 """Of more rows a step frees one in this many, so that steps with many writes free as much as they allocate."""
+FREED_PER_EXTRA_ROW: Final = 8
+"""A step with a larger piece also frees this many entries for each further row. A row has up to six in memory."""
 
 PIECE_ROWS_MAX = 200
 """Rows that one step builds, which takes some 0.3 ms."""
@@ -144,7 +146,7 @@ class FlushScheduler:
         """Build the next piece of what is due, and write the slice when it is complete."""
         is_hurried, self._is_hurried = self._is_hurried or self._is_closing, False
         if self._groups_to_free:
-            self._free(groups)
+            self._free(groups, FREED_PER_STEP)
         while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= out.now.monotonic):
             group = next(iter(self._waiting))
             del self._waiting[group]
@@ -205,7 +207,9 @@ class FlushScheduler:
     def _build_piece(self, out: StepOutput, groups: Replicas, is_hurried: bool) -> bool:
         """Build the next piece. Return whether the slice is complete: it has enough rows, or all that are due."""
         extra_rows = self._backlog(groups) // BACKLOG_PER_ROW + (self._hurried_rows if is_hurried else 0)
-        rows_left = min(self.piece_rows, self._rows_left) + min(EXTRA_ROWS_MAX, extra_rows)
+        extra_rows = min(EXTRA_ROWS_MAX, extra_rows)
+        self._free(groups, FREED_PER_EXTRA_ROW * extra_rows)
+        rows_left = min(self.piece_rows, self._rows_left) + extra_rows
         for group in list(self._due):
             host = groups.host(group)
             if host is None or host.state is None or not (host.state.has_slices or host.state.needs_flush):
@@ -237,15 +241,18 @@ class FlushScheduler:
         self._groups_to_free[group] = None
         self._is_active = True
 
-    def _free(self, groups: Replicas) -> None:
-        """Free a few rows that have been flushed."""
-        group = next(iter(self._groups_to_free))
-        host = groups.host(group)
-        state = host.state if isinstance(host, DataHost) else None
-        if state is None or not state.deferred_free:
-            del self._groups_to_free[group]
-        else:
-            state.deferred_free.free(max(FREED_PER_STEP, len(state.deferred_free) // FREED_SHARE))
+    def _free(self, groups: Replicas, entries: int) -> None:
+        """Free this many entries of rows that have been flushed, or a share of a group that has many more."""
+        while self._groups_to_free and entries > 0:
+            group = next(iter(self._groups_to_free))
+            host = groups.host(group)
+            state = host.state if isinstance(host, DataHost) else None
+            if state is None or not state.deferred_free:
+                del self._groups_to_free[group]
+                continue
+            waiting = len(state.deferred_free)
+            state.deferred_free.free(max(entries, waiting // FREED_SHARE))
+            entries -= waiting
 
     def _schedule(self, host: Host, *, is_large: bool) -> None:
         """Schedule the flush of a group that has applied something."""

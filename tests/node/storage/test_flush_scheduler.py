@@ -120,6 +120,21 @@ def test_slices_grow_while_a_flush_is_behind(alone: SlowDisks, monkeypatch: pyte
     assert max(alone.rows_per_batch) > 4 * STORAGE.flush_slice_rows
 
 
+def test_flushed_rows_do_not_pile_up_in_memory_while_pieces_are_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in {"BACKLOG_PER_ROW": 1, "FREED_PER_STEP": 10, "FREED_SHARE": 1_000}.items():
+        monkeypatch.setattr(f"kvstore.node.storage.flush_scheduler.{name}", value)
+    alone = SlowDisks(1, storage=StorageConfig(unflushed_bytes_max=256 << 10))
+    alone.run(FOUNDED_MS)
+    state, kept = host_of(alone, N1, b"k0").state, []
+    assert state is not None
+    for _ in range(8):
+        commands = [Command(each.sequence, each.kind, each.key, bytes(500)) for each in many(alone, 500)]
+        assert isinstance(alone.answer(N1, alone.batch(commands)), Written)
+        alone.run(200)
+        kept.append(len(state.deferred_free))
+    assert 0 < max(kept) <= 2 * 6 * 500, "the entries of two flushes"
+
+
 def put_large(nodes: SlowDisks) -> object:
     (small,) = many(nodes, 1)
     return nodes.answer(N1, nodes.batch([Command(small.sequence, small.kind, small.key, bytes(600_000))]))
