@@ -97,6 +97,18 @@ class _Live:
         """Do nothing."""
 
 
+def _evict_everything(evict: Callable[..., None]) -> Callable[..., None]:
+    return lambda log, upto, entries_kept, bytes_kept: evict(log, log.last.index, 0, 0)
+
+
+def _ignore_damage(evict: Callable[..., None]) -> Callable[..., None]:
+    def mutant(compaction: LogCompaction, out: StepOutput) -> None:
+        compaction._raft.log.damaged_upto = Index(0)
+        evict(compaction, out)
+
+    return mutant
+
+
 RULES = (
     Rule(
         "own-term-commits",
@@ -147,5 +159,15 @@ RULES = (
         "cut-only-what-is-flushed",
         "The log is compacted only as far as the state is on disk.",
         replace_with(LogCompaction, "compact", _compact_unflushed),
+    ),
+    Rule(
+        "evict-only-what-is-flushed",
+        "An entry stays in memory until it is committed and the data file has it.",
+        wrap_with(Log, "evict", _evict_everything),
+    ),
+    Rule(
+        "damaged-entries-are-cut",
+        "The log is cut after an evicted entry that cannot be read, so that followers get a snapshot.",
+        wrap_with(LogCompaction, "evict", _ignore_damage),
     ),
 )

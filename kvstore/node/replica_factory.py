@@ -1,6 +1,7 @@
 """Creates the replica of a group from its rows on disk."""
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from random import Random
 
 from kvstore.core.errors import ConfigError, Corruption
@@ -292,6 +293,7 @@ class ReplicaFactory:
             rng=Random(self._rng.getrandbits(64)),
             preferred_leader=preferred,
             configuration=group_metadata.configuration,
+            read_entries=partial(entry_log.load, self._engine, group),
         )
         if group_metadata.joined:
             raft.down.update(node for node in self._liveness.peers if self._liveness.is_down(node))

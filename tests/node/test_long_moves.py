@@ -52,7 +52,7 @@ def test_the_log_of_a_group_that_has_adopted_a_partition_is_not_sent_beside_its_
     assert raft_of(cluster).group != cluster.group_of(KEY) and raft_of(cluster).log_start.index == 0
     begin(cluster, [*replicas(cluster), new])
     run_until(cluster, lambda: rolling_of(cluster))
-    assert not raft_of(cluster, new).log.entries
+    assert raft_of(cluster, new).last == raft_of(cluster, new).log_start
     finish(cluster)
     assert read(cluster, new) == b"first"
 
@@ -85,7 +85,7 @@ def test_a_move_outlasts_readers_and_the_log_while_clients_write_faster_than_the
         if raft_of(cluster, new).log_start.index:
             break
         assert rolling_of(cluster) == [rolling], "the snapshot never begins again"
-        assert len(raft_of(cluster).log.entries) < 50
+        assert raft_of(cluster).last.index - raft_of(cluster).log_start.index < 50
     assert raft_of(cluster, new).log_start.index > first_mark.index + 50
     finish(cluster)
     assert {key: read(cluster, new, key) for key in values} == values

@@ -63,10 +63,11 @@ class StretchEnd(NamedTuple):
 class _Block(NamedTuple):
     """`BLOCK_ENTRIES` entries after a multiple of that number."""
 
-    last: Entry
+    last: Entry | None
+    """None if the block is too large to be split at once."""
     size_bytes: int
-    places: dict[GroupId, int] | None
-    """For each partition a bit for each entry with its writes; None if the block is too large to be split at once."""
+    places: dict[GroupId, int]
+    """For each partition a bit for each entry with its writes."""
 
 
 class LogReader:
@@ -76,28 +77,36 @@ class LogReader:
         self._group = group
         self._split: DecodedEntries[SplitEntry] = DecodedEntries(STRETCHES_KEPT * STRETCH_BYTES)
         self._blocks: DecodedEntries[_Block] = DecodedEntries(STRETCHES_KEPT * STRETCH_BYTES)
+        self._loaded: DecodedEntries[Entry] = DecodedEntries(STRETCHES_KEPT * STRETCH_BYTES)
+        """Entries that the log has evicted."""
+        self._log: Log | None = None
+        """The log whose entries are in the caches."""
         self._lagging: set[GroupId] = set()
         self._has_lagging_request, self._lagged_at = False, 0
 
     def split(self, entry: Entry) -> SplitEntry:
-        """Split an entry that has a payload. Raises VersionSkew."""
-        known = self._split.get(entry.index)
-        if known is not None and known.payload is entry.payload:  # a recovery may have replaced the log
+        """Split an entry of `entries_of` that has a payload. Raises VersionSkew."""
+        if (known := self._split.get(entry.index)) is not None:
             return known
         return self._split.put(entry.index, SplitEntry(entry.payload, self._group), _size_of(entry))
 
     def entries_of(self, log: Log, partition: GroupId, after: int, upto: int) -> Iterator[Entry | StretchEnd]:
-        """Yield the entries with writes of a partition between two applied indexes, and the end of each stretch."""
+        """Yield the entries with writes of a partition between two applied indexes, and the end of each stretch.
+
+        Raises Corruption.
+        """
+        if log is not self._log:  # a recovery has replaced it
+            self._log = log
+            self._clear()
         size = 0
         while after < upto:
             block = self._block(log, Index(after - after % BLOCK_ENTRIES), upto)
-            if block is not None and block.places is not None:
+            if block is not None and block.last is not None:
                 places = block.places.get(partition, 0) >> after % BLOCK_ENTRIES
-                entries = log.between(Index(after), Index(after + places.bit_length())) if places else ()
-                own = [entry for place, entry in enumerate(entries) if places >> place & 1]
+                own = [self._entry(log, after + 1 + at) for at in range(places.bit_length()) if places >> at & 1]
                 last, size = block.last, size + block.size_bytes
             else:
-                (last,) = log.between(Index(after), Index(after + 1))
+                last = self._entry(log, after + 1)
                 own = [last] if last.payload and partition in self.split(last).partitions else []
                 size += _size_of(last)
             if size > STRETCH_BYTES // 8:
@@ -109,18 +118,23 @@ class LogReader:
                 size = 0
                 yield StretchEnd(last)
 
+    def _entry(self, log: Log, index: int) -> Entry:
+        if index <= log.evicted and (known := self._loaded.get(Index(index))) is not None:
+            return known
+        (entry,) = log.between(Index(index - 1), Index(index))
+        return entry if index > log.evicted else self._loaded.put(entry.index, entry, _size_of(entry))
+
     def _block(self, log: Log, after: Index, upto: int) -> _Block | None:
         """Return the block after an index; None unless the log has all of it, up to `upto`."""
         end = Index(after + BLOCK_ENTRIES)
         if after < log.start.index or end > upto:
             return None
-        known = self._blocks.get(after)
-        if known is not None and known.last is log.between(Index(end - 1), end)[0]:
+        if (known := self._blocks.get(after)) is not None:
             return known
-        entries = log.between(after, end)
-        size = sum(map(_size_of, entries))
+        size = sum(log.sizes(after, end)) + ENTRY_BYTES * BLOCK_ENTRIES
         if size > STRETCH_BYTES // 2:
-            return self._blocks.put(after, _Block(entries[-1], size, None), _size_of(entries[-1]))
+            return self._blocks.put(after, _Block(None, size, {}), ENTRY_BYTES)
+        entries = [self._entry(log, index + 1) for index in range(after, end)]
         places: dict[GroupId, int] = {}
         for place, entry in enumerate(entries):
             for partition in self.split(entry).partitions if entry.payload else ():
@@ -140,8 +154,11 @@ class LogReader:
         elif now - self._lagged_at >= LAGGING_KEPT_MS:
             self._lagging.clear()
         if len(self._lagging) < MANY_PARTITIONS:
-            self._split.clear()
-            self._blocks.clear()
+            self._clear()
+
+    def _clear(self) -> None:
+        for cache in (self._split, self._blocks, self._loaded):
+            cache.clear()
 
 
 def _size_of(entry: Entry) -> int:

@@ -39,8 +39,8 @@ class WatchedLog:
         if not isinstance(host, SharedGroup) or host.state is None or host.state is not self._state:
             return list(self.feeds)
         raft, applied = host.raft, host.state.applied.index
-        is_in_log = max(raft.log_start.index, applied - ENTRIES_MAX) <= self._examined
-        if (raft.is_leader, raft.term) != self._leadership or not is_in_log:
+        is_in_memory = max(raft.log.evicted, applied - ENTRIES_MAX) <= self._examined
+        if (raft.is_leader, raft.term) != self._leadership or not is_in_memory:
             return list(self.feeds)
         if applied == self._examined:
             return []

@@ -36,7 +36,8 @@ class HistorySender:
         if history is None or history.mark != part.mark or history.reader.has_begun:
             reader = HistoryReader(
                 group.group,
-                log.between(log.start.index, part.mark.index),
+                log,
+                part.mark.index,
                 group.log_spans(),
                 group.archive,
                 self._part_bytes,

@@ -3,17 +3,21 @@
 These are in the log of the group, and before that in the archive of the partition (`storage/feed_archive.py`).
 Entries go to the archive when the log is cut, and before a hand-over. A keyspace that still fills a large part of the
 log needs no archive. So the writes of the busiest keyspaces, which cause the cuts, are not written a second time.
+
+Only the end of a log stays in memory. Followers and watches that lag more get its entries from the data file.
 """
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from itertools import accumulate
 from typing import TYPE_CHECKING
 
-from kvstore.core.errors import FeedCompacted
+from kvstore.core.errors import Corruption, FeedCompacted
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, KeyspaceId
-from kvstore.core.log_entries import shares_of
+from kvstore.core.log_entries import Entry, shares_of
 from kvstore.node.step_output import StepOutput
+from kvstore.replication.raft.log import Log
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import LoggedWrites
 from kvstore.storage.group_metadata import NO_DATA
@@ -27,6 +31,8 @@ NEEDED_LOG_FACTOR = 4
 """For followers that are catching up, a log may exceed its limit of bytes by this factor."""
 LOG_SHARES_MAX = 8
 """A group with several partitions keeps as many bytes of log as that many groups, but not of more than this."""
+MEMORY_SHARE = 4
+"""Flushed entries stay in memory up to the `LogLimits` divided by this."""
 CUTS_PER_LOG = 16
 """Places where a log of the largest size may be cut after a start."""
 ENTRIES_AT_ONCE = 256
@@ -54,6 +60,7 @@ class LogCompaction:
         self.appended_bytes = 0
         self._sizes: list[tuple[Index, int]] = []
         """(flushed index, bytes appended until then): where the log may be cut, and how much would remain."""
+        self._evictable = Index(0)
         self._count_loaded_entries()
 
     def _count_loaded_entries(self) -> None:
@@ -68,6 +75,20 @@ class LogCompaction:
     def on_flushed(self, out: StepOutput, flushed: Index) -> None:
         self._sizes.append((flushed, self.appended_bytes))
         self.compact(out)
+        self.evict(out)
+
+    def evict(self, out: StepOutput) -> None:
+        """Drop older entries from memory once the data file has them, and cut off those that it has lost."""
+        log, state, limits = self._raft.log, self._group.state, self.limits
+        assert state is not None, "it tells what is flushed"
+        if log.damaged_upto > log.start.index:
+            out.damaged.append((self._group.group, f"the log up to entry {log.damaged_upto}"))
+            self.cut(out, log.damaged_upto, whole=True)
+        # A flush moves the journal to the data file. After a start, the entries are committed once more.
+        evictable = min(state.flushed.index, self._raft.commit, self._raft.persisted)
+        if evictable != self._evictable:
+            self._evictable = evictable
+            log.evict(evictable, limits.entries_max // MEMORY_SHARE, limits.bytes_max // MEMORY_SHARE)
 
     def restart(self, applied: Index) -> None:
         """Handle that a snapshot has replaced the state and the log."""
@@ -237,6 +258,16 @@ class LogUsage:
         return 2 * shares >= logs * self._limits.entries_max or 2 * size >= logs * self._limits.bytes_max
 
 
+def _next_entries(log: Log, after: Index, upto: Index) -> list[Entry]:
+    """Return the entries for one step; none if they are damaged, until `LogCompaction.evict` has cut them off."""
+    totals = accumulate(log.sizes(after, Index(min(upto, after + ENTRIES_AT_ONCE))), initial=0)
+    count = sum(size < BYTES_AT_ONCE for size in list(totals)[:-1])
+    try:
+        return log.between(after, Index(after + count))
+    except Corruption:
+        return []
+
+
 def _next_piece(
     group: "PartitionGroup", after: Index, upto: Index, position_of: Callable[[GroupId, Index], int | None]
 ) -> tuple[dict[GroupId, list[LoggedWrites]], Index]:
@@ -249,15 +280,15 @@ def _next_piece(
         return position_of(partition, index) is not None
 
     found: dict[GroupId, list[LoggedWrites]] = {}
-    last, size_bytes, share_count = after, 0, 0
-    for entry in group.raft.log.between(after, Index(min(upto, after + ENTRIES_AT_ONCE))):
-        if size_bytes >= BYTES_AT_ONCE or share_count >= SHARES_AT_ONCE:
+    last, share_count = after, 0
+    for entry in _next_entries(group.raft.log, after, upto):
+        if share_count >= SHARES_AT_ONCE:
             break
         last = entry.index
         if not entry.payload:
             continue
         first_stamp, shares = shares_of(entry.payload, group.group, partial(has_position, entry.index))
-        size_bytes, share_count = size_bytes + len(entry.payload), share_count + len(shares)
+        share_count += len(shares)
         for share in shares:
             position = position_of(share.partition, entry.index)
             assert position is not None, "the others were left out"

@@ -285,6 +285,8 @@ class RaftGroup:
             put_metadata(out.batch, self.group, self.group_metadata)
         if (full or self.compaction.is_log_needed) and self.state is not None and not self.state.is_flushing:
             self.compaction.compact(out, whole=full)
+        if self.state is not None:
+            self.compaction.evict(out)
 
     # ── snapshots ─────────────────────────────────────────────────────────────────────────────────────────────────────
 

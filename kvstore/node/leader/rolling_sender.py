@@ -49,7 +49,7 @@ class RollingSender:
         if log.start.index or change.is_last_step or not change.arriving:
             return True
         has_adopted = any(span.after for span in self._group.log_spans().values())
-        if not has_adopted and sum(len(entry.payload) for entry in log.entries) <= REPLAYED_BYTES_MAX:
+        if not has_adopted and sum(log.sizes(log.start.index, log.last.index)) <= REPLAYED_BYTES_MAX:
             return True
         if state is not None and state.flushed.index:
             self._group.compaction.cut(out, Index(1))
@@ -140,6 +140,6 @@ class RollingSender:
         for each in self._raft.followers() if not change.is_last_step else ():
             after = max(log.start.index, self._copied_upto.get(each.peer, log.start.index))
             if each.peer in change.arriving and each.match > after:
-                self._copied_bytes += sum(len(entry.payload) for entry in log.between(after, each.match))
+                self._copied_bytes += sum(log.sizes(after, each.match))
                 self._copied_upto[each.peer] = each.match
         return self._copied_bytes

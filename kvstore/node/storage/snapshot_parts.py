@@ -23,9 +23,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvstore.core.errors import MalformedFrame
+from kvstore.core.errors import Corruption, MalformedFrame
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import Entry, shares_of
+from kvstore.replication.raft.log import Log
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive, LoggedWrites
 
@@ -103,7 +104,8 @@ class HistoryReader:
     def __init__(
         self,
         group: GroupId,
-        entries: list[Entry],
+        log: Log,
+        upto: Index,
         spans: Mapping[GroupId, LogSpan],
         archive: FeedArchive,
         part_bytes: int,
@@ -111,7 +113,7 @@ class HistoryReader:
         state_bytes: int,
         cursors: Mapping[GroupId, int],
     ) -> None:
-        """`entries` are all of the log up to the mark of the snapshot. `cursors`: the oldest of running watches."""
+        """`upto` is the mark of the snapshot. `cursors`: the oldest of running watches."""
         self._part_bytes, self._cursors = part_bytes, cursors
         share_bytes = state_bytes // STATE_PER_HISTORY // max(1, len(spans))
         self._share_bytes = min(PARTITION_BYTES_MAX, max(PARTITION_BYTES_MIN, share_bytes))
@@ -120,7 +122,7 @@ class HistoryReader:
         """The partitions whose history has not reached a limit."""
         self._sizes: Counter[GroupId] = Counter()
         self._size_bytes = 0
-        self._work = self._read(entries)
+        self._work = self._read(log, upto)
         self._number, self._part = -1, (b"", False)
 
     @property
@@ -143,18 +145,29 @@ class HistoryReader:
                 return msgspec.msgpack.encode(items), False
         return msgspec.msgpack.encode(items), True
 
-    def _read(self, entries: list[Entry]) -> Iterator[tuple[int, list[Extension]]]:
+    def _read(self, log: Log, upto: Index) -> Iterator[tuple[int, list[Extension]]]:
         """Yield the bytes examined and the items found, for each entry and then for each partition."""
-        for entry in reversed(entries):
-            if self._open and entry.payload:
+        while self._open and upto > log.start.index:  # the log may be cut meanwhile
+            try:
+                (entry,) = log.between(Index(upto - 1), upto)
+            except Corruption:
+                yield 0, [(each, self._position_of(each, upto), []) for each in self._open]
+                return
+            upto = Index(upto - 1)
+            if entry.payload:
                 found = self._in_entry(entry)
                 yield len(entry.payload) // (1 if found else SKIPPING_SPEED), found
         for partition in list(self._open):
             while not self._archive.is_stored(partition):
                 yield self._part_bytes, []  # ends the part; the disk has it by one of the next
             before = self._size_bytes
-            found = [self._in_archive(partition)]
+            found = [self._in_archive(partition, self._position_of(partition, upto))]
             yield self._size_bytes - before, found
+
+    def _position_of(self, partition: GroupId, index: Index) -> int:
+        """Return the position of a partition at an entry, or where the log begins for it if that is later."""
+        after, offset = self._spans[partition]
+        return max(after, index) + offset
 
     def _in_entry(self, entry: Entry) -> list[Extension]:
         def is_wanted(partition: GroupId) -> bool:
@@ -174,8 +187,7 @@ class HistoryReader:
                 del self._open[partition]
         return found
 
-    def _in_archive(self, partition: GroupId) -> Extension:
-        upto = sum(self._spans[partition])
+    def _in_archive(self, partition: GroupId, upto: int) -> Extension:
         if partition == self._group and self._archive.upto(partition) < upto:
             # a group with a single partition cuts its log without regard to the archive
             return partition, upto, []

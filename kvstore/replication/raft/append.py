@@ -5,6 +5,7 @@ The leader's periodic tick sends heartbeats; their replies reveal lost appends.
 
 from typing import TYPE_CHECKING
 
+from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.replication.raft import (
@@ -79,6 +80,13 @@ def send_deferred(replica: "RaftReplica", now: Millis, leadership: LeaderState, 
 
 def send_more(replica: "RaftReplica", now: Millis, leadership: LeaderState, progress: Progress, out: Effects) -> None:
     """Send a follower the entries that it lacks, as far as its state and window allow."""
+    try:
+        _send_more(replica, now, leadership, progress, out)
+    except Corruption:  # the node compacts the log beyond `Log.damaged_upto`; then the follower gets a snapshot
+        progress.probed_at = None
+
+
+def _send_more(replica: "RaftReplica", now: Millis, leadership: LeaderState, progress: Progress, out: Effects) -> None:
     log, settings = replica.log, replica.settings
     if progress.state is ProgressState.STREAM:
         last = deferral.last_to_send(replica, leadership, progress)

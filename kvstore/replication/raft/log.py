@@ -1,8 +1,9 @@
-"""The log in memory, and how far it is on disk. Its four invariants are asserted where they could break.
+"""The log of a replica, and how far it is on disk. Its four invariants are asserted where they could break.
 
-    start      last       entries are consecutive and follow `start`, the last entry that was compacted away
-      |---------|
-          ^persisted      persisted <= last: on disk, and not to be deleted by a pending write
+    start         last    entries are consecutive and follow `start`, the last entry that was compacted away
+      |-----|-------|
+            ^evicted      up to here only terms and sizes are in memory; the few readers that lag get entries from disk
+                ^persisted    persisted <= last: on disk, and not to be deleted by a pending write
 
 1. Indexes have no gaps. 2. Terms never fall. 3. Nothing at or before `start` changes. 4. `persisted` counts no entry
 that a pending write will still delete, even if it is written again afterwards (see `on_persisted`).
@@ -10,14 +11,17 @@ that a pending write will still delete, even if it is written again afterwards (
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Iterable
-from operator import itemgetter
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 
+from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry, LogPosition
 
-_term_of = itemgetter(0)  # of an Entry: a named tuple, read by position because this runs inside a search
+BATCH_ENTRIES_MAX = 1024
 
+ReadEntries = Callable[[Index, int], list[Entry]]
+"""Returns a number of entries after an index from the disk, or fewer if it lacks them. Raises Corruption."""
 
 _Write = tuple[LogPosition, Index, Index]
 """A pending write: its end as the disk will report it, the first index it changes, and the last index of the log
@@ -28,12 +32,28 @@ after it.
 class Log:
     """The log of one replica. Indexes are 1-based; `start` is index 0, term 0 in a group that never compacted."""
 
-    __slots__ = ("_pending_writes", "entries", "last", "persisted", "start")
+    __slots__ = (
+        "_evicted",
+        "_pending_writes",
+        "_read",
+        "damaged_upto",
+        "entries",
+        "evicted",
+        "last",
+        "persisted",
+        "start",
+    )
 
-    def __init__(self, start: LogPosition, entries: Iterable[Entry]) -> None:
-        """Entries come from the disk, so all of them are persisted."""
+    def __init__(self, start: LogPosition, entries: Iterable[Entry], read: ReadEntries | None = None) -> None:
+        """Entries come from the disk, so all of them are persisted. Without `read`, none may be evicted."""
         self.start = self.last = start
+        self.evicted, self._read = start.index, read
+        self._evicted: list[tuple[Term, int]] = []
+        """Term and payload size of the entries between `start` and `evicted`."""
         self.entries: list[Entry] = []
+        """Those after `evicted`."""
+        self.damaged_upto = Index(0)
+        """Evicted entries up to this one could not be read. The node has to compact the log that far."""
         self._pending_writes: deque[_Write] = deque()  # pending writes, in their order
         self.extend(list(entries))
         self._pending_writes.clear()
@@ -43,31 +63,58 @@ class Log:
 
     def term_at(self, index: Index) -> Term | None:
         """Return the term of the entry there; None if it is not in the log (any more)."""
-        offset = index - self.start.index
-        if offset == 0:
-            return self.start.term
-        return self.entries[offset - 1].term if 0 < offset <= len(self.entries) else None
+        if index > self.evicted:
+            return self.entries[index - self.evicted - 1].term if index <= self.last.index else None
+        if index > self.start.index:
+            return self._evicted[index - self.start.index - 1][0]
+        return self.start.term if index == self.start.index else None
 
     def has(self, end: LogPosition) -> bool:
         """Return whether the log has this entry: then both logs are equal up to it (§5.3, log matching)."""
         return self.term_at(end.index) == end.term
 
     def between(self, after: Index, upto: Index) -> list[Entry]:
-        """Return the entries after < index <= upto, all of which must be present."""
-        start = self.start.index
-        return self.entries[after - start : upto - start]
+        """Return the entries after < index <= upto, all of which must be present. Raises Corruption if evicted ones
+        cannot be read.
+        """
+        evicted = self.evicted
+        if after >= evicted:
+            return self.entries[after - evicted : max(0, upto - evicted)]
+        return self._read_evicted(after, min(upto, evicted)) + self.entries[: max(0, upto - evicted)]
+
+    def _read_evicted(self, after: Index, upto: Index) -> list[Entry]:
+        assert self._read is not None and after >= self.start.index, f"the log starts at {self.start}, after {after}"
+        expected = self._evicted[after - self.start.index : upto - self.start.index]
+        try:
+            entries = self._read(after, len(expected)) if expected else []
+            if [(entry.term, len(entry.payload)) for entry in entries] != expected:
+                raise Corruption(f"the disk lacks log entries from {after + 1} to {upto}")
+        except Corruption:
+            self.damaged_upto = max(self.damaged_upto, upto)
+            raise
+        return entries
+
+    def sizes(self, after: Index, upto: Index) -> Iterator[int]:
+        """Yield the payload sizes of the entries of `between`, without reading any."""
+        start, evicted = self.start.index, self.evicted
+        in_memory = self.entries[max(0, after - evicted) : max(0, upto - evicted)]
+        return chain(
+            (size for _, size in self._evicted[after - start : upto - start]), (len(each.payload) for each in in_memory)
+        )
 
     def batch_after(self, after: Index, bytes_max: int) -> tuple[tuple[Entry, ...], int]:
-        """Return as many entries after an index as fit (one at least, if there is one), and their payload bytes."""
-        first = after - self.start.index
-        if first == len(self.entries) - 1:
-            return (self.entries[first],), len(self.entries[first].payload)
-        size = stop = 0
-        for stop, entry in enumerate(self.entries[first : first + 1024], 1):  # limit of entries in one message
-            size += len(entry.payload)
-            if size > bytes_max and stop > 1:
-                return tuple(self.entries[first : first + stop - 1]), size - len(entry.payload)
-        return tuple(self.entries[first : first + stop]), size
+        """Return as many entries after an index as fit (one at least, if there is one), and their payload bytes.
+
+        Raises Corruption, as `between` does.
+        """
+        if after == self.last.index - 1 and self.entries:
+            return (self.entries[-1],), len(self.entries[-1].payload)
+        count = total = 0
+        for size in self.sizes(after, Index(after + BATCH_ENTRIES_MAX)):
+            if count and total + size > bytes_max:
+                break
+            count, total = count + 1, total + size
+        return tuple(self.between(after, Index(after + count))), total
 
     def last_possible_match(self, other: LogPosition) -> LogPosition:
         """Return the last entry that a log with the entry `other` may have as well: not above its index, not of a later
@@ -76,12 +123,20 @@ class Log:
         Both sides use it to find where two logs match with one round trip per term, not per entry (the end of §5.3, in
         the form of etcd: terms never fall, so what lies above is certainly different).
         """
-        upper = min(other.index, self.last.index) - self.start.index
-        assert upper >= 0, f"whether we have {other} was forgotten: the log starts at {self.start}"
-        found = bisect_right(self.entries, other.term, hi=upper, key=_term_of)
+        start, upper = self.start.index, min(other.index, self.last.index)
+        assert upper >= start, f"whether we have {other} was forgotten: the log starts at {self.start}"
+        found = bisect_right(range(start + 1, upper + 1), other.term, key=self._term_of)
         if found == 0:  # at the start, or before it, where the entries are compacted
-            return self.start if self.start.term <= other.term else LogPosition(other.term, Index(self.start.index - 1))
-        return LogPosition(self.entries[found - 1].term, self.entries[found - 1].index)
+            return self.start if self.start.term <= other.term else LogPosition(other.term, Index(start - 1))
+        return self._position(start + found)
+
+    def _term_of(self, index: int) -> Term:
+        term = self.term_at(Index(index))
+        assert term is not None, f"entry {index} is not between {self.start} and {self.last}"
+        return term
+
+    def _position(self, index: int) -> LogPosition:
+        return LogPosition(self._term_of(index), Index(index))
 
     # --- changes ---
 
@@ -99,10 +154,10 @@ class Log:
 
     def truncate(self, first_removed: Index) -> None:
         """Drop a suffix that the leader replaces; its entries must follow at once."""
-        keep = first_removed - self.start.index - 1
+        keep = first_removed - self.evicted - 1
         assert 0 <= keep < len(self.entries), f"nothing to remove from {first_removed} on"
         del self.entries[keep:]
-        self.last = self._end()
+        self.last = self._position(first_removed - 1)
         if self.persisted > self.last.index:
             self.persisted = self.last.index
 
@@ -139,9 +194,23 @@ class Log:
         drop = upto - self.start.index
         if drop <= 0:
             return
-        assert drop <= len(self.entries), f"cannot compact up to {upto}, the log ends at {self.last}"
-        self.start = LogPosition(self.entries[drop - 1].term, self.entries[drop - 1].index)
-        del self.entries[:drop]
+        self.start = self._position(upto)
+        del self._evicted[:drop], self.entries[: max(0, upto - self.evicted)]
+        self.evicted = max(self.evicted, upto)
+
+    def evict(self, upto: Index, entries_kept: int, bytes_kept: int) -> None:
+        """Drop payloads from memory, except the last ones within both limits. The entries up to `upto` must be
+        committed, and readable from the disk.
+        """
+        count = len(self.entries)
+        for entry in reversed(self.entries):
+            entries_kept, bytes_kept = entries_kept - 1, bytes_kept - len(entry.payload)
+            if entry.index <= upto and (entries_kept < 0 or bytes_kept < 0):
+                break
+            count -= 1
+        self._evicted += [(entry.term, len(entry.payload)) for entry in self.entries[:count]]
+        del self.entries[:count]
+        self.evicted = Index(self.evicted + count)
 
     def install(self, mark: LogPosition) -> None:
         """Replace everything up to the mark by a snapshot; later entries stay if the logs are equal at the mark."""
@@ -150,11 +219,6 @@ class Log:
             self._pending_writes.append((mark, Index(self.last.index + 1), self.last.index))
             return
         self.start = self.last = mark
-        self.entries = []
+        self.evicted, self._evicted, self.entries = mark.index, [], []
         self.persisted = Index(0)
         self._pending_writes.append((mark, Index(1), mark.index))
-
-    def _end(self) -> LogPosition:
-        if not self.entries:
-            return self.start
-        return LogPosition(self.entries[-1].term, self.entries[-1].index)

@@ -46,7 +46,7 @@ from kvstore.replication.raft.effects import (
 from kvstore.replication.raft.election import Candidacy
 from kvstore.replication.raft.follower import FollowerState
 from kvstore.replication.raft.leader import FollowerStatus, LeaderState
-from kvstore.replication.raft.log import Log
+from kvstore.replication.raft.log import Log, ReadEntries
 from kvstore.replication.raft.messages import (
     AppendReply,
     AppendRequest,
@@ -199,6 +199,7 @@ class RaftReplica:
         rng: Random,
         preferred_leader: NodeId | None = None,
         configuration: bytes = b"",
+        read_entries: ReadEntries | None = None,
     ) -> None:
         """`log_start` is the last entry that was compacted away (its state is in the state machine); `entries` follow
         it. `configuration` is the last one up to `log_start`; if there is none, the log begins with `voters`.
@@ -215,7 +216,7 @@ class RaftReplica:
 
         self.hard_state = hard_state
         self.voter_status = voter_status
-        self.log = Log(log_start, entries)
+        self.log = Log(log_start, entries, read_entries)
         self.commit: Index = log_start.index
         self.configurations = ConfigurationLog(Configuration(voters))
         self.configurations.start_at(log_start.index, configuration)
@@ -529,7 +530,7 @@ class RaftReplica:
         # nothing to learners until its first entry is committed.
         peers = () if self.is_only_voter else self.peers
         self.leader_state = leadership = LeaderState(self.me, self.configuration, peers, first, now)
-        leadership.uncommitted_bytes = sum(len(e.payload) for e in self.log.between(self.commit, self.log.last.index))
+        leadership.uncommitted_bytes = sum(self.log.sizes(self.commit, self.log.last.index))
         self._enter(Role.LEADER, self.me, out)
         append.append_and_send(self, now, leadership, [Entry(self.hard_state.term, first, b"")], out)
 

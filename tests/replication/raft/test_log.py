@@ -1,9 +1,10 @@
-"""The log in memory: its invariants, log matching, and which entries count as persisted."""
+"""The log: its invariants, log matching, eviction, and which entries count as persisted."""
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.replication.raft.log import Log
@@ -145,3 +146,41 @@ def test_a_match_point_before_the_start_is_not_the_start() -> None:
     """
     assert log(5, start=end(4, 5)).last_possible_match(end(4, 1)).index == 3
     assert log(5, start=end(4, 1)).last_possible_match(end(6, 1)) == end(4, 1)
+
+
+@given(st.lists(st.tuples(st.integers(1, 3), st.integers(0, 9)), min_size=1, max_size=12), st.data())
+def test_a_log_with_evicted_entries_behaves_like_one_in_memory(drawn, data) -> None:
+    terms, sizes = sorted(term for term, _ in drawn), [size for _, size in drawn]
+    disk = [Entry(term, at + 1, bytes(size)) for at, (term, size) in enumerate(zip(terms, sizes, strict=True))]
+    whole, evicting = Log(LOG_START, disk), Log(LOG_START, disk, lambda after, count: disk[after : after + count])
+    for _ in range(3):
+        indexes = st.integers(whole.start.index, len(disk))
+        evicting.evict(upto := data.draw(indexes), data.draw(st.integers(0, 5)), data.draw(st.integers(0, 20)))
+        for each in (whole, evicting):
+            each.compact(upto // 2)
+        assert (evicting.start, evicting.last) == (whole.start, whole.last)
+        for after in range(whole.start.index, len(disk) + 1):
+            assert evicting.term_at(after) == whole.term_at(after)
+            assert evicting.batch_after(after, 10) == whole.batch_after(after, 10)
+            assert evicting.last_possible_match(end(after, 2)) == whole.last_possible_match(end(after, 2))
+            for upto in range(after, len(disk) + 1):
+                assert evicting.between(after, upto) == disk[after:upto]
+                assert list(evicting.sizes(after, upto)) == sizes[after:upto]
+
+
+@pytest.mark.parametrize(
+    ("upto", "entries_kept", "bytes_kept", "evicted"), [(5, 2, 9, 3), (5, 9, 1, 4), (2, 0, 0, 2), (5, 9, 9, 0)]
+)
+def test_eviction_keeps_the_end_within_both_limits_and_all_that_is_not_flushed(upto, entries_kept, bytes_kept, evicted):
+    five = log(1, 1, 1, 1, 1)
+    five.evict(upto, entries_kept, bytes_kept)
+    assert five.evicted == evicted and five.entries == entries(1, 1, 1, 1, 1, 1)[evicted:]
+
+
+@pytest.mark.parametrize("stored", [[], entries(1, 1), entries(1, 1, 1)], ids=["none", "too few", "another term"])
+def test_other_entries_on_disk_than_those_evicted_are_damage(stored) -> None:
+    evicting = Log(LOG_START, entries(1, 1, 2, 2), lambda after, count: stored)
+    evicting.evict(2, 0, 0)
+    with pytest.raises(Corruption):
+        evicting.between(0, 3)
+    assert evicting.damaged_upto == 2

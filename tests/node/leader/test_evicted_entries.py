@@ -1,0 +1,149 @@
+"""Only the end of a Raft log is in memory. Followers, watches and archives read the rest from the data file."""
+
+import pytest
+
+from kvstore.core.errors import FeedCompacted
+from kvstore.node.status import problems_of
+from kvstore.node.storage import snapshot_parts
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.keys import log_key
+from kvstore.testing import SimCluster
+
+ENTRIES_MAX = 200
+
+
+class Trial:
+    def __init__(self, cluster):
+        cluster.sleep(10)  # until the preferred leaders lead
+        self.cluster, self.db = cluster, cluster.client()
+        self.db.create_keyspace("quiet", partitions=1)
+        self.quiet = self.db.keyspace("quiet")
+        self.quiet.put("first", b"")
+        (partition,) = self.quiet.partitions()
+        self.partition, self.leader = partition.group, partition.replicas[0]
+        self.db.create_keyspace("busy", partitions=1)
+        self.busy = self.db.keyspace("busy")
+        if (other := self.busy.partitions()[0]).replicas[0] != self.leader:
+            self.db.hand_over(other.group, self.leader)
+        assert self.group(self.leader).raft.is_leader
+        self.follower = next(name for name in cluster.nodes if name != self.leader)
+        with self.quiet.watch() as events:
+            self.quiet.put("cursor", b"")
+            self.cursor = next(events).cursor
+
+    def machine(self, name):
+        return self.cluster._machine(name)
+
+    def group(self, name):
+        return self.machine(name).node.groups.partition(self.partition).carrier
+
+    def write(self, space, count):
+        """Write an entry for each of these keys, and wait for their flush."""
+        keys = [b"%03d" % number for number in range(count)]
+        for key in keys:
+            space.put(key, key * 100)
+        self.cluster.sleep(2)
+        return keys
+
+    def cut_log(self):
+        """Let another keyspace of the group replace the whole log."""
+        last = self.group(self.leader).raft.last.index
+        self.write(self.busy, 2 * ENTRIES_MAX)
+        assert self.group(self.leader).raft.log_start.index > last
+
+    def watched(self, count):
+        with self.quiet.watch(since=self.cursor) as events:
+            return [next(events).key for _ in range(count)]
+
+    def damage(self, index):
+        key, engine, batch = (
+            log_key(self.group(self.leader).group, index),
+            self.machine(self.leader).disk.engine,
+            DiskBatch(),
+        )
+        batch.put(key, engine.get(key)[:-1] + b"?")
+        engine.commit(batch)
+        self.machine(self.leader).has_bit_rot = True
+
+    def has_caught_up(self):
+        return self.group(self.follower).state.applied == self.group(self.leader).state.applied
+
+
+@pytest.fixture
+def trial():
+    with SimCluster(
+        seed=1, settings={"raft": {"log_entries_max": ENTRIES_MAX}, "storage": {"flush_interval_ms": 500}}
+    ) as cluster:
+        yield Trial(cluster)
+
+
+def test_each_replica_keeps_a_quarter_of_the_log_in_memory_also_after_a_restart(trial):
+    trial.write(trial.quiet, 150)
+    trial.cluster.kill(trial.follower)
+    trial.cluster.start(trial.follower)
+    trial.cluster.sleep(2)
+    for name in trial.cluster.nodes:
+        log = trial.group(name).raft.log
+        assert log.start.index == 0 and log.last.index > 150 and len(log.entries) <= ENTRIES_MAX // 4 + 2
+
+
+def test_a_follower_and_a_watch_get_evicted_entries(trial):
+    trial.cluster.kill(trial.follower)
+    keys = trial.write(trial.quiet, 150)
+    assert trial.group(trial.leader).raft.log.evicted > 100
+    assert trial.watched(150) == keys
+    trial.cluster.start(trial.follower)
+    trial.cluster.sleep(2)
+    assert trial.has_caught_up() and trial.group(trial.follower).raft.log_start.index == 0, "it needed no snapshot"
+
+
+def test_evicted_writes_of_a_quiet_keyspace_reach_its_archive(trial):
+    keys = trial.write(trial.quiet, 20)
+    trial.cut_log()
+    assert trial.watched(20) == keys
+
+
+def test_a_follower_gets_a_snapshot_if_an_evicted_entry_is_damaged(trial):
+    trial.cluster.kill(trial.follower)
+    trial.write(trial.quiet, 150)
+    trial.damage(50)
+    trial.cluster.start(trial.follower)
+    trial.cluster.sleep(5)
+    assert trial.has_caught_up() and trial.group(trial.leader).raft.log_start.index >= 50
+    assert any("the log up to entry" in each for each in problems_of(trial.machine(trial.leader).node))
+
+
+@pytest.mark.parametrize("reader", ["watch", "archive"])
+def test_a_watch_misses_no_damaged_entry_silently(trial, reader):
+    trial.write(trial.quiet, 100)
+    trial.damage(30)
+    if reader == "archive":
+        trial.cut_log()
+    with pytest.raises(FeedCompacted):
+        trial.watched(100)
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "cut", "damage"])
+def test_the_history_for_a_snapshot_has_no_gap(trial, monkeypatch, meanwhile):
+    monkeypatch.setattr(snapshot_parts, "WORK_PER_PART", 1)
+    group = trial.group(trial.leader)
+    before = group.raft.last.index
+    trial.write(trial.quiet, 100)
+    spans, upto = {trial.partition: group.log_spans()[trial.partition]}, group.raft.last.index
+    reader = snapshot_parts.HistoryReader(
+        group.group, group.raft.log, upto, spans, group.archive, 1 << 20, state_bytes=1 << 30, cursors={}
+    )
+    received, (part, is_last) = snapshot_parts.ReceivedHistory(), reader.part(0)
+    received.add(part)
+    if meanwhile == "cut":
+        trial.cut_log()
+    elif meanwhile == "damage":
+        trial.damage(30)
+    for number in range(1, 200):
+        if not is_last:
+            part, is_last = reader.part(number)
+            received.add(part)
+    after, offset = received._after[trial.partition], spans[trial.partition].offset
+    positions = [writes.position - offset for writes in received._newest_first[trial.partition]]
+    assert (after - offset == 30) if meanwhile == "damage" else (after - offset < before)
+    assert [each for each in positions if each > before] == list(range(upto, max(before, after - offset), -1))
