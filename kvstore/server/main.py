@@ -25,7 +25,7 @@ from kvstore.node.config_schema import split_address
 from kvstore.server import REMOVED
 from kvstore.server.access.root_password import start_setting_root
 from kvstore.server.exposure import check_new_node
-from kvstore.server.garbage import free_removed_replicas, tune_collector
+from kvstore.server.garbage import free_removed_replicas, return_freed_memory, tune_collector
 from kvstore.server.grpc_api.admin import AdminApi, AdminService
 from kvstore.server.grpc_api.admission import AdmissionInterceptor, current_call
 from kvstore.server.grpc_api.draining import RunningCalls, close_connections
@@ -190,8 +190,9 @@ async def _serve_once(
         log.info("node %s of %s: clients %s, http %s", config.node.id, config.cluster.id, listen.client, listen.http)
         stopping, joining = asyncio.ensure_future(stop.wait()), asyncio.ensure_future(join_cluster(runtime))
         freeing = asyncio.ensure_future(free_removed_replicas(runtime.node.groups))
+        returning = asyncio.ensure_future(return_freed_memory())
         await asyncio.wait([stopping, runtime.ended], return_when=asyncio.FIRST_COMPLETED)
-        for task in (stopping, joining, freeing):
+        for task in (stopping, joining, freeing, returning):
             task.cancel()
         if runtime.is_removed:
             return REMOVED

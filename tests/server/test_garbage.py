@@ -1,9 +1,12 @@
-"""A node frees the replicas that it no longer has."""
+"""A node frees the replicas that it no longer has, and returns freed memory."""
 
 import asyncio
 import gc
+import platform
 from pathlib import Path
 from types import SimpleNamespace
+
+import pytest
 
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.server import garbage
@@ -46,3 +49,24 @@ async def test_a_large_heap_is_not_collected(monkeypatch) -> None:
     garbage.BLOCKS_MAX = 1 << 40
     await until(lambda: collections, "it is not collected later")
     freeing.cancel()
+
+
+def heap_mib() -> int:
+    return int(Path("/proc/self/status").read_text().partition("RssAnon:")[2].split()[0]) >> 10
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has malloc_trim")
+async def test_freed_memory_goes_back_to_the_system_but_not_under_load(monkeypatch) -> None:
+    monkeypatch.setattr(garbage, "INTERVAL_S", 0.01)
+    monkeypatch.setattr(garbage, "BUSY_S", 0)
+    monkeypatch.setattr(garbage, "IDLE_SHARE", 0)
+    values = [b"x" * size for size in [50_000] * 2_000]
+    del values[::2]  # the others keep the heap from shrinking
+    before, returning = heap_mib(), asyncio.create_task(garbage.return_freed_memory())
+    try:
+        await asyncio.sleep(0.1)
+        assert heap_mib() > before - 30
+        garbage.IDLE_SHARE = 1_000
+        await until(lambda: heap_mib() < before - 30, "the process keeps its memory")
+    finally:
+        returning.cancel()
