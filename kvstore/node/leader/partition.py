@@ -273,7 +273,8 @@ class LeaderPartition(LeaderPartitionReads):
     def release(self, out: StepOutput, transaction: TransactionId) -> None:
         """Release the locks of a transaction that was given up."""
         if self.admission.locks.end(transaction, out.now.monotonic):
-            self.carrier.resume_blocked(out.now.monotonic)
+            self.resume_blocked(out.now.monotonic)
+            self.carrier.joints.resume_blocked()
 
     def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> bool:
         """At every heartbeat: drop locks and waiting requests whose clients have given up.

@@ -9,6 +9,7 @@ from kvstore.errors import DeadlineExceeded, TransactionConflict
 
 from kvstore.client.transactions.attempt import LOCKED_RANGES_MAX
 from kvstore.testing import SimCluster
+from kvstore.txn.locks import LockTable
 
 
 @pytest.fixture(params=[1, 8], ids=["one partition", "eight"])
@@ -176,3 +177,29 @@ def test_scans_beyond_the_limit_take_no_locks(run):
         await second_attempt(db, scan)
 
     run(work)
+
+
+def test_the_release_of_a_range_retries_only_the_requests_of_each_partition(monkeypatch):
+    partitions, acquire, tries = 64, LockTable.acquire, []
+
+    def counted(table, *arguments):
+        tries.append(table)
+        return acquire(table, *arguments)
+
+    async def work(db):
+        await db.create_keyspace("k", partitions=partitions)
+        space = db.keyspace("k")
+
+        async def scan(tx):
+            await keys_of(tx, "a:")
+            waiting = [space.transaction(strategy="pessimistic") for _ in range(partitions)]
+            puts = asyncio.gather(*[each.put(f"a:{number}", b"") for number, each in enumerate(waiting)])
+            await asyncio.sleep(0.1)
+            monkeypatch.setattr(LockTable, "acquire", counted)
+            return puts
+
+        await (await second_attempt(space, scan))
+
+    with SimCluster(seed=1) as cluster:
+        cluster.run(work(cluster.async_client()))
+    assert len(tries) <= 4 * partitions
