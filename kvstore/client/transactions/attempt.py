@@ -1,12 +1,12 @@
 """One attempt of a transaction: reads rows, acquires locks, and commits or rolls back."""
 
-from asyncio import Future, TimerHandle, wait
+from asyncio import Future, TimerHandle, gather, wait
 from collections.abc import Callable
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from kvstore.client.options import Acks, WriteMode
-from kvstore.client.rpc.bulk import acquire_capacity
+from kvstore.client.rpc.bulk import acquire_capacity, cancel_all
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, OPERATION_BYTES, copy_error
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
@@ -351,10 +351,13 @@ class Attempt:
         if runtime.cluster_map.level < GROUPS_LEVEL or (route, keys) in locked or len(locked) >= LOCKED_RANGES_MAX:
             return
         exclusive = any(name == route.info.name and key in keys for name, key in self._written)
-        lock, left_s = self._lock_request(exclusive, keys)
-        self._locked.update(dict.fromkeys(route.groups, route))
+        deadline, granted = min(deadline, self.expires_at), []
         try:
-            await lock_range(runtime, route, lock, min(deadline, self.expires_at), left_s)
+            # Rivals wait in the first partition. With a request in each, they could fill the queue of the node.
+            await self._lock_range_in(route, route.groups[0], keys, deadline, exclusive)
+            self.check()
+            granted = [self._lock_range_in(route, group, keys, deadline, exclusive) for group in route.groups[1:]]
+            await gather(*granted)
         except PermissionDenied:  # a lock needs the right to write
             return
         except TransactionConflict as error:
@@ -366,7 +369,17 @@ class Attempt:
                 f"the keys from {keys.start!r} on could not be locked before the deadline: another transaction may "
                 "have one of them"
             ) from None
+        finally:
+            cancel_all(granted)
         locked[route, keys] = exclusive
+
+    def _lock_range_in(
+        self, route: Route, group: GroupId, keys: KeyRange, deadline: float, exclusive: bool
+    ) -> "Future[LockedRows]":
+        """Send a read that locks a range in one partition."""
+        lock, left_s = self._lock_request(exclusive, keys)
+        self._locked[group] = route
+        return lock_range(self.runtime, route, group, lock, deadline, left_s)
 
     # --- writes -------------------------------------------------------------------------------------------------------
 

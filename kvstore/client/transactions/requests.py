@@ -228,17 +228,14 @@ def lock_key(
     return future
 
 
-async def lock_range(runtime: ClientRuntime, route: Route, lock: LockRequest, deadline: float, wait_s: float) -> None:
-    """Lock a range in all partitions. Like pages, these calls do not count towards the in-flight limit."""
-    granted: list[Future[LockedRows]] = []
-    for group in route.groups:
-        batch = LockedReads(route, group, [], deadline, lock, wait_s)
-        granted.append(batch.create_future(runtime.loop))
-        runtime.dispatcher.enqueue(batch)
-    try:
-        await gather(*granted)
-    finally:
-        cancel_all(granted)
+def lock_range(
+    runtime: ClientRuntime, route: Route, group: GroupId, lock: LockRequest, deadline: float, wait_s: float
+) -> "Future[LockedRows]":
+    """Send a read that locks a range in one partition. Like a page, it does not count towards the in-flight limit."""
+    batch = LockedReads(route, group, [], deadline, lock, wait_s)
+    future = batch.create_future(runtime.loop)
+    runtime.dispatcher.enqueue(batch)
+    return future
 
 
 def release_locks(runtime: ClientRuntime, route: Route, group: GroupId, operation: OperationId) -> None:

@@ -21,6 +21,7 @@ snapshot reads there is no cost. (The term is CockroachDB's.)
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from msgspec.msgpack import encode
@@ -37,7 +38,7 @@ from kvstore.core.log_entries import (
     Share,
     encode_entry,
 )
-from kvstore.core.ranges import KeySet
+from kvstore.core.ranges import KeyRange, KeySet
 from kvstore.core.transaction_messages import (
     Decision,
     DecisionForgotten,
@@ -72,22 +73,36 @@ def _arrival(write: QueuedWrite) -> int:
 class ProposedEntry:
     """The writes of one log entry that is not applied yet."""
 
-    __slots__ = ("_keys", "answers_early", "first_stamp", "term", "writes")
+    __slots__ = ("_keys", "_partition_keys", "answers_early", "first_stamp", "term", "writes")
 
     def __init__(self, term: Term, writes: list[QueuedWrite], first_stamp: int) -> None:
         self.term, self.writes, self.first_stamp = term, writes, first_stamp
         self.answers_early = _LEADER in [write.acks for write in writes]
         """Whether a write is answered as soon as this disk has it."""
         self._keys: dict[int, frozenset[bytes]] = {}
+        self._partition_keys: dict[GroupId, list[bytes]] = {}
 
     def fail(self, out: StepOutput, error: KvError) -> None:
         _fail(out, self.writes, error)
 
     def changes(self, partition: LeaderPartition, keys: KeySet | None) -> bool:
-        """Return whether it writes any key of a partition (None), or one of these keys of the partition's keyspace."""
+        """Return whether it writes any key of a partition (None), one of a range in that partition, or one of these
+        keys of the partition's keyspace.
+        """
         if keys is None:
             return any(write.concerns(partition) for write in self.writes)
+        if isinstance(keys, KeyRange):
+            return not keys.isdisjoint(self._keys_in(partition.group))
         return not keys.isdisjoint(self._keys_of(partition.settings.keyspace))
+
+    def _keys_in(self, partition: GroupId) -> list[bytes]:
+        """Return the keys that it writes in a partition."""
+        if not self._partition_keys:
+            for write in self.writes:
+                keys = iter(keys_written(write.batch))
+                for each, count in write.runs or [(write.partition.group, None)]:
+                    self._partition_keys.setdefault(each, []).extend(islice(keys, count))
+        return self._partition_keys.get(partition, [])
 
     def _keys_of(self, keyspace: int) -> frozenset[bytes]:
         """Return the keys that it writes. They are computed when needed, which is only with transactions."""

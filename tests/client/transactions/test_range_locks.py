@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from functools import partial
 from itertools import count
 
 import pytest
@@ -203,3 +204,38 @@ def test_the_release_of_a_range_retries_only_the_requests_of_each_partition(monk
     with SimCluster(seed=1) as cluster:
         cluster.run(work(cluster.async_client()))
     assert len(tries) <= 4 * partitions
+
+
+def test_transactions_that_wait_for_a_range_leave_room_in_the_queue_of_the_node():
+    async def work(db):
+        await db.create_keyspace("k", partitions=16)
+        space = db.keyspace("k")
+
+        async def write(tx, key, tries):
+            if next(tries):
+                await keys_of(tx, "a:")
+                await asyncio.sleep(0.1)
+                return await tx.put(key, b"")
+            await tx.put(key, b"")
+            raise TransactionConflict("once more")
+
+        run = partial(space.run_transaction, write, strategy="pessimistic")
+        await asyncio.gather(*[run(f"a:{number}", count()) for number in range(12)])
+
+    with SimCluster(seed=1, settings={"limits": {"queue_requests_max": 100}}) as cluster:
+        cluster.run(work(cluster.async_client()))
+
+
+def test_the_lock_of_a_range_does_not_wait_for_writes_in_other_partitions():
+    async def work(db, *others):
+        await db.create_keyspace("k", partitions=8)
+
+        async def put(number):
+            await asyncio.sleep(number % 20 / 5000)  # so that an entry is always in progress
+            await others[number % len(others)].keyspace("k").put(f"a:{number}", b"")
+
+        async with steadily(put, writers=64):
+            await asyncio.wait_for(second_attempt(db.keyspace("k"), lambda tx: keys_of(tx, "a:")), 0.1)
+
+    with SimCluster(seed=1) as cluster:
+        cluster.run(work(*[cluster.async_client() for _ in range(16)]))
