@@ -51,8 +51,7 @@ class JointCommit:
         try:
             _admit(out, shares, partitions)
         except KvError:
-            for number, share in shares.items():
-                partitions[number].release(out, TransactionId(share.client, share.sequence))
+            _release(out, shares, partitions)
             raise
         return cls(handle, partitions[next(iter(shares))], partitions, [shares], may_wait=True)
 
@@ -91,6 +90,16 @@ class JointCommit:
     def must_wait(self) -> bool:
         """Return whether it has to wait until another transaction releases a key."""
         return self._may_wait and _must_wait(self._transactions[0], self._by_number)
+
+    def is_locked_by_others(self) -> bool:
+        """Return whether a running transaction has locked a key that it writes, since it was admitted alone."""
+        shares = self._transactions[0] if self._may_wait else {}
+        return any(self._by_number[number].admission.is_locked_by_others(share) for number, share in shares.items())
+
+    def refuse_as_locked(self, out: StepOutput) -> None:
+        """Refuse its one transaction as `_admit` would now."""
+        self._host.fail(out, [self.handle], TransactionConflict(KEY_IS_LOCKED))
+        _release(out, self._transactions[0], self._by_number)
 
     def on_applied(self, out: StepOutput, index: Index, results: Answers | None) -> bool:
         """Handle the answer to the next share. Return False after the last one if the commit must be repeated."""
@@ -143,6 +152,11 @@ def _admit(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
         if partitions[number].admission.is_locked_by_others(share):
             raise TransactionConflict(KEY_IS_LOCKED)
         partitions[number].admit_transaction(out, share)
+
+
+def _release(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
+    for number, share in shares.items():
+        partitions[number].release(out, TransactionId(share.client, share.sequence))
 
 
 def _is_usual(shares: Shares, unlocked: Mapping[GroupId, PartitionState]) -> bool:
@@ -222,9 +236,18 @@ class JointCommitQueue:
         for joint in held:
             self.add(joint)
 
-    def drop_closed(self, is_open: Callable[[int], bool]) -> None:
-        """Drop blocked commits whose clients have given up."""
-        self.blocked = [joint for joint in self.blocked if is_open(joint.handle)]
+    def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> bool:
+        """Drop blocked commits whose clients have given up. Refuse those that now wait for a running transaction:
+        they reserve no keys, and after a repetition the client could not tell that nothing was written.
+
+        Return whether any was refused.
+        """
+        held = [joint for joint in self.blocked if is_open(joint.handle)]
+        refused = dict.fromkeys(joint for joint in held if joint.is_locked_by_others())
+        self.blocked = [joint for joint in held if joint not in refused]
+        for joint in refused:
+            joint.refuse_as_locked(out)
+        return bool(refused)
 
     def on_leadership_lost(self, out: StepOutput) -> None:
         refuse(out, [joint.writes()[0] for joint in (*self.ready, *self.blocked)])

@@ -272,9 +272,8 @@ class PartitionGroup(RaftGroup):
 
         Return whether other requests can continue.
         """
-        can_continue = False
         self.proposals.drop_closed(is_open)
-        self.joints.drop_closed(is_open)
+        can_continue = self.joints.on_heartbeat(out, is_open)
         for group, partition in list(self.active.items()):
             can_continue |= partition.on_heartbeat(out, is_open)
             if partition.is_idle:
