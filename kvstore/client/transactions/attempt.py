@@ -119,7 +119,7 @@ class Attempt:
         """The stamp of the first response, kept when the transaction is run again: the older transaction wins a
         lock. 0: not known yet.
         """
-        self._is_repeated = bool(self.started)
+        self._is_repeated = earlier is not FIRST_ATTEMPT
         self.as_of = 0
         """Timestamp of the snapshot for reads without a lock; 0: not chosen yet."""
         self.covered: Route | None = None
@@ -338,7 +338,7 @@ class Attempt:
         snapshot = self.reads_snapshot or not self.is_serializable
         if snapshot and not self.as_of:
             await self._read(route, what.start or b"\0", until(), False, False)
-        if not snapshot and self._is_repeated and not what.is_empty:
+        if not snapshot and self._is_repeated and self.started and not what.is_empty:
             await self._lock_range(route, KeyRange(what.start, what.end), until())
         return TransactionScan(self, route, what, until, self.as_of if snapshot else 0)
 
@@ -404,6 +404,9 @@ class Attempt:
             except TransactionConflict:
                 self._written |= {(route.info.name, key)}
                 raise
+            except PermissionDenied:  # a lock needs the right to read, too; the commit checks that to write
+                if not self._is_repeated:
+                    raise
 
     def _is_in_own_range(self, route: Route, key: bytes) -> bool:
         """Return whether the key is in a range that was locked exclusively."""

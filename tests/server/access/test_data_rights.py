@@ -141,6 +141,22 @@ async def test_a_transaction_that_turns_to_locks_still_reads_what_its_user_may_n
     assert await db.get("mine:copy") == b"secretsecret"
 
 
+async def test_a_transaction_that_turns_to_locks_still_writes_what_its_user_may_not_read(cluster):
+    db = (await (await add_user(cluster, *may("w", prefix=b"mine:"))).client()).keyspace("leader")
+    tries = []
+
+    async def put(tx, key):
+        tries.append(await tx.put(key, b"blind"))
+        if len(tries) < 3:
+            raise TransactionConflict("once more")
+
+    await db.run_transaction(put, "mine:blind")
+    assert await cluster.root.keyspace("leader").get("mine:blind") == b"blind"
+    tries.clear()
+    with pytest.raises(PermissionDenied):
+        await db.run_transaction(put, THEIRS)
+
+
 async def test_the_client_repeats_a_read_of_the_near_future_until_its_time_has_come(cluster):
     db = (await (await add_user(cluster, *may("r"))).client()).keyspace("leader")
     then = cluster.one.now().wall + 60
