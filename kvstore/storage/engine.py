@@ -33,8 +33,8 @@ class DiskBatch:
     """An ordered list of writes. Later ones win.
 
     A write is of one of two types. *Log writes* are those that messages wait for: log entries, hard states, dropped
-    values and the disk's position. A running node never reads them from the engine, so a batch with nothing else may go
-    to the journal (`journal.py`). All others are *row writes*.
+    values and the disk's position. A batch with nothing else may go to the journal (`journal.py`), so the engine shows
+    them only some time after they are durable. All others are *row writes*.
     """
 
     __slots__ = ("log_writes", "operations", "size_bytes", "urgent")

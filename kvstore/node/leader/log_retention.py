@@ -84,7 +84,7 @@ class LogCompaction:
         if log.damaged_upto > log.start.index:
             out.damaged.append((self._group.group, f"the log up to entry {log.damaged_upto}"))
             self.cut(out, log.damaged_upto, whole=True)
-        # A flush moves the journal to the data file. After a start, the entries are committed once more.
+        # After a start, the entries are committed once more.
         evictable = min(state.flushed.index, self._raft.commit, self._raft.persisted)
         if evictable != self._evictable:
             self._evictable = evictable

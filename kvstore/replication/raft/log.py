@@ -9,7 +9,7 @@
 that a pending write will still delete, even if it is written again afterwards (see `on_persisted`).
 """
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
@@ -45,7 +45,7 @@ class Log:
     )
 
     def __init__(self, start: LogPosition, entries: Iterable[Entry], read: ReadEntries | None = None) -> None:
-        """Entries come from the disk, so all of them are persisted. Without `read`, none may be evicted."""
+        """Entries come from the disk, so all of them are persisted. Without `read`, none is evicted."""
         self.start = self.last = start
         self.evicted, self._read = start.index, read
         self._evicted: list[tuple[Term, int]] = []
@@ -199,8 +199,8 @@ class Log:
         self.evicted = max(self.evicted, upto)
 
     def evict(self, upto: Index, entries_kept: int, bytes_kept: int) -> None:
-        """Drop payloads from memory, except the last ones within both limits. The entries up to `upto` must be
-        committed, and readable from the disk.
+        """Drop payloads from memory, except the last ones within both limits, and those that cannot be read from the
+        disk yet. The entries up to `upto` must be committed and persisted.
         """
         count = len(self.entries)
         for entry in reversed(self.entries):
@@ -208,9 +208,20 @@ class Log:
             if entry.index <= upto and (entries_kept < 0 or bytes_kept < 0):
                 break
             count -= 1
+        if count and self._is_unreadable(self.entries[count - 1]):
+            count = bisect_left(self.entries, True, hi=count - 1, key=self._is_unreadable)
         self._evicted += [(entry.term, len(entry.payload)) for entry in self.entries[:count]]
         del self.entries[:count]
         self.evicted = Index(self.evicted + count)
+
+    def _is_unreadable(self, entry: Entry) -> bool:
+        """Return whether the disk does not show this entry. If it does, it shows all earlier ones, too: writes become
+        readable in their order, but some time after they are persisted.
+        """
+        try:
+            return self._read is None or self._read(Index(entry.index - 1), 1) != [entry]
+        except Corruption:
+            return True
 
     def install(self, mark: LogPosition) -> None:
         """Replace everything up to the mark by a snapshot; later entries stay if the logs are equal at the mark."""

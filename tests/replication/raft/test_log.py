@@ -148,11 +148,15 @@ def test_a_match_point_before_the_start_is_not_the_start() -> None:
     assert log(5, start=end(4, 1)).last_possible_match(end(6, 1)) == end(4, 1)
 
 
+def stored_log(written: list[Entry], disk: list[Entry]) -> Log:
+    return Log(LOG_START, written, lambda after, count: disk[after : after + count])
+
+
 @given(st.lists(st.tuples(st.integers(1, 3), st.integers(0, 9)), min_size=1, max_size=12), st.data())
 def test_a_log_with_evicted_entries_behaves_like_one_in_memory(drawn, data) -> None:
     terms, sizes = sorted(term for term, _ in drawn), [size for _, size in drawn]
     disk = [Entry(term, at + 1, bytes(size)) for at, (term, size) in enumerate(zip(terms, sizes, strict=True))]
-    whole, evicting = Log(LOG_START, disk), Log(LOG_START, disk, lambda after, count: disk[after : after + count])
+    whole, evicting = Log(LOG_START, disk), stored_log(disk, disk)
     for _ in range(3):
         indexes = st.integers(whole.start.index, len(disk))
         evicting.evict(upto := data.draw(indexes), data.draw(st.integers(0, 5)), data.draw(st.integers(0, 20)))
@@ -172,15 +176,30 @@ def test_a_log_with_evicted_entries_behaves_like_one_in_memory(drawn, data) -> N
     ("upto", "entries_kept", "bytes_kept", "evicted"), [(5, 2, 9, 3), (5, 9, 1, 4), (2, 0, 0, 2), (5, 9, 9, 0)]
 )
 def test_eviction_keeps_the_end_within_both_limits_and_all_that_is_not_flushed(upto, entries_kept, bytes_kept, evicted):
-    five = log(1, 1, 1, 1, 1)
+    five = stored_log(entries(1, 1, 1, 1, 1, 1), entries(1, 1, 1, 1, 1, 1))
     five.evict(upto, entries_kept, bytes_kept)
     assert five.evicted == evicted and five.entries == entries(1, 1, 1, 1, 1, 1)[evicted:]
 
 
+@pytest.mark.parametrize(
+    ("disk_terms", "evicted"), [((), 0), ((1,), 1), ((1, 1, 2), 3), ((1, 1, 1, 1, 1), 2), ((1, 1, 2, 2), 4)]
+)
+def test_entries_stay_in_memory_while_only_the_journal_has_them(disk_terms, evicted) -> None:
+    written, disk = entries(1, 1, 1, 2, 2, 2), entries(1, *disk_terms)
+    evicting = stored_log(written, disk)
+    evicting.evict(5, 0, 0)
+    assert evicting.evicted == evicted and evicting.between(0, 5) == written
+    disk[:] = written
+    evicting.evict(5, 0, 0)
+    assert evicting.evicted == 5
+
+
 @pytest.mark.parametrize("stored", [[], entries(1, 1), entries(1, 1, 1)], ids=["none", "too few", "another term"])
 def test_other_entries_on_disk_than_those_evicted_are_damage(stored) -> None:
-    evicting = Log(LOG_START, entries(1, 1, 2, 2), lambda after, count: stored)
+    disk = entries(1, 1, 2, 2)
+    evicting = stored_log(disk, disk)
     evicting.evict(2, 0, 0)
+    disk[:] = stored
     with pytest.raises(Corruption):
         evicting.between(0, 3)
     assert evicting.damaged_upto == 2
