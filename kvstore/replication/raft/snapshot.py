@@ -180,11 +180,11 @@ def drop_if_abandoned(replica: "RaftReplica") -> bool:
 
 def snapshot_needed(replica: "RaftReplica") -> Index | None:
     """Return the least index of a snapshot that would repair the state: it must reach this log, or acknowledged
-    entries would be lost.
+    entries would be lost. Evicted entries do not count: they may be damaged, too.
     """
     if not replica.damaged:
         return None
-    return max(replica.log.start.index, min(replica.damaged_up_to, replica.log.last.index))
+    return max(replica.log.evicted, min(replica.damaged_up_to, replica.log.last.index))
 
 
 def report_damage(replica: "RaftReplica", now: Millis, out: Effects) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.errors import FeedCompacted
+from kvstore.core.errors import Corruption, FeedCompacted
 from kvstore.node.status import problems_of
 from kvstore.node.storage import snapshot_parts
 from kvstore.storage.engine import DiskBatch
@@ -55,15 +55,12 @@ class Trial:
         with self.quiet.watch(since=self.cursor) as events:
             return [next(events).key for _ in range(count)]
 
-    def damage(self, index):
-        key, engine, batch = (
-            log_key(self.group(self.leader).group, index),
-            self.machine(self.leader).disk.engine,
-            DiskBatch(),
-        )
+    def damage(self, index, name=None):
+        machine = self.machine(name or self.leader)
+        key, engine, batch = log_key(self.group(self.leader).group, index), machine.disk.engine, DiskBatch()
         batch.put(key, engine.get(key)[:-1] + b"?")
         engine.commit(batch)
-        self.machine(self.leader).has_bit_rot = True
+        machine.has_bit_rot = True
 
     def has_caught_up(self):
         return self.group(self.follower).state.applied == self.group(self.leader).state.applied
@@ -111,6 +108,22 @@ def test_a_follower_gets_a_snapshot_if_an_evicted_entry_is_damaged(trial):
     trial.cluster.sleep(5)
     assert trial.has_caught_up() and trial.group(trial.leader).raft.log_start.index >= 50
     assert any("the log up to entry" in each for each in problems_of(trial.machine(trial.leader).node))
+
+
+def test_the_snapshot_for_a_damaged_state_reaches_the_evicted_entries(trial, monkeypatch):
+    follower = trial.group(trial.follower)
+    trial.write(trial.quiet, 1)
+    monkeypatch.setattr(trial.group(trial.leader), "flush_piece", lambda out, rows, rows_max: 0)
+    trial.write(trial.quiet, 150)
+    trial.damage(50, trial.follower)
+    with monkeypatch.context() as patch:
+        patch.setattr(follower, "reclaim", lambda out, full: follower.on_damage(out, Corruption("a row")))
+        while follower.state is not None:
+            trial.cluster.sleep(0.001)
+    trial.cluster.sleep(2)
+    monkeypatch.undo()
+    trial.cluster.sleep(5)
+    assert trial.machine(trial.follower).node is not None and trial.has_caught_up()
 
 
 @pytest.mark.parametrize("reader", ["watch", "archive"])
