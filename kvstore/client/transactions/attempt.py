@@ -235,7 +235,7 @@ class Attempt:
             try:
                 row = await self._read(route, key, deadline, locks, exclusive)
             except PermissionDenied:  # a lock needs the right to write, which the earlier attempts may not have needed
-                if exclusive or not (locks and self._is_repeated):
+                if not (locks and self._is_repeated):
                     raise
                 row = await self._read(route, key, deadline, False, False)
             found = 0 if row is None else row.stamp
