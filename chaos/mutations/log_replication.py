@@ -162,8 +162,13 @@ RULES = (
     ),
     Rule(
         "evict-only-what-is-flushed",
-        "An entry stays in memory until it is committed and the data file has it.",
+        "An entry stays in memory until it is committed and flushed.",
         wrap_with(Log, "evict", _evict_everything),
+    ),
+    Rule(
+        "evict-only-what-is-readable",
+        "An entry stays in memory while only the journal has it.",
+        replace_with(Log, "_is_unreadable", lambda log, entry: False),
     ),
     Rule(
         "damaged-entries-are-cut",
