@@ -223,16 +223,18 @@ def lock_key(
     """Send a read that locks its key. The caller has acquired its size from the in-flight limit."""
     batch = LockedReads(route, route.group_of(key), [key], deadline, lock, wait_s)
     batch.size = size
-    future = batch.create_future(runtime.loop)
-    runtime.dispatcher.enqueue(batch)
-    return future
+    return _send(runtime, batch)
 
 
 def lock_range(
     runtime: ClientRuntime, route: Route, group: GroupId, lock: LockRequest, deadline: float, wait_s: float
 ) -> "Future[LockedRows]":
     """Send a read that locks a range in one partition. Like a page, it does not count towards the in-flight limit."""
-    batch = LockedReads(route, group, [], deadline, lock, wait_s)
+    return _send(runtime, LockedReads(route, group, [], deadline, lock, wait_s))
+
+
+def _send(runtime: ClientRuntime, batch: RequestBatch) -> "Future[Any]":
+    """Send a batch that was built whole, and return its future."""
     future = batch.create_future(runtime.loop)
     runtime.dispatcher.enqueue(batch)
     return future
@@ -355,10 +357,7 @@ async def _validate_range(
     start: bytes | None = what.start
     while start is not None:
         page = pb.Page(start=start, end=what.end, keys_only=True, level=mode.level, as_of=mode.as_of)  # type: ignore[arg-type]
-        batch = ScanPageCall(route, group, deadline, page)
-        future = batch.create_future(attempt.runtime.loop)
-        attempt.runtime.dispatcher.enqueue(batch)
-        found, resume = await future
+        found, resume = await _send(attempt.runtime, ScanPageCall(route, group, deadline, page))
         rows += [(key, row.stamp) for key, row in found]
         start = resume or None
     if digest_of(rows) != what.digest:
