@@ -243,7 +243,7 @@ class SplitEntry:
 
     def __init__(self, payload: bytes, group: GroupId) -> None:
         """Raises VersionSkew."""
-        self.payload, (self.first_stamp, self._logged) = payload, _logged_shares(payload, group)
+        self.first_stamp, self._logged = _logged_shares(payload, group)
 
     @cached_property
     def partitions(self) -> Collection[GroupId]:
