@@ -5,7 +5,7 @@ Start reading at `main.py`, which opens a node's data directory and listeners, a
     runtime.py           event loop: gathers events, steps the node, carries out the effects
     peer_connections.py  framed TCP between nodes
     joining.py           asks a member to admit this node
-    garbage.py           settings of the garbage collector, and collections after replicas were removed
+    garbage.py           the garbage collector, collections after replicas were removed, and the return of freed memory
     shared_machine.py    several nodes on one server
     sessions/            sessions of the Python client, and their framed TCP endpoint
     access/              authentication, rights and limits of clients

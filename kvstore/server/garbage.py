@@ -1,4 +1,4 @@
-"""Garbage collection in the process of a node.
+"""Garbage collection in the process of a node, and the return of freed memory to the system.
 
 Python collects after a number of new objects, whatever their size. A few reference cycles with large values may then
 keep gigabytes, so no request may leave its values in one (`tests/garbage.py`). A timer for young objects is no remedy:

@@ -11,7 +11,7 @@
     member_changes.py   moves the group to other nodes           rolling_sender.py           rolling snapshots
     edit_commands.py    checks and executes edits                history_sender.py           recent writes after them
     edit_replies.py     their replies, for retries               gaps.py                     deleted ranges, for scans
-    apply_budget.py     limits the work of entries        queued_writes.py            writes that wait for locks
+    apply_budget.py     limits the work of entries               queued_writes.py            writes that wait for locks
 
 A group that carries many partitions, and their hand-over to another group:
 

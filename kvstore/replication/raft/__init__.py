@@ -19,8 +19,8 @@ numbers in comments refer to it.
                   ├── quiesce.py          idle groups send no heartbeats
                   └── recovery.py         replicas whose disk was lost
 
-    log.py       entries in memory                   follower.py  election timeout, freshness
-    leader.py    state and followers of a leader   configuration.py, configuration_log.py  members, quorums
+    log.py       entries; reads evicted ones back    follower.py  election timeout, freshness
+    leader.py    state and followers of a leader     configuration.py, configuration_log.py  members, quorums
 
 Read `messages.py` first, then `effects.py` with the ordering rules between events and effects, then `replica.py`, then
 one rule at a time. Each rule is a module of plain functions on the replica; `become_follower`, `become_candidate` and

@@ -4,10 +4,11 @@ Start reading at `kv_service.py`. Clients of this project use its Session stream
 many calls per message. Clients in other languages use the unary and streaming calls: the node retries for them
 (`retry.py`), merges partitions (`cross_partition.py`, `watch.py`) and encodes results (`record_encoding.py`).
 
-    admin.py        administration
-    maintenance.py  administration requests for which several nodes are queried
-    decisions.py    the wait for open transactions before the drop of a keyspace
-    health.py       health checks
-    draining.py     shutdown without failed calls
-    errors.py       gRPC statuses, error details and deadlines
+    admin.py           administration
+    maintenance.py     administration requests for which several nodes are queried
+    decisions.py       the wait for open transactions before the drop of a keyspace
+    health.py          health checks
+    draining.py        shutdown without failed calls
+    unread_replies.py  limits the memory of replies that clients have not read
+    errors.py          gRPC statuses, error details and deadlines
 """
