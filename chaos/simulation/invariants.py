@@ -153,6 +153,8 @@ class Invariants:
         assert machine.node is not None, "a machine without a node does not step"
         self.steps += 1
         self.placement.observe(machine)
+        if machine.node.damage and not machine.had_bit_rot:
+            raise Violation("no damage on an intact disk", f"{machine.name}: {machine.node.damage[0]}")
         if stepped := machine.node.groups.stepped:
             self._check_applied(machine, stepped)
         if effects.ring_changed:

@@ -9,6 +9,7 @@ from msgspec import Struct
 
 from kvstore.core.errors import StorageFull
 from kvstore.node.environment import AFTER_COMMIT, AFTER_JOURNAL_SYNC, BEFORE_COMMIT, BEFORE_JOURNAL_SYNC
+from kvstore.sim.data_file import DataFile
 from kvstore.sim.scheduler import MILLI, Micros, Scheduler, between
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
@@ -34,7 +35,7 @@ class Disk:
 
     The journal and the data file are written in parallel. Batches of log writes go to the journal; any other batch
     waits until the journal is idle and goes to the data file, where it keeps its order among the background rows.
-    Readers see only what was synced, as with LMDB.
+    `engine` shows all that was synced. The node reads the data file, which lacks the rows of the journal.
     """
 
     def __init__(
@@ -48,6 +49,7 @@ class Disk:
         self._scheduler, self._rng = scheduler, rng
         self._on_synced, self._on_rows = on_synced, on_rows
         self.engine = MemoryEngine()
+        self.open()
         self.fsync_us = fsync_us
         self.fsyncs = 0
         self.fails_next = False
@@ -65,6 +67,11 @@ class Disk:
         self._lacking: set[int] = set()
         """Lanes whose writes wait for room."""
         self._generation = 0
+
+    def open(self) -> DataFile:
+        """Return the data file for a new process, with the rows that it recovers from the journal."""
+        self._data_file = DataFile(self.engine)
+        return self._data_file
 
     def write(self, batch: DiskBatch, ticket: int) -> None:
         """Commit the batch with the next fsync."""
@@ -143,6 +150,12 @@ class Disk:
             self.fails_next, self.has_failed = False, True
             self._fail(generation, "an fsync reported an error")
             return
+        if file == JOURNAL:
+            self._data_file.hide(self.engine.unsynced_keys(JOURNAL))
+        elif then == self._batches_synced:
+            self._data_file.take_over_journal()
+        else:
+            self._data_file.show(self.engine.unsynced_keys(DATA))
         self.engine.sync(file)
         if self.at_point is not None:
             stalled = self.at_point(AFTER_JOURNAL_SYNC if file == JOURNAL else AFTER_COMMIT)

@@ -212,7 +212,7 @@ class Machine:
         identity = Identity(self.name, self.incarnation, self.boot, self.manifest, member_list=self.member_list)
         try:
             recover_if_older(self.disk.engine, self.incarnation)
-            self.node = self.make_node(self.config, identity, self.disk.engine, self.clock.instant(self.now), rng)
+            self.node = self.make_node(self.config, identity, self.disk.open(), self.clock.instant(self.now), rng)
         except Corruption as error:
             self.fail(f"cannot start: {error}")
             return

@@ -89,6 +89,10 @@ class MemoryEngine:
         """The number of batches that a crash could lose."""
         return sum(len(plans) for plans in self._unsynced.values())
 
+    def unsynced_keys(self, lane: int) -> list[bytes]:
+        """Return the keys of the rows that the next `sync` of a lane puts or deletes."""
+        return [key for plan, _ in self._unsynced.get(lane, ()) for key in plan]
+
     def crash(self, rng: Random) -> int:
         """Simulate a power failure: a random prefix of each lane's unsynced batches survives. Return how many
         survived.

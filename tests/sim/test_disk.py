@@ -145,3 +145,30 @@ def test_batches_that_go_to_the_data_file_with_all_that_the_journal_holds_are_lo
     place = DiskBatch()
     place.put(b"g3", b"place")
     assert survivors(both(1), place) == {"", "l1 v1", "g3 l1 v1"}
+
+
+def log_write(key: bytes, value: bytes | None) -> DiskBatch:
+    batch = DiskBatch()
+    batch.delete_log(key) if value is None else batch.put_log(key, value)
+    return batch
+
+
+def test_the_node_reads_log_writes_only_after_a_batch_for_the_data_file_or_a_start() -> None:
+    lab = Lab()
+    data_file = lab.disk.open()
+    lab.disk.write(batch_of(1, 2, 4), 1)
+    for ticket, (key, value) in enumerate([(b"r001", None), (b"r002", b"new"), (b"r003", b"new")], 2):
+        lab.disk.write(log_write(key, value), ticket)
+    lab.disk.write_rows(batch_of(5), 5)
+    lab.scheduler.run_until(SECOND)
+    earlier, snapshot = [(b"r%03d" % number, b"v") for number in (1, 2, 4, 5)], data_file.snapshot()
+    assert lab.rows() == [2, 3, 4, 5]
+    assert list(data_file.scan(b"r", b"s")) == earlier == list(data_file.scan(b"r", b"s", reverse=True))[::-1]
+    assert data_file.get_many([b"r001", b"r002", b"r003"]) == [b"v", b"v", None]
+
+    lab.disk.write(batch_of(6), 6)
+    lab.disk.write(log_write(b"r007", b"new"), 7)
+    lab.scheduler.run_until(2 * SECOND)
+    assert data_file.get_many([b"r001", b"r002", b"r003", b"r007"]) == [None, b"new", b"new", None]
+    assert list(snapshot.scan(b"r", b"s")) == earlier
+    assert lab.disk.open().get(b"r007") == b"new"

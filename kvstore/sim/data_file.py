@@ -1,0 +1,72 @@
+"""The data file of a simulated disk, as the node reads it: without the rows that only the journal has.
+
+A real engine shows log writes some time after they are durable (`server/storage/disk_writer.py`). A node that relies on
+reading them earlier must fail in a simulation, too.
+"""
+
+from collections.abc import Iterable, Iterator
+from heapq import merge
+from typing import Generic, TypeVar
+
+from kvstore.storage.engine import Reader, Row, Snapshot
+from kvstore.storage.memory_engine import MemoryEngine
+
+JOURNAL_ROWS_MAX = 64
+"""More rows are copied to the data file, as a real node does with half a megabyte."""
+
+_Durable = TypeVar("_Durable", bound=Reader)
+
+
+class _WithoutJournal(Generic[_Durable]):
+    """Reads durable rows, but the earlier versions of those that are in the journal."""
+
+    def __init__(self, durable: _Durable, earlier: dict[bytes, bytes | None]) -> None:
+        self._durable, self._earlier = durable, earlier
+
+    def get(self, key: bytes) -> bytes | None:
+        return self._earlier[key] if key in self._earlier else self._durable.get(key)
+
+    def get_many(self, keys: list[bytes]) -> list[bytes | None]:
+        return [self.get(key) for key in keys]
+
+    def scan(self, start: bytes, end: bytes, *, reverse: bool = False) -> Iterator[Row]:
+        rows = self._durable.scan(start, end, reverse=reverse)
+        earlier = {key: value for key, value in self._earlier.items() if start <= key < end}
+        if not earlier:
+            return rows
+        replaced = sorted(((key, value) for key, value in earlier.items() if value is not None), reverse=reverse)
+        return iter(merge((row for row in rows if row[0] not in earlier), replaced, reverse=reverse))
+
+
+class _Snapshot(_WithoutJournal[Snapshot]):
+    def close(self) -> None:
+        self._durable.close()
+
+
+class DataFile(_WithoutJournal[MemoryEngine]):
+    """The `Engine` of one process. Sizes include the journal."""
+
+    def __init__(self, engine: MemoryEngine) -> None:
+        super().__init__(engine, {})
+        self.commit, self.close, self.allocate = engine.commit, engine.close, engine.allocate
+        self.size_bytes, self.free_bytes = engine.size_bytes, engine.free_bytes
+        self.is_full, self.is_exhausted = engine.is_full, engine.is_exhausted
+
+    def snapshot(self) -> Snapshot:
+        return _Snapshot(self._durable.snapshot(), self._earlier.copy())
+
+    def hide(self, keys: Iterable[bytes]) -> None:
+        """Keep the present versions of the rows that the journal is about to change."""
+        if len(self._earlier) > JOURNAL_ROWS_MAX:
+            self.take_over_journal()
+        for key in keys:
+            if key not in self._earlier:
+                self._earlier[key] = self._durable.get(key)
+
+    def show(self, keys: Iterable[bytes]) -> None:
+        """Show the rows that a flush writes."""
+        for key in keys:
+            self._earlier.pop(key, None)
+
+    def take_over_journal(self) -> None:
+        self._earlier.clear()
