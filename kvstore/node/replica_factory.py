@@ -237,7 +237,7 @@ class ReplicaFactory:
                 stuck_ms=Millis(config.stuck_ms),
                 log_bytes_max=config.log_bytes_max,
                 throttle=self._copy_throttle.charge,
-            ),
+            ).for_one_of(len(where.keyspace.partitions), is_offline_leader=where.keyspace.home is not None),
             functions=self.functions,
             disk=self._liveness.identity.place,
             has_checked_disk=self._liveness.has_checked_disk,

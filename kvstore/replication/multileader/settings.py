@@ -9,6 +9,10 @@ from kvstore.core.merge_functions.merger import Merger
 from kvstore.placement.keyspaces import ALL_TO_ALL
 from kvstore.replication.multileader.conflict_policies import SIBLINGS, Policy
 
+FULL_SHARES = 4
+"""All partitions of a keyspace together have the buffers of this many."""
+MESSAGE_BYTES_MIN = 16 << 10
+
 
 class MultileaderSettings(NamedTuple):
     """Settings of one replica."""
@@ -48,3 +52,16 @@ class MultileaderSettings(NamedTuple):
     """Bytes of another leader's state that are kept in memory before they are merged."""
     throttle: Callable[[Millis, int], float] = lambda now, size_bytes: now
     """Counts a page that an arriving leader has fetched, and returns when it may request the next one."""
+
+    def for_one_of(self, partitions: int, *, is_offline_leader: bool) -> "MultileaderSettings":
+        """Return the settings for one partition of a keyspace. All of them catch up together after an outage, so they
+        share the memory for that. An offline leader keeps more of a state: once it merges, it needs its connection.
+
+        >>> MultileaderSettings().for_one_of(16, is_offline_leader=False).batch_bytes
+        65536
+        """
+        shares = max(partitions, FULL_SHARES)
+        return self._replace(
+            batch_bytes=max(MESSAGE_BYTES_MIN, self.batch_bytes * FULL_SHARES // shares),
+            kept_bytes_max=self.kept_bytes_max if is_offline_leader else self.kept_bytes_max * FULL_SHARES // shares,
+        )

@@ -228,6 +228,15 @@ def test_a_leader_that_was_down_too_long_gets_the_state_and_others_serve_meanwhi
     ]
 
 
+def test_the_partitions_of_a_keyspace_share_the_memory_for_fetched_states() -> None:
+    cluster, group = made()
+    cluster.answer(N1, CreateKeyspaceRequest(Settings("many", mode="multileader", partitions=64)))
+    cluster.run(1_000)
+    one_of_many = host(cluster, N1, cluster.group_of(b"key", "many"))
+    assert one_of_many.replica.settings.kept_bytes_max == 2 << 20
+    assert host(cluster, N1, group).replica.settings.kept_bytes_max == 32 << 20
+
+
 def test_a_leader_that_merges_a_large_state_does_not_report_a_lost_disk(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, group = made(log_bytes_max=KIB)
     replica = host(cluster, N3, group).replica
