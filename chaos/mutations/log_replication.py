@@ -8,6 +8,7 @@ from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.leader.log_retention import LogCompaction
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.disk_space import DiskSpace, needs_disk_space
 from kvstore.replication.raft import append as append_module
 from kvstore.replication.raft import commitment
 from kvstore.replication.raft.effects import Effects
@@ -174,5 +175,15 @@ RULES = (
         "damaged-entries-are-cut",
         "The log is cut after an evicted entry that cannot be read, so that followers get a snapshot.",
         wrap_with(LogCompaction, "evict", _ignore_damage),
+    ),
+    Rule(
+        "followers-wait-for-their-flush",
+        "A follower drops entries while too many applied writes wait in memory.",
+        replace_with(DiskSpace, "drops_for_flush", lambda space, group, message: False),
+    ),
+    Rule(
+        "followers-that-redo-take-entries",
+        "A follower that cannot flush before it has further entries does not drop them.",
+        replace_with(DiskSpace, "drops_for_flush", lambda space, group, message: needs_disk_space(message)),
     ),
 )

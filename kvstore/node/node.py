@@ -376,7 +376,8 @@ class Node:
         if self.liveness.on_frame(sender, out.now) is PeerChange.UP:
             self.refused_peers.pop(sender, None)
             self.groups.on_peer_up(out, sender)
-        spares_reserve = self.disk_space.spares_reserve
+        space = self.disk_space
+        spares_reserve, lacks_memory = space.spares_reserve, space.exceeds_unflushed_limit
         if not self.liveness.accepts(sender, frame.boot):
             self.forwards.hold(out.now.monotonic, frame)
             return
@@ -384,11 +385,11 @@ class Node:
             for held in self.forwards.release(frame):
                 self._on_node_message(out, sender, held)
         for group, message in frame.messages:
-            if type(message) is SnapshotChunk and self.disk_space.lacks_room(
-                2 * len(message.data)
-            ):  # as pages of a B-tree
+            if type(message) is SnapshotChunk and space.lacks_room(2 * len(message.data)):  # as pages of a B-tree
                 self.groups.on_no_room_for_snapshot(out, group, message)
-            elif spares_reserve and needs_disk_space(message):
+            elif (spares_reserve and needs_disk_space(message)) or (
+                lacks_memory and space.drops_for_flush(group, message)
+            ):
                 continue
             elif type(message) is Commits:
                 if not self.commit_backlog.defers(out, group, sender, message):

@@ -400,6 +400,11 @@ class NodeCollector(Collector):
         yield _gauge(
             "kvstore_storage_free_bytes", "Free space; at 0 only deletes are accepted.", node.disk_space.free_bytes
         )
+        yield CounterMetricFamily(
+            "kvstore_storage_dropped_messages",
+            "Messages with data that peers have to repeat, because too many writes waited for a flush.",
+            value=node.disk_space.dropped_for_flush,
+        )
         yield _gauge("kvstore_storage_bytes_max", "The configured limit.", node.config.storage.map_bytes_max)
         quotas = GaugeMetricFamily("kvstore_quota_used_ratio", "Size of a keyspace by its quota.", labels=["keyspace"])
         for name, (used_bytes, quota_bytes) in node.quota_meter.usage().items():

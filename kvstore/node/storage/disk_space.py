@@ -5,13 +5,16 @@ nodes have accepted, and it is stored in the disk's reserve. Half of the reserve
 compaction) and for votes: when the other half is used up, messages with more data (`needs_disk_space`) are dropped,
 like messages that the network loses. Their senders repeat them, and the node catches up once there is space. Meanwhile
 a group continues if it has a majority without this replica.
+
+Followers and multileader replicas drop them in the same way while too many applied writes wait in memory. So a replica
+that catches up, or has a slow disk, gets data only as fast as it flushes it.
 """
 
 from typing import TYPE_CHECKING, Final
 
 from kvstore.core.causality import decode
 from kvstore.core.errors import KvError, Overloaded, StorageFull
-from kvstore.core.ids import KeyspaceId
+from kvstore.core.ids import GroupId, KeyspaceId
 from kvstore.core.log_entries import Entry, batches_of
 from kvstore.core.transaction_messages import decode_logged
 from kvstore.core.watch_groups import quota_of
@@ -39,6 +42,8 @@ class DiskSpace:
         self.free_bytes = self.unflushed_bytes_left = UNLIMITED
         """Bytes that the disk can still take, and bytes that may wait for it in memory."""
         self.exceeds_unflushed_limit = False
+        self.dropped_for_flush = 0
+        """Messages of peers that were dropped for that reason."""
         self._can_allocate = True
         """Whether the disk had all the space that was last asked for."""
         self.is_reserve_low = False
@@ -80,6 +85,18 @@ class DiskSpace:
     def spares_reserve(self) -> bool:
         """Whether the node drops the messages of peers that `needs_disk_space`."""
         return self.is_full and self.lacks_room(0)
+
+    def drops_for_flush(self, group: GroupId, message: PeerMessage) -> bool:
+        """Return whether a message is dropped while the node `exceeds_unflushed_limit`, and count it.
+
+        A replica that cannot flush takes it: it may need more entries to redo an interrupted flush.
+        """
+        if not isinstance(message, AppendRequest | Commits | StateFetched) or not needs_disk_space(message):
+            return False
+        host = self._node.groups.host(group)
+        can_flush = host is not None and host.state is not None and (host.state.is_flushing or host.state.needs_flush)
+        self.dropped_for_flush += can_flush
+        return can_flush
 
     def lacks_room(self, more_bytes: int) -> bool:
         """Return whether more data would reach the half of the disk's reserve that is kept for votes and deletes."""

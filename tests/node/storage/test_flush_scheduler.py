@@ -3,6 +3,7 @@
 from collections import deque
 
 import pytest
+from msgspec.structs import replace
 
 from kvstore.core.commands import Command, Kind, Status, decode_results
 from kvstore.core.ids import GroupId, Millis, NodeId
@@ -185,6 +186,42 @@ def test_one_slice_is_in_flight_at_a_time(alone: SlowDisks) -> None:
     alone.release()
     alone.run(1_500)
     assert unflushed(host_of(alone, N1, b"k0")) == 0
+
+
+@pytest.mark.parametrize("mode", ["leader", "multileader"])
+def test_a_replica_with_a_slow_disk_takes_writes_only_as_fast_as_it_flushes_them(mode: str) -> None:
+    nodes = SlowDisks(3, storage=StorageConfig(unflushed_bytes_max=2 << 20))
+    nodes.run(FOUNDED_MS)
+    nodes.answer(N1, CreateKeyspaceRequest(Settings("k", mode=mode, partitions=1)))
+    nodes.run(3_000)
+    group, writer = nodes.group_of(b"key", "k"), nodes.leader_of(b"key", "k") if mode == "leader" else N1
+    slow = next(node for name, node in nodes.nodes.items() if name != writer)
+    nodes.slow.add(slow.me)
+    for number in range(50):
+        assert isinstance(
+            nodes.answer(writer, replace(nodes.put(b"%d" % number, bytes(200_000)), group=group)), Written
+        )
+        nodes.run(100)
+    assert 2 << 20 < sum(slow.flush_scheduler.unflushed_bytes(slow.groups)) < 4 << 20
+    assert slow.disk_space.dropped_for_flush
+    nodes.release()
+    nodes.run(15_000)
+    assert sum(len(row) > 200_000 for _, row in slow.engine.scan(VALUE, bytes([VALUE[0] + 1]))) == 50
+
+
+def test_a_replica_that_cannot_flush_yet_takes_further_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It may need them to redo an interrupted flush."""
+    nodes = SlowDisks(3, storage=StorageConfig(unflushed_bytes_max=64 << 10))
+    nodes.run(FOUNDED_MS)
+    leader = nodes.leader_of(b"key")
+    follower = next(node for name, node in nodes.nodes.items() if name != leader)
+    state = follower.groups.raft_group(nodes.group_of(b"key")).state
+    monkeypatch.setattr(state, "_redo_until", state.applied.index + 20)
+    for _ in range(20):
+        assert isinstance(nodes.answer(leader, nodes.put(b"key", bytes(10_000))), Written)
+        nodes.run(200)
+    nodes.run(2_000)
+    assert state.flushed.index >= state._redo_until
 
 
 def test_a_disk_that_falls_behind_makes_writers_wait_and_then_catches_up() -> None:
