@@ -115,7 +115,7 @@ class CausalPartition(EventDrivenReplica):
             out.send_after_fsync(self.group, peer, message)
         if effects.replies:
             self._send_replies(out, effects.replies)
-        out.damaged += [(self.group, f"the row of key {quoted(key)}") for key in effects.damaged]
+        out.damaged += [(self.group, f"the row of key {quoted(key)} was damaged") for key in effects.damaged]
         out.lost += [(self.group, lost) for lost in effects.lost]
         self.wake_at = effects.wake_at
 

@@ -82,7 +82,8 @@ class LogCompaction:
         log, state, limits = self._raft.log, self._group.state, self.limits
         assert state is not None, "it tells what is flushed"
         if log.damaged_upto > log.start.index:
-            out.damaged.append((self._group.group, f"the log up to entry {log.damaged_upto}"))
+            problem = f"the log was damaged on disk, and is cut after entry {log.damaged_upto}"
+            out.damaged.append((self._group.group, problem))
             self.cut(out, log.damaged_upto, whole=True)
         # After a start, the entries are committed once more.
         evictable = min(state.flushed.index, self._raft.commit, self._raft.persisted)

@@ -107,7 +107,10 @@ def test_a_follower_gets_a_snapshot_if_an_evicted_entry_is_damaged(trial):
     trial.cluster.start(trial.follower)
     trial.cluster.sleep(5)
     assert trial.has_caught_up() and trial.group(trial.leader).raft.log_start.index >= 50
-    assert any("the log up to entry" in each for each in problems_of(trial.machine(trial.leader).node))
+    assert any(
+        "the log was damaged on disk, and is cut after entry" in each
+        for each in problems_of(trial.machine(trial.leader).node)
+    )
 
 
 def test_the_snapshot_for_a_damaged_state_reaches_the_evicted_entries(trial, monkeypatch):

@@ -72,7 +72,7 @@ def test_a_flipped_bit_in_a_leaderless_partition_is_found_and_repaired() -> None
     assert carts.records(N2, b"k77") == carts.records(N1, b"k77") != b""
     assert scrubbed(carts, N2).damaged == 0
     assert state(carts, N2) == ScrubStatus(False, 3, state(carts, N2).ended_at, state(carts, N2).rows, 1)
-    assert any("k77" in what for what in carts.nodes[N2].damage)
+    assert any("k77" in what and "damaged" in what for what in carts.nodes[N2].damage)
 
 
 def test_a_flipped_bit_in_leader_mode_is_found_and_a_snapshot_is_sent() -> None:
