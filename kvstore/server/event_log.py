@@ -1,5 +1,5 @@
-"""Writes changes of the cluster to the node's log, each once: peers, leaderships, keyspaces, moves, disk space, keys
-with many siblings. The latest ones stay in memory, for the page.
+"""Writes changes of the cluster to the node's log, each once: peers, leaderships, keyspaces, moves, disk space, damage,
+keys with many siblings. The latest ones stay in memory, for the page.
 """
 
 import logging
@@ -43,6 +43,7 @@ class ClusterEventLog:
         self._disk_state = (True, False)
         """Whether the disk has enough space, and whether it is full."""
         self._discards = 0
+        self._damage_count = 0
         self._metadata_damage = ""
         self._keyspaces: KeyspaceTable | None = None
         self._moves: dict[int, str] = {}
@@ -104,6 +105,12 @@ class ClusterEventLog:
         if node.groups.discards > self._discards:
             self._discards = node.groups.discards
             self._log(WARNING, "the outdated rows of a group were deleted to make room for its snapshot")
+
+    def log_damage(self, node: "Node") -> None:
+        """Log damage that was found on the disk, in one line: a scrub may find thousands of rows."""
+        found, self._damage_count = node.damage[self._damage_count :], len(node.damage)
+        if found:
+            self._log(WARNING, "%s%s", found[0], f" (and {len(found) - 1} more)" if len(found) > 1 else "")
 
     def log_metadata(self, node: "Node") -> None:
         """Log that the metadata on disk is damaged, and that a peer has replaced it."""

@@ -405,6 +405,7 @@ class NodeRuntime:
         self.event_log.log_leaderships(self.node)
         self.event_log.log_siblings(self.node)
         self.event_log.log_disk(self.node)
+        self.event_log.log_damage(self.node)
         self.event_log.log_metadata(self.node)
         self._update_warnings()
         self.engine.close_old_snapshots()

@@ -44,6 +44,13 @@ def test_leadership_is_logged_when_it_changes(caplog: pytest.LogCaptureFixture) 
     assert caplog.messages == ["leads 1 of 2 groups", "leads 2 of 2 groups", "leads 0 of 2 groups"]
 
 
+def test_damage_is_logged_once_and_much_of_it_in_one_line(caplog: pytest.LogCaptureFixture) -> None:
+    event_log, damage = ClusterEventLog(), [f"group 1: row {number} was damaged" for number in range(4)]
+    for count in (0, 1, 1, 4, 4):
+        event_log.log_damage(cast(Node, SimpleNamespace(damage=damage[:count])))
+    assert caplog.messages == ["group 1: row 0 was damaged", "group 1: row 1 was damaged (and 2 more)"]
+
+
 def test_damaged_metadata_is_logged_and_so_is_its_repair(caplog: pytest.LogCaptureFixture) -> None:
     event_log, founded = ClusterEventLog(), SimpleNamespace(founded=True)
     for damage in ("a row fails its checksum", "a row fails its checksum", "", ""):
