@@ -8,7 +8,12 @@ leaderless    [key, versions]                     [key, versions]               
 Both are MessagePack arrays. `versions` are those of `core.causality.encode`, with all siblings and tombstones.
 """
 
+from typing import Final
+
 import msgspec
+
+BATCH_REQUESTS_MAX: Final = 256
+"""Requests in one call of `BackupMarks` or `BackupLogs`."""
 
 
 class LoggedWrite(msgspec.Struct, array_like=True, frozen=True, gc=False):

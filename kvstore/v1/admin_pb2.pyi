@@ -364,6 +364,31 @@ class BackupLogRequest(_message.Message):
     after: bytes
     def __init__(self, group: _Optional[int] = ..., node: _Optional[str] = ..., after: _Optional[bytes] = ...) -> None: ...
 
+class BackupMarksRequest(_message.Message):
+    __slots__ = ("requests",)
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    requests: _containers.RepeatedCompositeFieldContainer[BackupMarkRequest]
+    def __init__(self, requests: _Optional[_Iterable[_Union[BackupMarkRequest, _Mapping]]] = ...) -> None: ...
+
+class BackupLogsRequest(_message.Message):
+    __slots__ = ("requests",)
+    REQUESTS_FIELD_NUMBER: _ClassVar[int]
+    requests: _containers.RepeatedCompositeFieldContainer[BackupLogRequest]
+    def __init__(self, requests: _Optional[_Iterable[_Union[BackupLogRequest, _Mapping]]] = ...) -> None: ...
+
+class BackupReplies(_message.Message):
+    __slots__ = ("replies",)
+    class RepliesEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: BackupReply
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[_Union[BackupReply, _Mapping]] = ...) -> None: ...
+    REPLIES_FIELD_NUMBER: _ClassVar[int]
+    replies: _containers.MessageMap[int, BackupReply]
+    def __init__(self, replies: _Optional[_Mapping[int, BackupReply]] = ...) -> None: ...
+
 class RestorePageRequest(_message.Message):
     __slots__ = ("group", "node", "rows", "after")
     GROUP_FIELD_NUMBER: _ClassVar[int]

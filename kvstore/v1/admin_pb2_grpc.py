@@ -111,6 +111,16 @@ class AdminStub:
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.BackupLogRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupReply.FromString,
                 _registered_method=True)
+        self.BackupMarks = channel.unary_unary(
+                '/kvstore.v1.Admin/BackupMarks',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.BackupMarksRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupReplies.FromString,
+                _registered_method=True)
+        self.BackupLogs = channel.unary_unary(
+                '/kvstore.v1.Admin/BackupLogs',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.BackupLogsRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupReplies.FromString,
+                _registered_method=True)
         self.RestorePage = channel.unary_unary(
                 '/kvstore.v1.Admin/RestorePage',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.RestorePageRequest.SerializeToString,
@@ -256,6 +266,18 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def BackupMarks(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def BackupLogs(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RestorePage(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -393,6 +415,16 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.BackupLog,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupLogRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.BackupReply.SerializeToString,
+            ),
+            'BackupMarks': grpc.unary_unary_rpc_method_handler(
+                    servicer.BackupMarks,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupMarksRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.BackupReplies.SerializeToString,
+            ),
+            'BackupLogs': grpc.unary_unary_rpc_method_handler(
+                    servicer.BackupLogs,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.BackupLogsRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.BackupReplies.SerializeToString,
             ),
             'RestorePage': grpc.unary_unary_rpc_method_handler(
                     servicer.RestorePage,
@@ -850,6 +882,60 @@ class Admin:
             '/kvstore.v1.Admin/BackupLog',
             kvstore_dot_v1_dot_admin__pb2.BackupLogRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.BackupReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BackupMarks(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/BackupMarks',
+            kvstore_dot_v1_dot_admin__pb2.BackupMarksRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.BackupReplies.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def BackupLogs(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/BackupLogs',
+            kvstore_dot_v1_dot_admin__pb2.BackupLogsRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.BackupReplies.FromString,
             options,
             channel_credentials,
             insecure,

@@ -22,5 +22,5 @@ log does not reach back that far, it reads the pages again and stores the rows t
     manifest.py   the content of a backup        pages.py      pages and their differences
     blocks.py     data files                     targets.py    folders and fsspec URLs
     results.py    what the methods return        loaders.py    writes one partition, in each mode
-    access.py     users, roles and tokens
+    access.py     users, roles and tokens        batches.py    one call for many partitions
 """

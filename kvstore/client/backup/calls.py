@@ -6,13 +6,13 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from math import inf
 from typing import Any, Final, TypeVar
 
-from kvstore.client.rpc.connection_pool import call_admin, call_node
+from kvstore.client.backup.batches import Batches, Call
+from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.errors import DeadlineExceeded, FeedCompacted, KvError, StorageFull, Unavailable, UnknownKeyspace
 from kvstore.v1 import admin_pb2 as pb
 
 T = TypeVar("T")
-Call = pb.BackupMarkRequest | pb.BackupPageRequest | pb.BackupLogRequest | pb.RestorePageRequest
 
 ATTEMPT_S: Final = 5.0
 """Seconds for an attempt. They double when too few replicas answer in time: the link may be slow."""
@@ -100,6 +100,7 @@ class Calls:
         self.runtime, self.patience_s, self._throttle = runtime, patience_s, throttle
         self._failing_since: dict[str, float] = {}
         self._attempt_s = ATTEMPT_S
+        self._batches = Batches(runtime)
         self._boots: dict[str, tuple[int, float]] = {}
         """The latest boot number of each node that has answered, and when that process started."""
         self.parent_boots: Collection[int] = ()
@@ -137,7 +138,7 @@ class Calls:
         request.CopyFrom(call)  # type: ignore[arg-type]  # of the same type
         request.node = node
         try:
-            reply: pb.BackupReply = await call_node(self.runtime, node, request, began + self._attempt_s)
+            reply = await self._batches.call(request, began + self._attempt_s)
         except KvError as error:
             if isinstance(error, StorageFull) or not (error.retryable or isinstance(error, FeedCompacted)):
                 raise

@@ -387,6 +387,11 @@ class ClusterMap:
         known = self._groups.get(group)
         return "" if known is None else known.leader
 
+    def shared_group_of(self, partition: int) -> int | None:
+        """Return the Raft group that carries a partition; None if that is a group of its own, or unknown."""
+        known = self._groups.get(partition)
+        return None if known is None or known.raft_group == partition else known.raft_group
+
     def preferred_node(self, group: int) -> str:
         """Return the node to try first: the leader, if known, or the preferred replica of a leaderless partition."""
         known = self._groups.get(group)

@@ -42,7 +42,7 @@ from kvstore.storage.feed_archive import LoggedWrites
 PAGE_BYTES: Final = 512 << 10
 """A page, or a part of a log, ends after this many bytes. Small rows of this size take a node some 10 ms."""
 LOG_STEPS_MAX: Final = 2_000
-"""Entries and writes that are examined for one answer. Each KiB of an entry of a group counts as one more."""
+"""Entries and writes that are examined for one answer."""
 STRETCHES_MAX: Final = 2
 """An answer passes so many stretches of a log (`feeds/decoded_entries.py`) that has little of its partition."""
 LATE_FRACTION: Final = 4
@@ -128,7 +128,7 @@ class RaftSource(Source):
                 found = self._writes.in_entry(logged)
                 writes += found
                 size += sum([len(each.key) + len(each.value) for each in found])
-                steps += 1 + len(found) + (len(logged.payload) >> 10 if isinstance(logged, Entry) else 0)
+                steps += 1 + len(found)
             if size >= PAGE_BYTES or steps >= LOG_STEPS_MAX:
                 reached = self._writes.position_of(logged)
                 break

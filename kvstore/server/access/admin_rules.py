@@ -24,7 +24,8 @@ WITH_KNOWN_RIGHTS: Final = frozenset(
 )
 """Calls that only show something, and are checked like reads of keys. The others need the latest metadata."""
 WITHOUT_METADATA_LEADER: Final = frozenset(
-    {"recover", "hold_level", "repair", "scrub", "backup_mark", "backup_page", "backup_log", "backup_access"}
+    {"recover", "hold_level", "repair", "scrub"}
+    | {"backup_mark", "backup_marks", "backup_page", "backup_log", "backup_logs", "backup_access"}
 )
 """Calls that an operator needs while group 0 has no leader. They are checked with the known rights then."""
 
@@ -107,6 +108,13 @@ def _backup_mark(caller: Caller, node: Node, request: pb.BackupMarkRequest) -> N
         check_reached(node, caller.wall_ms(), request.closes)
 
 
+def _each_request(caller: Caller, node: Node, batch: pb.BackupMarksRequest | pb.BackupLogsRequest) -> None:
+    if not batch.requests:
+        caller.require(ADMIN)
+    for request in batch.requests:
+        check_admin_call(caller, node, request)
+
+
 def _read_key(caller: Caller, node: Node, request: pb.WhyNotGcRequest) -> None:
     caller.require(READ, request.keyspace, request.key)
 
@@ -157,6 +165,8 @@ RULES: Final[dict[str, Callable[[Caller, Node, Any], None]]] = {
     "BackupMark": _backup_mark,
     "BackupPage": _partition_admin,
     "BackupLog": _partition_admin,
+    "BackupMarks": _each_request,
+    "BackupLogs": _each_request,
     "RestorePage": _restore_page,
     "Plan": _plan,
     "TransferLeader": _cluster_admin,

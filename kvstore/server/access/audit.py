@@ -22,7 +22,7 @@ log.setLevel(logging.INFO)
 
 client_address: Final = ContextVar("client_address", default="")
 """The address of the client whose call the current task serves. Each listener sets it."""
-UNAUDITED: Final = WITH_KNOWN_RIGHTS | {"backup_page", "backup_log", "restore_page"}
+UNAUDITED: Final = WITH_KNOWN_RIGHTS | {"backup_page", "backup_log", "backup_logs", "restore_page"}
 """Calls that only read, and the many pages of a backup or a restore. They are logged only if they are refused."""
 HIDDEN_FIELDS: Final = frozenset({"password", "restore", "request", "rows"})
 CHARACTERS_MAX: Final = 120

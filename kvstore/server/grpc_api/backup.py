@@ -1,12 +1,15 @@
 """The calls of backups and restores: passes each to the replica that it names (`kvstore/node/backup`)."""
 
-from typing import TypeVar
+from asyncio import gather
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
 
 import msgspec
 
-from kvstore.core.backup_data import BackupAnswer
+from kvstore.core.backup_data import BATCH_REQUESTS_MAX, BackupAnswer
 from kvstore.core.causality import encode_context
-from kvstore.core.errors import HistoryGone
+from kvstore.core.errors import HistoryGone, InvalidRequest, KvError
 from kvstore.core.ids import METADATA_GROUP, GroupId
 from kvstore.core.session_token import LOG
 from kvstore.node import cluster_requests, requests
@@ -17,6 +20,33 @@ from kvstore.v1 import admin_pb2 as pb
 
 A = TypeVar("A")
 _ANSWER = msgspec.msgpack.Decoder(BackupAnswer)
+
+BATCH_BYTES_MAX: Final = 4 << 20
+REQUESTS_AT_ONCE: Final = 16
+"""Of a batch. This limits the memory for replies that do not fit, and the time of a step of the node."""
+
+
+async def _answer_batch(
+    answer: Callable[[A, int], Awaitable[pb.BackupReply]], batch: Sequence[A], deadline_ms: int
+) -> pb.BackupReplies:
+    """Return the replies to the requests that succeed, as far as they fit. Raises InvalidRequest."""
+    if len(batch) > BATCH_REQUESTS_MAX:
+        raise InvalidRequest(f"a call has at most {BATCH_REQUESTS_MAX} requests, this one has {len(batch)}")
+    replies: dict[int, pb.BackupReply] = {}
+    size = 0
+
+    async def add(index: int) -> None:
+        nonlocal size
+        with suppress(KvError):
+            reply = await answer(batch[index], deadline_ms)
+            size += len(reply.data)
+            if size <= BATCH_BYTES_MAX:
+                replies[index] = reply
+
+    for first in range(0, len(batch), REQUESTS_AT_ONCE):
+        if size < BATCH_BYTES_MAX:
+            await gather(*map(add, range(len(batch))[first : first + REQUESTS_AT_ONCE]))
+    return pb.BackupReplies(replies=replies)
 
 
 class BackupApi:
@@ -58,6 +88,12 @@ class BackupApi:
         return await self._at_replica(
             cluster_requests.BackupLogRequest(GroupId(call.group), call.node, call.after), deadline_ms
         )
+
+    async def backup_marks(self, call: pb.BackupMarksRequest, deadline_ms: int) -> pb.BackupReplies:
+        return await _answer_batch(self.backup_mark, call.requests, deadline_ms)
+
+    async def backup_logs(self, call: pb.BackupLogsRequest, deadline_ms: int) -> pb.BackupReplies:
+        return await _answer_batch(self.backup_log, call.requests, deadline_ms)
 
     async def restore_page(self, call: pb.RestorePageRequest, deadline_ms: int) -> pb.BackupReply:
         request = cluster_requests.RestorePageRequest(GroupId(call.group), call.node, call.rows, call.after)

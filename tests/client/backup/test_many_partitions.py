@@ -1,14 +1,97 @@
 """Backups of many partitions that share the log of one group."""
 
 import asyncio
+from collections import Counter
 from random import Random
 
 import pytest
 
+from kvstore import errors
 from kvstore.client.backup import copiers, take
+from kvstore.client.rpc.connection_pool import call_node
+from kvstore.core.backup_data import BATCH_REQUESTS_MAX
+from kvstore.node.backup import sources
 from kvstore.node.feeds import decoded_entries
+from kvstore.server.grpc_api import backup as backup_api
+from kvstore.server.grpc_api.admin import AdminApi
 from kvstore.testing import SimCluster
+from kvstore.v1 import admin_pb2 as pb
 from tests.client.backup.test_take import kinds, restored
+
+
+@pytest.fixture
+def calls(monkeypatch):
+    """The admin calls that nodes get, counted by the type of their request."""
+    counts, call = Counter(), AdminApi.call
+
+    def counted(self, request, deadline_ms):
+        counts[type(request)] += 1
+        return call(self, request, deadline_ms)
+
+    monkeypatch.setattr(AdminApi, "call", counted)
+    return counts
+
+
+def take_increment(cluster, target, calls):
+    """Back up 2,000 new keys from the log, and check their restore. Return the calls of that backup."""
+    db = cluster.client()
+    db.backup(target)
+    for step in range(10):
+        db.put_many({f"key{step}-{number}": bytes(100) for number in range(200)})
+    calls.clear()
+    info, made = db.backup(target, incremental=True), calls.copy()
+    assert kinds(target, info) == {"log"} and restored(db, target) == dict(db.scan())
+    return made
+
+
+def test_an_increment_takes_fewer_calls_than_there_are_partitions(tmp_path, calls):
+    with SimCluster(3, partitions=512) as cluster:
+        assert take_increment(cluster, tmp_path, calls).total() < 512 / 2
+
+
+def test_nodes_without_batches_get_each_request_alone(tmp_path, calls, monkeypatch):
+    async def refuse(*_):
+        raise errors.NotYetAvailable("the node lacks this call", lacks_call=1)
+
+    monkeypatch.setattr(AdminApi, "backup_marks", refuse)
+    monkeypatch.setattr(AdminApi, "backup_logs", refuse)
+    with SimCluster(3, partitions=16) as cluster:
+        assert take_increment(cluster, tmp_path, calls)[pb.BackupLogRequest] >= 16
+
+
+def test_replies_that_do_not_fit_into_a_batch_are_requested_alone(tmp_path, calls, monkeypatch):
+    monkeypatch.setattr(backup_api, "BATCH_BYTES_MAX", 20_000)
+    with SimCluster(1, partitions=64) as cluster:
+        assert 32 < take_increment(cluster, tmp_path, calls)[pb.BackupLogRequest] < 64
+
+
+def test_a_batch_leaves_out_the_requests_that_fail_and_has_a_limit():
+    with SimCluster(1, partitions=2) as cluster:
+
+        async def ask():
+            db = cluster.async_client()
+            await db.put("key", b"")
+            group = db._runtime.cluster_map.route("default").groups[0]
+            mark = await call_node(db._runtime, "n1", pb.BackupMarkRequest(group=group), cluster.now + 5)
+            known = pb.BackupLogRequest(group=group, after=mark.position)
+            batch = pb.BackupLogsRequest(requests=[known, pb.BackupLogRequest(group=999), known])
+            assert sorted((await call_node(db._runtime, "n1", batch, cluster.now + 5)).replies) == [0, 2]
+            batch = pb.BackupLogsRequest(requests=[known] * (BATCH_REQUESTS_MAX + 1))
+            with pytest.raises(errors.InvalidRequest, match="at most"):
+                await call_node(db._runtime, "n1", batch, cluster.now + 5)
+
+        cluster.run(ask())
+
+
+def test_the_writes_of_other_partitions_in_an_entry_do_not_end_an_answer(tmp_path, monkeypatch):
+    with SimCluster(1, partitions=32) as cluster:
+        db, log, parts = cluster.client(), sources.RaftSource.log, []
+        db.backup(tmp_path)
+        for step in range(10):
+            db.put_many({f"key{step}-{number}": bytes(1_000) for number in range(300)})
+        monkeypatch.setattr(sources.RaftSource, "log", lambda *arguments: parts.append(log(*arguments)) or parts[-1])
+        db.backup(tmp_path, incremental=True)
+        assert sum(part.count > 0 for part in parts) == 32
 
 
 @pytest.mark.parametrize("stretch_bytes", [5_000, 2 << 20])

@@ -88,9 +88,12 @@ async def test_an_administrator_of_one_keyspace_can_do_nothing_elsewhere(cluster
         if method.name not in FOR_ANY_USER:
             async with denied():
                 await getattr(user.admin, method.name)(GetMessageClass(method.input_type)(**named))
+    own_and_other = [{"group": cluster.group_of(b"k", "leader")}, {"group": group}]
     for call in (
         user.admin.BackupPage(pb.BackupPageRequest(group=0)),  # the metadata, with the hashes of passwords
         user.admin.BackupLog(pb.BackupLogRequest(group=0)),
+        user.admin.BackupLogs(pb.BackupLogsRequest(requests=own_and_other)),
+        user.admin.BackupMarks(pb.BackupMarksRequest(requests=own_and_other)),
         user.admin.Repair(pb.RepairRequest()),
         user.admin.AlterKeyspace(pb.AlterKeyspaceRequest(name="leader", quota_bytes=0)),
     ):

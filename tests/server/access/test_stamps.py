@@ -49,6 +49,7 @@ def test_no_request_with_a_future_stamp_shortens_a_ttl(cluster):
         *(WriteRequest(group, encode(batch)) for batch in (share, prepared, commit, CommitBatch([{group: share}]))),
     ]
     calls = [admin_pb2.BackupMarkRequest(group=each, closes=future) for each in (group, causal)]
+    calls.append(admin_pb2.BackupMarksRequest(requests=calls))
     calls.append(admin_pb2.RestorePageRequest(group=causal, rows=rows))
     cluster.run(node.submit("app", ReadRequest(group, [b"k"])))  # later requests for this partition skip some checks
     for send, request in [*((node.submit, each) for each in requests), *((node.call, each) for each in calls)]:
