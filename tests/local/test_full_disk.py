@@ -116,6 +116,29 @@ MANAGED = """
         cluster.remove()
     assert not folder.exists()
 """
+MANIFEST = """
+    from kvstore.server.storage.data_directory import DataDirectory
+
+    with DataDirectory.open_or_create(Path(sys.argv[1]) / "node", "cluster", "n1") as directory:
+        for _ in range(4):
+            fill()
+            directory.renew_incarnation()
+    with DataDirectory.open_or_create(directory.path, "cluster", "n1") as again:
+        assert again.manifest == directory.manifest
+"""
+JOIN = """
+    import shutil
+    from kvstore.local.cluster import ProcessCluster
+    from kvstore.local.topology import Topology
+
+    with ProcessCluster.create(Topology.plain(1, name="full")) as cluster:
+        cluster.stop(1)
+        cluster.data_path(1).symlink_to(shutil.move(cluster.data_path(1), sys.argv[1]))
+        cluster.start(1)
+        fill()
+        cluster.add_node()
+        assert [cluster.state(node) for node in cluster.nodes] == ["up", "up"]
+"""
 
 
 def run_on_a_small_disk(script: str, folder: Path, size: str) -> None:
@@ -146,6 +169,15 @@ def test_a_cluster_whose_disk_another_program_fills(tmp_path: Path) -> None:
 @pytest.mark.cluster
 def test_a_cluster_is_stopped_started_and_removed_on_a_full_disk(tmp_path: Path) -> None:
     run_on_a_small_disk(MANAGED, tmp_path, "60m")
+
+
+def test_the_manifest_is_replaced_while_another_program_takes_every_free_block(tmp_path: Path) -> None:
+    run_on_a_small_disk(MANIFEST, tmp_path, "1m")
+
+
+@pytest.mark.cluster
+def test_a_node_joins_a_cluster_whose_disk_is_full(tmp_path: Path) -> None:
+    run_on_a_small_disk(JOIN, tmp_path, "60m")
 
 
 @pytest.mark.cluster

@@ -2,7 +2,7 @@
 
     DIR/lock                 locked with flock while a process has the directory open; contains its process id
     DIR/manifest.json        which node the data belongs to; replaced whole, never edited
-    DIR/manifest.json.new    the next manifest while it is being written; ignored, and removed at the next start
+    DIR/manifest.json.new    space for the next manifest, so that nodes can join when the disk is full; never read
     DIR/protected            empty; with it the node needs TLS and users beyond loopback (see server/exposure.py)
     DIR/data/                the LMDB environment and its files
     DIR/data/journal         rows that are durable but not yet in the environment (see storage/journal.py)
@@ -35,7 +35,7 @@ from contextlib import contextmanager, suppress
 from errno import ENOSPC
 from pathlib import Path
 from types import TracebackType
-from typing import Self
+from typing import BinaryIO, Self
 from zlib import crc32
 
 import msgspec
@@ -133,6 +133,10 @@ def _corrupt(where: str, what: str) -> Corruption:
 
 MANIFEST_FILE = "manifest.json"
 NEW_MANIFEST_FILE = "manifest.json.new"
+OLD_MANIFEST_FILE = "manifest.json.old"
+"""A second name of the manifest while it is being replaced."""
+GROWTH_BYTES = 16 << 10
+"""The next manifest has space for this much more than the present one: some fifty members."""
 LOCK_FILE = "lock"
 PROTECTED_FILE = "protected"
 ENGINE_FOLDER = "data"
@@ -160,12 +164,13 @@ class DataDirectory:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
             lock = _acquire_lock(path)
             try:
-                (path / NEW_MANIFEST_FILE).unlink(missing_ok=True)
+                (path / OLD_MANIFEST_FILE).unlink(missing_ok=True)
                 manifest = _read_manifest(path)
                 if manifest is None:
                     manifest = _first_manifest(cluster, node)
                     _write_manifest(path, manifest)
                 check_owner(manifest, cluster, node, str(path))
+                _allocate_next_manifest(path)
             except BaseException:
                 os.close(lock)
                 raise
@@ -228,6 +233,7 @@ class DataDirectory:
     def _replace_manifest(self, manifest: Manifest) -> None:
         with _translate_errors(self.path):
             _write_manifest(self.path, manifest)
+        _allocate_next_manifest(self.path)
         self.manifest = manifest
 
     def open_engine(
@@ -291,7 +297,8 @@ def make_unused(path: Path) -> None:
     with locked(path), _translate_errors(path):
         shutil.rmtree(path / ENGINE_FOLDER)
         (path / MANIFEST_FILE).unlink()
-        (path / PROTECTED_FILE).unlink(missing_ok=True)
+        for name in (NEW_MANIFEST_FILE, PROTECTED_FILE):
+            (path / name).unlink(missing_ok=True)
 
 
 def accept_older_data(path: Path) -> list[GroupId]:
@@ -368,21 +375,37 @@ def _new_incarnation() -> Incarnation:
 
 
 def _write_manifest(path: Path, manifest: Manifest) -> None:
-    """Replace the manifest atomically: write a new file, fsync it, rename it, fsync the folder.
+    """Replace the manifest atomically: write another file, fsync it, rename it, fsync the folder.
+
+    A full disk has no new blocks, and may give freed ones to another file at once. So the other file is overwritten in
+    place, and the old manifest takes its name afterwards.
 
     The parent folder is synced because it holds the name of `path`. If this user may not list the parent (mode 0711),
     another user created it together with `path`, and the sync is skipped.
     """
-    new = path / NEW_MANIFEST_FILE
-    descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
+    new, old = path / NEW_MANIFEST_FILE, path / OLD_MANIFEST_FILE
+    with _open_next_manifest(path) as file:
         file.write(encode_manifest(manifest))
-        file.flush()
-        os.fsync(descriptor)
+        file.truncate()
+        os.fsync(file.fileno())
+    with suppress(OSError):  # there is none yet, or the file system has no hard links
+        old.hardlink_to(path / MANIFEST_FILE)
     new.replace(path / MANIFEST_FILE)
     _fsync(path)
+    with suppress(OSError):
+        old.replace(new)
     with suppress(PermissionError):
         _fsync(path.parent)
+
+
+def _open_next_manifest(path: Path) -> BinaryIO:
+    return os.fdopen(os.open(path / NEW_MANIFEST_FILE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600), "wb")
+
+
+def _allocate_next_manifest(path: Path) -> None:
+    """Fill the file for the next manifest with spaces, as far as the disk has room."""
+    with suppress(OSError), _open_next_manifest(path) as file:
+        file.write(b" " * ((path / MANIFEST_FILE).stat().st_size + GROWTH_BYTES))
 
 
 def _fsync(folder: Path) -> None:

@@ -87,7 +87,7 @@ def test_a_manifest_that_was_never_finished_is_ignored(tmp_path: Path, with_old:
     (tmp_path / NEW_MANIFEST_FILE).write_bytes(b'{"format": 99, "half')
     with open_it(tmp_path) as directory:
         assert directory.manifest.is_founded is with_old
-        assert not (tmp_path / NEW_MANIFEST_FILE).exists()
+        assert (tmp_path / NEW_MANIFEST_FILE).read_bytes().isspace()
 
 
 def test_rows_without_a_manifest_are_refused(tmp_path: Path) -> None:
