@@ -5,6 +5,7 @@
 `batch`                         writes sent together
 `edits`, `range_delete`         atomic edits of one key, hashes and sets; deleting many keys
 `transaction`, `lock`           transactions; locks with fencing numbers
+`locked_update`                 the attempts of `update` that lock its key
 `parameters`                    a parameter server: arrays to which workers add
 `crdt_values`, `conflicts`      handles of CRDTs; values that were dropped in conflicts
 `watch`, `group_watch`          streams of changes, for one consumer or a group

@@ -29,6 +29,7 @@ from kvstore.client.aio.crdt_values import (
 )
 from kvstore.client.aio.edits import AsyncEditableSpace
 from kvstore.client.aio.lock import AsyncLock
+from kvstore.client.aio.locked_update import LOCK_AFTER_CONFLICTS, LockedUpdate
 from kvstore.client.aio.range_delete import delete_atomically, delete_in_steps
 from kvstore.client.aio.transaction import (
     RETRIES,
@@ -323,8 +324,10 @@ class AsyncSpace(AsyncEditableSpace[V]):
             count = await db.space(codec=codecs.json).update("visits", lambda n: (n or 0) + 1)
 
         `change` gets None if the key does not exist. It may be called several times, so it should have no side effects;
-        its exceptions are passed on. `ttl` is as in `put`. Raises the errors of `put`, and DeadlineExceeded if other
-        clients keep changing the key.
+        its exceptions are passed on. `ttl` is as in `put`. Raises the errors of `put`.
+
+        After four conflicts the key is locked while `change` runs, for about a second at most. In a session it is not,
+        so DeadlineExceeded is raised there if other clients keep changing the key.
 
         In a leaderless keyspace `change` gets the same value as `get` returns, resolved if there are siblings, and the
         result replaces all of them. Values that are written concurrently remain as siblings.
@@ -346,9 +349,22 @@ class AsyncSpace(AsyncEditableSpace[V]):
                     return value
                 except PreconditionFailed as error:
                     current: Record[V] | None = None if conflicts else current_record_of(error)
+                if conflicts + 1 >= LOCK_AFTER_CONFLICTS and self._options.session is None:
+                    break
                 if conflicts:  # without a delay, each success would cost an attempt of every other caller
                     await sleep(retry_delay_s(conflicts, self._runtime.rng))
                 record, conflicts = current or await self.read(key), conflicts + 1
+            locked = self._locked_update(key, acks)
+            try:
+                while True:
+                    value = change(await locked.read())
+                    if await locked.write(value, ttl):
+                        return value
+            finally:
+                locked.close()
+
+    def _locked_update(self, key: Key, acks: AcksLevel | None) -> LockedUpdate[V]:
+        return LockedUpdate(self.with_options(acks=acks), key)
 
     async def _write_with_receipt(
         self, kind: int, key: Key, encoded: bytes, terms: WriteCondition, deadline: float, options: Options

@@ -6,6 +6,7 @@ from functools import wraps
 from itertools import count
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload
 
+from kvstore.client.aio.locked_update import LOCK_AFTER_CONFLICTS
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import RETRIES, retry_delay_s, strategy_after
 from kvstore.client.aio.view import current_record_of, time_limit_of
@@ -256,8 +257,10 @@ class Space(EditableSpace[V], SpaceHandle[V]):
             count = db.space(codec=codecs.json).update("visits", lambda n: (n or 0) + 1)
 
         `change` gets None if the key does not exist. It may be called several times, so it should have no side effects;
-        its exceptions are passed on. `ttl` is as in `put`. Raises the errors of `put`, and DeadlineExceeded if other
-        clients keep changing the key.
+        its exceptions are passed on. `ttl` is as in `put`. Raises the errors of `put`.
+
+        After four conflicts the key is locked while `change` runs, for about a second at most. In a session it is not,
+        so DeadlineExceeded is raised there if other clients keep changing the key.
 
         In a leaderless keyspace `change` gets the same value as `get` returns, resolved if there are siblings, and the
         result replaces all of them. Values that are written concurrently remain as siblings.
@@ -285,9 +288,19 @@ class Space(EditableSpace[V], SpaceHandle[V]):
                     return value
                 except PreconditionFailed as error:
                     current: Record[V] | None = None if conflicts else current_record_of(error)
+                if conflicts + 1 >= LOCK_AFTER_CONFLICTS and self._inner._options.session is None:
+                    break
                 if conflicts:
                     self._thread.run(sleep(retry_delay_s(conflicts, self._inner._runtime.rng)))
                 record, conflicts = (current or self.read(key), conflicts + 1)
+            locked = self._inner._locked_update(key, acks)
+            try:
+                while True:
+                    value = change(self._thread.run(locked.read()))
+                    if self._thread.run(locked.write(value, ttl)):
+                        return value
+            finally:
+                self._thread.post(locked.close)
 
     @overload
     def get(

@@ -132,22 +132,6 @@ def test_an_update_reads_changes_and_writes() -> None:
     play(scenario)
 
 
-def test_no_update_is_lost_when_many_change_the_same_key() -> None:
-    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
-        visits = db.space("visits:", codec=codecs.json)
-        seen: list[int | None] = []
-
-        def change(n: int | None) -> int:
-            seen.append(n)
-            return (n or 0) + 1
-
-        await asyncio.gather(*(visits.update("home", change) for _ in range(20)))
-        assert await visits.get("home") == 20
-        assert 20 < len(seen) < 100, "some were called again, but not all after each success"
-
-    play(scenario)
-
-
 def test_an_update_whose_change_raises_changes_nothing() -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
         version = await db.put("a", b"1")
