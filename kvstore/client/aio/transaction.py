@@ -342,7 +342,10 @@ class AsyncTransaction(AsyncTransactionSpace[V]):
 # ── begin and retry ──────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-RETRIES: Final = 10
+RETRIES: Final = 100
+"""Each older transaction may take a lock away, which costs an attempt. The pauses of these add up to about the default
+timeout of a call.
+"""
 RETRY_DELAY_S_FIRST: Final = 0.005
 RETRY_DELAY_S_MAX: Final = 0.1
 _STRATEGIES: Final = tuple(STRATEGIES)

@@ -1,6 +1,7 @@
 """With default settings, every caller finishes under contention; with the real client on simulated nodes."""
 
 import asyncio
+from collections import Counter
 from itertools import count
 
 import pytest
@@ -103,3 +104,21 @@ def test_an_update_in_a_session_takes_no_lock(cluster):
     db, other = cluster.client(), cluster.client()
     with db.session() as session:
         assert session.update("n", disturbed(other, plus_one)) == b"5"
+
+
+def test_the_default_retries_outlast_a_queue_of_older_transactions(cluster):
+    db, attempts = cluster.async_client(), Counter()
+
+    async def add(tx, number):
+        attempts[number] += 1
+        for step in range(6):
+            key = f"n:{(number + step * (1 if number % 2 else -1)) % 6}"
+            await tx.put(key, plus_one(await tx.get(key)))
+        await asyncio.sleep(0.02)
+
+    async def scenario():
+        await asyncio.gather(*[db.run_transaction(add, number) for number in range(80)])
+        assert [value async for _, value in db.scan("n:")] == [b"80"] * 6
+
+    cluster.run(scenario())
+    assert max(attempts.values()) > 11, "older transactions took its locks again and again"
