@@ -7,7 +7,7 @@ import asyncio
 import logging
 import secrets
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import aclosing
 from functools import partial
 from typing import Any, TypeVar
@@ -257,11 +257,15 @@ class KvService(kv_pb2_grpc.KvServicer):
 
     async def Scan(self, request: pb.ScanRequest, context: Context) -> AsyncIterator[pb.ScanReply]:
         async with handle_errors(context):
-            encoder = self._encoder(request.keyspace)
-            async for rows in Scan(encoder, request, partial(self._request, context)).rows():
-                for records in split_messages(_without_values(request, encoder.record(*row)) for row in rows):
-                    current_call().caller.require_range(Right.READ, encoder.keyspace.name, request.start, request.end)
-                    yield pb.ScanReply(records=records)
+            async for reply in self._unread.stream(context, self._scan(request, context)):
+                yield reply
+
+    async def _scan(self, request: pb.ScanRequest, context: Context) -> AsyncGenerator[pb.ScanReply]:
+        encoder = self._encoder(request.keyspace)
+        async for rows in Scan(encoder, request, partial(self._request, context)).rows():
+            for records in split_messages(_without_values(request, encoder.record(*row)) for row in rows):
+                current_call().caller.require_range(Right.READ, encoder.keyspace.name, request.start, request.end)
+                yield pb.ScanReply(records=records)
 
     async def Watch(self, request: pb.WatchRequest, context: Context) -> AsyncIterator[pb.WatchReply]:
         async with handle_errors(context):
@@ -273,7 +277,8 @@ class KvService(kv_pb2_grpc.KvServicer):
                 lambda partition: reaches_majority(partition.replicas, runtime.node.liveness),
                 lambda partition: place.partition if (place := self._ring().place_of(partition.group)) else partition,
             )
-            async with aclosing(WatchCall(request, self._encoder(request.keyspace), access).replies()) as replies:
+            call = WatchCall(request, self._encoder(request.keyspace), access)
+            async with aclosing(self._unread.stream(context, call.replies())) as replies:
                 async for reply in replies:
                     yield reply
 
