@@ -252,7 +252,7 @@ class StorageConfig(Section):
     """
     unflushed_bytes_max: Annotated[int, Meta(ge=64 * KIB, le=16 * GIB)] = 128 * MIB
     """Applied rows that may wait in memory. Beyond it writes are answered with Overloaded until the flush has caught
-    up, and Raft leaders and multileader replicas have to send their data again.
+    up, and other nodes have to send their writes again.
     """
     history_collect_interval_ms: Annotated[int, Meta(ge=10, le=HOUR_MS)] = 1_000
     history_collect_rows_max: Annotated[int, Meta(ge=1, le=1_000_000)] = 1_000

@@ -6,8 +6,8 @@ compaction) and for votes: when the other half is used up, messages with more da
 like messages that the network loses. Their senders repeat them, and the node catches up once there is space. Meanwhile
 a group continues if it has a majority without this replica.
 
-Followers and multileader replicas drop them in the same way while too many applied writes wait in memory. So a replica
-that catches up, or has a slow disk, gets data only as fast as it flushes it.
+Replicas drop them in the same way while too many applied writes wait in memory. So a replica that catches up, or has a
+slow disk, gets data only as fast as it flushes it.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -91,7 +91,7 @@ class DiskSpace:
 
         A replica that cannot flush takes it: it may need more entries to redo an interrupted flush.
         """
-        if not isinstance(message, AppendRequest | Commits | StateFetched) or not needs_disk_space(message):
+        if not needs_disk_space(message):
             return False
         host = self._node.groups.host(group)
         can_flush = host is not None and host.state is not None and (host.state.is_flushing or host.state.needs_flush)

@@ -188,7 +188,7 @@ def test_one_slice_is_in_flight_at_a_time(alone: SlowDisks) -> None:
     assert unflushed(host_of(alone, N1, b"k0")) == 0
 
 
-@pytest.mark.parametrize("mode", ["leader", "multileader"])
+@pytest.mark.parametrize("mode", ["leader", "multileader", "leaderless"])
 def test_a_replica_with_a_slow_disk_takes_writes_only_as_fast_as_it_flushes_them(mode: str) -> None:
     nodes = SlowDisks(3, storage=StorageConfig(unflushed_bytes_max=2 << 20))
     nodes.run(FOUNDED_MS)
