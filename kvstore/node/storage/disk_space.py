@@ -19,8 +19,9 @@ from kvstore.core.log_entries import Entry, batches_of
 from kvstore.core.transaction_messages import decode_logged
 from kvstore.core.watch_groups import quota_of
 from kvstore.node.effects import PeerMessage
+from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.placement.keyspaces import Keyspace
-from kvstore.replication.leaderless.messages import Pulled, Repair, Store
+from kvstore.replication.leaderless.messages import PageFetched, Pulled, Repair, Store
 from kvstore.replication.multileader.messages import Commits, StateFetched
 from kvstore.replication.raft.messages import AppendRequest
 
@@ -91,9 +92,13 @@ class DiskSpace:
 
         A replica that cannot flush takes it: it may need more entries to redo an interrupted flush.
         """
-        if not needs_disk_space(message):
-            return False
         host = self._node.groups.host(group)
+        if isinstance(message, PageFetched):  # a complete replica gets pages only for scans
+            is_stored = isinstance(host, LeaderlessPartition) and host.replica.is_recovering
+        else:
+            is_stored = needs_disk_space(message)
+        if not is_stored:
+            return False
         can_flush = host is not None and host.state is not None and (host.state.is_flushing or host.state.needs_flush)
         self.dropped_for_flush += can_flush
         return can_flush

@@ -209,6 +209,35 @@ def test_a_replica_with_a_slow_disk_takes_writes_only_as_fast_as_it_flushes_them
     assert sum(len(row) > 200_000 for _, row in slow.engine.scan(VALUE, bytes([VALUE[0] + 1]))) == 50
 
 
+def test_a_leaderless_replica_that_lost_its_disk_copies_only_as_fast_as_it_flushes(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    nodes, lost = SlowDisks(3, storage=StorageConfig(unflushed_bytes_max=2 << 20)), NodeId("n3")
+    nodes.run(FOUNDED_MS)
+    nodes.answer(N1, CreateKeyspaceRequest(Settings("k", mode="leaderless", partitions=1)))
+    nodes.run(3_000)
+    group = nodes.group_of(b"key", "k")
+    for number in range(50):
+        assert isinstance(nodes.answer(N1, replace(nodes.put(b"%d" % number, bytes(200_000)), group=group)), Written)
+        nodes.run(100)
+    nodes.wipe(lost)
+    nodes.start(lost)
+    nodes.slow.add(lost)
+    slow, step = nodes.nodes[lost], nodes.step
+
+    def step_and_measure(name: NodeId, events: list[Event]) -> None:
+        step(name, events)
+        slow.disk_space.measure()  # messages take no time here, so the whole copy would fit between two heartbeats
+
+    monkeypatch.setattr(nodes, "step", step_and_measure)
+    nodes.run(8_000)
+    assert 2 << 20 < sum(slow.flush_scheduler.unflushed_bytes(slow.groups)) < 4 << 20
+    nodes.release()
+    nodes.run(20_000)
+    assert not slow.groups.host(group).replica.is_recovering
+    assert sum(len(row) > 200_000 for _, row in slow.engine.scan(VALUE, bytes([VALUE[0] + 1]))) == 50
+
+
 def test_a_replica_that_cannot_flush_yet_takes_further_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     """It may need them to redo an interrupted flush."""
     nodes = SlowDisks(3, storage=StorageConfig(unflushed_bytes_max=64 << 10))
