@@ -22,12 +22,14 @@ A = TypeVar("A")
 _ANSWER = msgspec.msgpack.Decoder(BackupAnswer)
 
 BATCH_BYTES_MAX: Final = 4 << 20
-REQUESTS_AT_ONCE: Final = 16
-"""Of a batch. This limits the memory for replies that do not fit, and the time of a step of the node."""
+LOGS_AT_ONCE: Final = 16
+"""Of a batch. This limits the memory for replies that do not fit, and the time of a step of the node. Marks are served
+all at once: their replies are small, and each round may wait for a log entry.
+"""
 
 
 async def _answer_batch(
-    answer: Callable[[A, int], Awaitable[pb.BackupReply]], batch: Sequence[A], deadline_ms: int
+    answer: Callable[[A, int], Awaitable[pb.BackupReply]], batch: Sequence[A], deadline_ms: int, at_once: int
 ) -> pb.BackupReplies:
     """Return the replies to the requests that succeed, as far as they fit. Raises InvalidRequest."""
     if len(batch) > BATCH_REQUESTS_MAX:
@@ -43,9 +45,9 @@ async def _answer_batch(
             if size <= BATCH_BYTES_MAX:
                 replies[index] = reply
 
-    for first in range(0, len(batch), REQUESTS_AT_ONCE):
+    for first in range(0, len(batch), at_once):
         if size < BATCH_BYTES_MAX:
-            await gather(*map(add, range(len(batch))[first : first + REQUESTS_AT_ONCE]))
+            await gather(*map(add, range(len(batch))[first : first + at_once]))
     return pb.BackupReplies(replies=replies)
 
 
@@ -90,10 +92,10 @@ class BackupApi:
         )
 
     async def backup_marks(self, call: pb.BackupMarksRequest, deadline_ms: int) -> pb.BackupReplies:
-        return await _answer_batch(self.backup_mark, call.requests, deadline_ms)
+        return await _answer_batch(self.backup_mark, call.requests, deadline_ms, BATCH_REQUESTS_MAX)
 
     async def backup_logs(self, call: pb.BackupLogsRequest, deadline_ms: int) -> pb.BackupReplies:
-        return await _answer_batch(self.backup_log, call.requests, deadline_ms)
+        return await _answer_batch(self.backup_log, call.requests, deadline_ms, LOGS_AT_ONCE)
 
     async def restore_page(self, call: pb.RestorePageRequest, deadline_ms: int) -> pb.BackupReply:
         request = cluster_requests.RestorePageRequest(GroupId(call.group), call.node, call.rows, call.after)
