@@ -10,7 +10,6 @@ Only the end of a log stays in memory. Followers and watches that lag more get i
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from itertools import accumulate
 from typing import TYPE_CHECKING
 
 from kvstore.core.errors import Corruption, FeedCompacted
@@ -259,14 +258,12 @@ class LogUsage:
         return 2 * shares >= logs * self._limits.entries_max or 2 * size >= logs * self._limits.bytes_max
 
 
-def _next_entries(log: Log, after: Index, upto: Index) -> list[Entry]:
+def _next_entries(log: Log, after: Index, upto: Index) -> tuple[Entry, ...]:
     """Return the entries for one step; none if they are damaged, until `LogCompaction.evict` has cut them off."""
-    totals = accumulate(log.sizes(after, Index(min(upto, after + ENTRIES_AT_ONCE))), initial=0)
-    count = sum(size < BYTES_AT_ONCE for size in list(totals)[:-1])
     try:
-        return log.between(after, Index(after + count))
+        return log.batch_after(after, BYTES_AT_ONCE, min(upto - after, ENTRIES_AT_ONCE))[0] if after < upto else ()
     except Corruption:
-        return []
+        return ()
 
 
 def _next_piece(

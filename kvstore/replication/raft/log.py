@@ -102,7 +102,9 @@ class Log:
             (size for _, size in self._evicted[after - start : upto - start]), (len(each.payload) for each in in_memory)
         )
 
-    def batch_after(self, after: Index, bytes_max: int) -> tuple[tuple[Entry, ...], int]:
+    def batch_after(
+        self, after: Index, bytes_max: int, entries_max: int = BATCH_ENTRIES_MAX
+    ) -> tuple[tuple[Entry, ...], int]:
         """Return as many entries after an index as fit (one at least, if there is one), and their payload bytes.
 
         Raises Corruption, as `between` does.
@@ -110,7 +112,7 @@ class Log:
         if after == self.last.index - 1 and self.entries:
             return (self.entries[-1],), len(self.entries[-1].payload)
         count = total = 0
-        for size in self.sizes(after, Index(after + BATCH_ENTRIES_MAX)):
+        for size in self.sizes(after, Index(after + entries_max)):
             if count and total + size > bytes_max:
                 break
             count, total = count + 1, total + size
