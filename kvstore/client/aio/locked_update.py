@@ -6,7 +6,7 @@ from typing import Final, Generic, TypeVar
 from kvstore.client.aio.transaction import AsyncTransaction, begin_attempt, retry_delay_s
 from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.keys import Key
-from kvstore.client.options import Ttl
+from kvstore.client.options import Acks, Ttl
 from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Attempt
 from kvstore.core.errors import TransactionConflict, TransactionExpired
 
@@ -34,6 +34,7 @@ class LockedUpdate(Generic[V]):
         while True:
             earlier = FIRST_ATTEMPT if self._tx is None else self._tx.precedence
             attempt = begin_attempt(view, "pessimistic", "serializable", None, earlier, _BriefAttempt)
+            attempt.waits_for_majority = view._options.acks in (Acks.MAJORITY, Acks.LEADER)  # as a put would
             self._tx = AsyncTransaction(view, view._keyspace, view._prefix, view._codec, attempt)
             try:
                 return await self._tx.get_for_update(self._key)

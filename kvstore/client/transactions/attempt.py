@@ -107,6 +107,8 @@ class Attempt:
     """Seconds for which a partition keeps its locks after a request for one, at most."""
     waits_for_all_replicas = False
     """Whether the options of its space have `acks="all"`."""
+    waits_for_majority = False
+    """Whether a majority acknowledges its commit even in a keyspace that waits for all replicas."""
 
     def __init__(
         self, runtime: ClientRuntime, strategy: Strategy | None, level: Isolation, seconds: float, earlier: Precedence
@@ -477,7 +479,7 @@ class Attempt:
     def _send_commit(self, route: Route, shares: Shares, size: int, deadline: float) -> "Future[Result]":
         """Add the commit to the batch of its Raft group, or send it in a call of its own."""
         runtime, acks = self.runtime, self._mode_of(route).acks
-        is_alone = size >= CALL_BYTES_MAX or route.effective_acks(acks) == _ALL
+        is_alone = size >= CALL_BYTES_MAX or acks == _ALL or route.info.acks == Acks.ALL
         target = None if is_alone else route.common_target(shares)
         if target is not None:
             batch: Commits | None = runtime.batchers.open_commits.get(target)
@@ -508,7 +510,7 @@ class Attempt:
         """Return the mode of a commit: a majority at least acknowledges it."""
         if self.waits_for_all_replicas:
             return _ALL_WRITE
-        return _MAJORITY_WRITE if route.info.acks == _LEADER else _DEFAULT_WRITE
+        return _MAJORITY_WRITE if self.waits_for_majority or route.info.acks == _LEADER else _DEFAULT_WRITE
 
     def roll_back(self) -> None:
         """End the transaction without writing anything. No effect if it has ended."""

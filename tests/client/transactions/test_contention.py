@@ -122,3 +122,11 @@ def test_the_default_retries_outlast_a_queue_of_older_transactions(cluster):
 
     cluster.run(scenario())
     assert max(attempts.values()) > 11, "older transactions took its locks again and again"
+
+
+@pytest.mark.parametrize("acks", ["majority", "leader"])
+def test_a_locked_update_waits_for_no_replica_that_its_acks_do_not_need(cluster, acks):
+    cluster.client().create_keyspace("safe", acks="all")
+    cluster.kill(3)
+    db, other = cluster.client().keyspace("safe"), cluster.client().keyspace("safe").with_options(acks=acks)
+    assert db.update("n", disturbed(other, plus_one), acks=acks) == b"5"
