@@ -34,6 +34,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from errno import ENOSPC
 from pathlib import Path
+from stat import S_ISREG, S_IWUSR
 from types import TracebackType
 from typing import BinaryIO, Self
 from zlib import crc32
@@ -399,7 +400,15 @@ def _write_manifest(path: Path, manifest: Manifest) -> None:
 
 
 def _open_next_manifest(path: Path) -> BinaryIO:
-    return os.fdopen(os.open(path / NEW_MANIFEST_FILE, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600), "wb")
+    """Open the file for the next manifest. If it is a former manifest that someone has restored or linked, it may be
+    read-only or belong to a copy: then another file is created.
+    """
+    new = path / NEW_MANIFEST_FILE
+    with suppress(FileNotFoundError):
+        info = new.lstat()
+        if info.st_nlink > 1 or not (S_ISREG(info.st_mode) and info.st_mode & S_IWUSR and os.access(new, os.W_OK)):
+            new.unlink()
+    return os.fdopen(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600), "wb")
 
 
 def _allocate_next_manifest(path: Path) -> None:

@@ -90,6 +90,24 @@ def test_a_manifest_that_was_never_finished_is_ignored(tmp_path: Path, with_old:
         assert (tmp_path / NEW_MANIFEST_FILE).read_bytes().isspace()
 
 
+def test_a_manifest_that_was_restored_read_only_can_be_replaced_again_and_again(tmp_path: Path) -> None:
+    live_through(tmp_path)
+    (tmp_path / MANIFEST_FILE).chmod(0o400)
+    with open_it(tmp_path) as directory:
+        for _ in range(2):
+            directory.renew_incarnation()
+            assert (tmp_path / NEW_MANIFEST_FILE).stat().st_mode & 0o777 == 0o600
+
+
+def test_the_space_for_the_next_manifest_is_not_shared_with_a_copy(tmp_path: Path) -> None:
+    live_through(tmp_path)
+    copy, content = tmp_path / "saved.json", (tmp_path / MANIFEST_FILE).read_bytes()
+    copy.hardlink_to(tmp_path / MANIFEST_FILE)
+    with open_it(tmp_path) as directory:
+        directory.renew_incarnation()
+    assert copy.read_bytes() == content
+
+
 def test_rows_without_a_manifest_are_refused(tmp_path: Path) -> None:
     live_through(tmp_path)
     (tmp_path / MANIFEST_FILE).unlink()
