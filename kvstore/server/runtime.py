@@ -16,7 +16,7 @@ from collections.abc import Callable
 from random import Random
 from threading import get_ident
 
-from kvstore.core.errors import NotReady, VersionSkew
+from kvstore.core.errors import NotReady, StorageFull, VersionSkew
 from kvstore.core.hybrid_clock import wall_of
 from kvstore.core.ids import GroupId, Instant, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
@@ -182,6 +182,8 @@ class NodeRuntime:
         except VersionSkew as error:
             self.refusal = error
             self.fail(str(error))
+        except StorageFull as error:  # for the manifest, if the disk was full before space was kept for the next one
+            self.fail(f"{error}; free some space, and start the node again")
         except Exception as error:
             log.exception("the node failed in a step")
             self.fail(f"internal error: {error!r}")

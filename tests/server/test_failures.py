@@ -372,3 +372,14 @@ async def test_the_map_does_not_grow_during_a_scan_of_a_step(tmp_path: Path, mon
             await cluster.kv().Put(pb.PutRequest(key=b"%d" % number, value=bytes(MIB // 2)), timeout=10)
         await until(has_grown.is_set, "the map never grew")
         assert not runtime.ended.done()
+
+
+async def test_a_node_that_cannot_store_its_manifest_says_what_to_do(cluster: InProcessCluster, monkeypatch) -> None:
+    def refuse(*_: object) -> None:
+        raise errors.StorageFull("the disk is full")
+
+    runtime = cluster.runtimes["n1"]
+    monkeypatch.setattr("kvstore.server.runtime.execute_effects", refuse)
+    runtime._step()
+    monkeypatch.undo()
+    assert runtime.ended.result() == "the disk is full; free some space, and start the node again"
