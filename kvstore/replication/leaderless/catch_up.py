@@ -156,9 +156,12 @@ class CatchUp:
             self._operations_cursor = reply.upto
             self._enter(replica, Phase.OPERATIONS if reply.upto else Phase.DISK)
 
+    def awaits(self, reply: PageFetched) -> bool:
+        return reply.id == self._request_id
+
     def on_page_fetched(self, replica: "LeaderlessReplica", now: Instant, reply: PageFetched) -> bool:
         """Store the next page of records. Return False if it is no response to this catch-up."""
-        if reply.id != self._request_id:
+        if not self.awaits(reply):
             return False
         if not reply.recovering:
             replica.merge_each(reply.records)

@@ -261,11 +261,14 @@ class ReplicaRebuild:
             (peer, FetchPage(self._number, start, b"", settings.batch_records_max, settings.batch_bytes_max, True))
         )
 
+    def awaits(self, reply: PageFetched) -> bool:
+        return reply.id == self._number
+
     def on_page_fetched(
         self, replica: "LeaderlessReplica", now: Instant, peer: NodeId, reply: PageFetched, out: Effects
     ) -> bool:
         """Store the next page. Return False if it is no response to this rebuild."""
-        if reply.id != self._number or peer != self._source:
+        if not self.awaits(reply) or peer != self._source:
             return False
         self._number = 0
         self._patience_ms = max(2 * (now.monotonic - self._sent_at), 5 * (now.monotonic - self._first_sent_at) // 4)

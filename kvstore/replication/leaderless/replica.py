@@ -294,6 +294,10 @@ class LeaderlessReplica:
                 if self.anti_entropy is not None:
                     self.anti_entropy.on_message(self, now, sender, message, out)
 
+    def would_store(self, page: PageFetched) -> bool:
+        """Return whether a page is awaited by the catch-up or the rebuild, and not by a scan."""
+        return any(copy is not None and copy.awaits(page) for copy in (self.catch_up, self.rebuild))
+
     def _on_page_fetched(self, now: Instant, sender: NodeId, message: PageFetched, out: Effects) -> None:
         if self.catch_up is not None and self.catch_up.on_page_fetched(self, now, message):
             return
