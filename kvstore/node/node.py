@@ -73,6 +73,7 @@ from kvstore.node.storage.rollback import PeerDisks, describe_rollback, is_rolle
 from kvstore.node.storage.scrubber import Scrubber
 from kvstore.placement.ring import Ring
 from kvstore.placement.spreading import UsageCounter
+from kvstore.replication.leaderless.messages import PageFetched
 from kvstore.replication.multileader.messages import Commits
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage.disk_history import DiskHistory
@@ -387,8 +388,10 @@ class Node:
         for group, message in frame.messages:
             if type(message) is SnapshotChunk and space.lacks_room(2 * len(message.data)):  # as pages of a B-tree
                 self.groups.on_no_room_for_snapshot(out, group, message)
-            elif (spares_reserve and needs_disk_space(message)) or (
-                lacks_memory and space.drops_for_flush(group, message)
+            elif (
+                (spares_reserve and needs_disk_space(message))
+                or (lacks_memory and space.drops_for_flush(group, message))
+                or (type(message) is PageFetched and space.drops_page(group, message))
             ):
                 continue
             elif type(message) is Commits:

@@ -47,7 +47,6 @@ from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
 from kvstore.placement.replica_change import ReplicaSet, change_of
 from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.hint_store import HintBudget
-from kvstore.replication.leaderless.messages import PageFetched
 from kvstore.replication.multileader.effects import HomeRefused
 from kvstore.replication.multileader.messages import Message as MultileaderMessage
 from kvstore.replication.raft.effects import TransferLeadership
@@ -125,7 +124,6 @@ class Replicas:
         liveness: Liveness,
         functions: MergeFunctionRegistry,
     ) -> None:
-        self._engine = engine
         self.snapshots = SnapshotStore(engine, config.raft.snapshot_chunk_bytes, next_data_id(engine))
         self.factory = ReplicaFactory(config, me, engine, clock, rng, self.snapshots, forward, liveness, functions)
         self.removed_count = 0
@@ -353,8 +351,6 @@ class Replicas:
         """Pass a message to the replica of its group, or to a hint store for one of the group's replicas."""
         host = self._hosts.get(group)
         if host is not None:
-            if type(message) is PageFetched and self._lacks_room_for(host, message):
-                return  # it is requested again
             self.touched[group] = host
             host.receive(out, sender, message)  # type: ignore[arg-type]  # node-level ones are named so
             return
@@ -363,15 +359,6 @@ class Replicas:
         hint_store = self.touch_hint_store(group)
         if hint_store is not None:
             hint_store.receive(out, sender, message)
-
-    def _lacks_room_for(self, host: Host, page: PageFetched) -> bool:
-        """Return whether a page belongs to a copy, and the disk cannot take it beside the pages of all other copies."""
-        if not (page.records and isinstance(host, LeaderlessPartition) and host.replica.would_store(page)):
-            return False
-        states = [each.state for each in self._hosts.values() if isinstance(each, LeaderlessPartition)]
-        size_bytes = sum(len(key) + len(record) for key, record in page.records)
-        size_bytes += sum(state.dirty_bytes + state.flushing_bytes for state in states)
-        return self._engine.is_exhausted(2 * size_bytes)  # in the log, and as rows
 
     def on_no_room_for_snapshot(self, out: StepOutput, group: GroupId, chunk: SnapshotChunk) -> None:
         """Handle that a chunk of a snapshot is dropped, because the disk is full."""

@@ -27,6 +27,7 @@ from kvstore.replication.raft.messages import AppendRequest
 
 if TYPE_CHECKING:
     from kvstore.node.node import Node
+    from kvstore.node.replica_factory import Host
 
 UNLIMITED: Final = 1 << 60
 WRITES_PER_BYTE: Final = 2
@@ -88,17 +89,22 @@ class DiskSpace:
         return self.is_full and self.lacks_room(0)
 
     def drops_for_flush(self, group: GroupId, message: PeerMessage) -> bool:
-        """Return whether a message is dropped while the node `exceeds_unflushed_limit`, and count it.
+        """Return whether a message is dropped while the node `exceeds_unflushed_limit`, and count it."""
+        return needs_disk_space(message) and self._waits_for_flush(self._node.groups.host(group))
 
-        A replica that cannot flush takes it: it may need more entries to redo an interrupted flush.
-        """
-        host = self._node.groups.host(group)
-        if isinstance(message, PageFetched):  # a complete replica gets pages only for scans
-            is_stored = isinstance(host, LeaderlessPartition) and host.replica.is_recovering
-        else:
-            is_stored = needs_disk_space(message)
-        if not is_stored:
+    def drops_page(self, group: GroupId, page: PageFetched) -> bool:
+        """Return whether a page is dropped that a leaderless replica would store. Pages of scans never are."""
+        node = self._node
+        host = node.groups.host(group)
+        if not (page.records and isinstance(host, LeaderlessPartition) and host.replica.would_store(page)):
             return False
+        # All partitions may copy at the same time, and their pages are in the log before they become rows.
+        size_bytes = WRITES_PER_BYTE * sum(len(key) + len(record) for key, record in page.records)
+        lacks_room = self.lacks_room(size_bytes + sum(node.flush_scheduler.unflushed_bytes(node.groups)))
+        return lacks_room or (self.exceeds_unflushed_limit and self._waits_for_flush(host))
+
+    def _waits_for_flush(self, host: "Host | None") -> bool:
+        """A replica that cannot flush takes further messages: it may need entries to redo an interrupted flush."""
         can_flush = host is not None and host.state is not None and (host.state.is_flushing or host.state.needs_flush)
         self.dropped_for_flush += can_flush
         return can_flush

@@ -400,7 +400,7 @@ def _write_manifest(path: Path, manifest: Manifest) -> None:
 
 
 def _open_next_manifest(path: Path) -> BinaryIO:
-    """Open the file for the next manifest. If it is a former manifest that someone has restored or linked, it may be
+    """Open the file for the next manifest. If it is a former manifest that was restored or linked, it may be
     read-only or belong to a copy: then another file is created.
     """
     new = path / NEW_MANIFEST_FILE
