@@ -215,6 +215,11 @@ RULES = (
         ),
     ),
     _multileader_rule(
+        "transfer-restarts-if-its-source-goes-back",
+        "A transfer begins again if its source has lost writes since an earlier answer.",
+        replace_with(StateTransfer, "_has_source_lost_writes", return_false),
+    ),
+    _multileader_rule(
         "transfer-rejects-damaged-pages",
         "A leader takes no page with damaged rows while another leader may have these rows.",
         replace_with(StateTransfer, "_rejects_damage", return_false),

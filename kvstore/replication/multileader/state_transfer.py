@@ -79,7 +79,7 @@ class StateTransfer:
         self._source = 0
         """The actor as which the source wrote when its last page arrived."""
         self._source_vector: Context = {}
-        """The part of the goal that the source had applied. The rest comes from the sources of earlier transfers."""
+        """That of the source's last answer. The rest of the goal comes from the sources of earlier transfers."""
         self._lost_since: Millis | None = None
         self._damaged_pages: Counter[NodeId] = Counter()
         self.throttled_until: Millis | None = None
@@ -143,7 +143,7 @@ class StateTransfer:
         if self._peer not in sources:
             self._peer = max(sources, key=lambda peer: self._rank(replica.links[peer], replica))
             self._number, self._start, self._base, self._leaves = 0, b"", None, None
-            self._differing, self._differing_bytes = deque(), 0
+            self._differing, self._differing_bytes, self._source_vector = deque(), 0, {}
             if replica.is_partial:
                 self._leaves = frozenset()  # the source's hashes cover all keys
         if not self._number or self._is_counting:
@@ -175,14 +175,14 @@ class StateTransfer:
         if tree is None:  # a damaged row was found in the meantime
             self._send_request(replica, now, out)
             return
-        self._base = decode_context(reply.vector)
+        self._base = self._source_vector = decode_context(reply.vector)
         self._leaves = _differing_leaves(tree, reply.hashes)
         if self._leaves:
             if len(self._leaves) > _LEAVES_MAX:
                 self._leaves = frozenset()
             self._send_request(replica, now, out)
         else:
-            self._on_last_page(replica, sender, self._base)
+            self._on_last_page(replica, sender)
             self._merge(replica, now, out)
 
     def _is_awaited(self, replica: "MultileaderReplica", sender: NodeId, reply: TreeFetched | StateFetched) -> bool:
@@ -203,6 +203,11 @@ class StateTransfer:
             return
         sent_at = self._first_sent_at if replica.is_offline_leader else self._sent_at
         vector, self._patience_ms = decode_context(page.vector), 2 * (now.monotonic - sent_at)
+        if self._has_source_lost_writes(vector):
+            self._peer = None
+            self._send_request(replica, now, out)
+            return
+        self._source_vector = vector
         if self._base is None:
             self._base = vector
         size = sum(len(key) + len(record) for key, record in page.records)
@@ -213,7 +218,7 @@ class StateTransfer:
         self._compare(replica, page, vector)
         self._start, settings = page.upto, replica.settings
         if not page.upto:
-            self._on_last_page(replica, sender, vector)
+            self._on_last_page(replica, sender)
         if not (self._has_all_pages or replica.is_recovering or self._differing_bytes > settings.kept_bytes_max):
             self._send_request(replica, now, out)
         elif len(self._differing) > settings.page_records and not replica.is_offline_leader:
@@ -221,8 +226,14 @@ class StateTransfer:
         else:
             self._merge(replica, now, out)
 
-    def _on_last_page(self, replica: "MultileaderReplica", source: NodeId, vector: Context) -> None:
-        self._has_all_pages, self._source, self._source_vector = True, replica.links[source].actor, vector
+    def _has_source_lost_writes(self, vector: Context) -> bool:
+        """Return whether the source has lost its disk since its last answer, and recovered less. Then the transfer
+        begins again: the base would count writes as applied that the remaining pages lack.
+        """
+        return not descends(vector, self._source_vector)
+
+    def _on_last_page(self, replica: "MultileaderReplica", source: NodeId) -> None:
+        self._has_all_pages, self._source = True, replica.links[source].actor
 
     def _rejects_damage(self, replica: "MultileaderReplica", source: NodeId) -> bool:
         """Handle a page that lacks damaged rows. Return whether to request it again, here or from another source.

@@ -175,6 +175,38 @@ def test_a_restarted_transfer_waits_for_the_writes_that_the_first_source_had(los
     assert cluster.found(cluster.read(N3, b"new")).values == [b"v"] and same_rows(cluster)
 
 
+@pytest.mark.parametrize("has_state", [True, False])
+def test_a_transfer_begins_again_if_its_source_loses_its_disk_and_recovers_less(has_state: bool, monkeypatch) -> None:
+    monkeypatch.setattr(Link, "_copies_first_state", False)
+    cluster = MultileaderCluster(4, log_bytes_max=1, page_records=1)
+    cluster.write(N1, b"a", b"old")
+    cluster.run(500)
+    for one, other in ((N1, N2), (N1, N3), (N2, N3), (N2, N4), (N3, N4)):
+        cluster.cut_off_pair(one, other)
+    cluster.write(N1, b"y", b"new")
+    cluster.write(N1, b"z", b"new")
+    cluster.run(3_000)
+    cluster.flush(N1)
+    cluster.cut_off_pair(N1, N4)  # it keeps both writes
+    if not has_state:
+        cluster.wipe(N3)
+        cluster.start(N3)
+    join(cluster, N1, N3)
+    run_until(cluster, lambda: (transfer := cluster.replicas[N3].state_transfer) and transfer._base)
+
+    cluster.in_flight.clear()
+    cluster.wipe(N1)
+    cluster.cut_off_pair(N1, N3)
+    cluster.start(N1)
+    join(cluster, N1, N2)
+    run_until(cluster, lambda: not cluster.replicas[N1].is_recovering)
+    join(cluster, N1, N3)
+    cluster.run(5_000)
+    cluster.heal()
+    cluster.run(10_000)
+    assert same_rows(cluster) and cluster.found(cluster.read(N3, b"z")).values == [b"new"]
+
+
 def test_a_deleted_value_stays_deleted_if_its_tombstone_is_collected_during_a_state_transfer() -> None:
     """n2 has written the key at the same time as n1 deleted it, and comes back while n3 fetches the state of n1."""
     cluster = MultileaderCluster(4, policy=LAST_WRITER_WINS, log_bytes_max=1)
