@@ -360,6 +360,11 @@ class StorageFull(KvError, definite=True, retryable=True, exit_code=5):
 class Corruption(KvError, definite=True, retryable=True):
     """A stored record failed its checksum; it was not returned. Another replica may have it."""
 
+    @classmethod
+    def of_lost_key(cls, key: bytes) -> Self:
+        """Return the error for a key that only a delete without a context can make usable again."""
+        return cls("the row of this key is damaged, and no replica has a copy: delete the key", key=key, is_lost=1)
+
 
 class VersionSkew(KvError, definite=True):
     """The data or the message was written by a version of kvstore that this one cannot read, usually a newer one."""

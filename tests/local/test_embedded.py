@@ -300,6 +300,36 @@ def test_a_damaged_value_can_be_deleted_or_overwritten(damaged: Path, way_out: s
         assert len(list(db.scan("good:"))) == 50
 
 
+def with_damaged_key(folder: Path, monkeypatch: pytest.MonkeyPatch, mode: str) -> Path:
+    """Make a database whose keyspace `other` has the key `good`, and a damaged row of `bad`."""
+    soon = replace(NodeConfig.single(str(folder)), storage=StorageConfig(flush_interval_ms=20))
+    with monkeypatch.context() as patch:
+        patch.setattr(NodeConfig, "single", lambda path: soon)
+        with kvstore.open(folder) as db:
+            db.create_keyspace("other", mode=mode, partitions=1)
+            db.keyspace("other").put_many({"bad": b"precious", "good": b"1"})
+            assert wait_until(lambda: not unflushed_rows(db), TIMEOUT_S), "values never reached their rows"
+    damage(folder, b"bad")
+    return folder
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_a_damaged_key_without_another_replica_can_be_deleted(tmp_path, monkeypatch, mode):
+    folder = with_damaged_key(tmp_path / "db", monkeypatch, mode)
+    with kvstore.open(folder) as db:
+        other = db.keyspace("other")
+        for refused in (lambda: other.get("bad"), lambda: other.put("bad", b"new")):
+            with pytest.raises(Corruption, match="no replica has a copy: delete the key"):
+                refused()
+        other.delete("bad")
+        assert list(other.scan(keys_only=True)) == [b"good"]
+    with kvstore.open(folder) as db:
+        other = db.keyspace("other")
+        assert other.get("bad") is None
+        other.put("bad", b"new")
+        assert other.get_many(["bad", "good"]) == {"bad": b"new", "good": b"1"}
+
+
 def test_a_damaged_folder_is_refused_with_a_reason(tmp_path: Path) -> None:
     with kvstore.open(tmp_path / "db") as db:
         db.put("key", b"value")

@@ -186,6 +186,8 @@ class QuorumReads:
         try:
             replica.check_reachable(needed, counts_self=not replica.is_recovering)
             ours = None if replica.is_recovering else self._own_records(replica, request.keys)
+            if ours is None:
+                replica.row_repair.check_not_lost(replica, request.keys)
         except KvError as error:
             out.replies.append((request.handle, Refused(error)))
             return

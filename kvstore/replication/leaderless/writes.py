@@ -308,7 +308,7 @@ def _execute(
     try:
         replica.check_writable(request.needed, sloppy=request.sloppy)
         contexts = [_context_of(replica, command) for command in commands]
-        known = [replica.table.known(command.key) for command in commands]
+        known = _known_before(replica, commands)
         if replica.settings.merges:
             check_contexts(commands, contexts, known, (replica.actor, replica.counter))
         _advance_clock(replica, known)
@@ -331,6 +331,28 @@ def _execute(
         out.replies.append((request.handle, WriteDone(results, 0, siblings)))
         return None
     return Write(request.handle, request.needed, results, siblings, request.deadline, sloppy=request.sloppy)
+
+
+def _known_before(replica: "LeaderlessReplica", commands: Sequence[Command]) -> list[Versions]:
+    """Return the versions of the key of each command. Raise Corruption, before anything is changed.
+
+    A delete without a context does not need a row that no replica has: it empties that row.
+    """
+    try:
+        return [replica.table.known(command.key) for command in commands]
+    except Corruption:
+        repair = replica.row_repair
+        known = [replica.known_or_unknown(command.key) for command in commands]
+        lost_keys = sorted({command.key for command in commands if repair.is_lost(replica, command.key)})
+        if not lost_keys:
+            raise
+    repair.check_not_lost(replica, (each.key for each in commands if each.kind != _DELETE or each.context))
+    empty = encode(EMPTY_VERSIONS)
+    for key in lost_keys:
+        repair.on_repaired(key)
+        replica.store(key, empty, EMPTY_VERSIONS, [])
+    replica.step_log.log([(key, empty) for key in lost_keys])
+    return known
 
 
 def _put_beside_siblings(

@@ -83,8 +83,7 @@ class RowRepair:
         """Raise Corruption if the key cannot be served."""
         if self._keys and key in self._keys:
             if self.is_lost(replica, key):
-                message = "the row of this key is damaged, and no replica has a copy: delete the key"
-                raise Corruption(message, key=key, is_lost=1)
+                raise Corruption.of_lost_key(key)
             raise Corruption("the row of this key is damaged, and is being repaired from another leader", key=key)
 
     def check_range(self, replica: "MultileaderReplica", start: bytes, end: bytes) -> None:

@@ -6,7 +6,7 @@ It keeps no state between the requests of an exchange.
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final, assert_never
 
-from kvstore.core.errors import InvalidRequest
+from kvstore.core.errors import Corruption, InvalidRequest
 from kvstore.core.ids import Instant, Millis
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ReplicaView, is_young
@@ -133,6 +133,16 @@ class RowRepair:
     def has_damaged(self, keys: Iterable[bytes]) -> bool:
         """Return whether the row of one of these keys is damaged."""
         return not self._keys.isdisjoint(keys)
+
+    def is_lost(self, replica: "LeaderlessReplica", key: bytes) -> bool:
+        """Return whether the row is damaged, and there is no other replica to repair it from."""
+        return key in self._keys and len(replica.configuration.nodes) == 1
+
+    def check_not_lost(self, replica: "LeaderlessReplica", keys: Iterable[bytes]) -> None:
+        """Raise Corruption if one of these keys is lost."""
+        for key in keys:
+            if self.is_lost(replica, key):
+                raise Corruption.of_lost_key(key)
 
     def was_damaged(self, key: bytes) -> bool:
         """Return whether the row was damaged at any time since the start."""
