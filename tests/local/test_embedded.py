@@ -330,6 +330,16 @@ def test_a_damaged_key_without_another_replica_can_be_deleted(tmp_path, monkeypa
         assert other.get_many(["bad", "good"]) == {"bad": b"new", "good": b"1"}
 
 
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+def test_a_batch_deletes_a_damaged_key_with_the_others(tmp_path, monkeypatch, mode):
+    with kvstore.open(with_damaged_key(tmp_path / "db", monkeypatch, mode)) as db:
+        with db.keyspace("other").batch() as batch:
+            for key in ("good", "bad", "absent"):
+                batch.delete(key)
+        assert [key for key, version in batch.versions.items() if version is None] == ["absent"]
+        assert not list(db.keyspace("other").scan())
+
+
 def test_a_damaged_folder_is_refused_with_a_reason(tmp_path: Path) -> None:
     with kvstore.open(tmp_path / "db") as db:
         db.put("key", b"value")

@@ -1,6 +1,7 @@
 """AsyncBatch: writes that are collected in a block and sent together at its end."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from types import TracebackType
 from typing import NamedTuple, Self, TypeVar
 
@@ -11,10 +12,22 @@ from kvstore.client.rpc.bulk import Bulk, BulkWrite, Ended, WriteColumns, check_
 from kvstore.client.rpc.routing import Route
 from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Kind
-from kvstore.core.errors import ClientClosed, InvalidRequest, KvError
+from kvstore.core.errors import ClientClosed, Corruption, InvalidRequest, KvError, RequestTooLarge
 from kvstore.core.versions import Version
 
 V = TypeVar("V")
+
+
+@contextmanager
+def unless_unreadable() -> Iterator[None]:
+    """Skip the read before a delete if the key has too many siblings, or no replica has an intact row. The delete
+    has no context then.
+    """
+    try:
+        yield
+    except (RequestTooLarge, Corruption) as error:
+        if isinstance(error, Corruption) and not error.facts.get("is_lost"):
+            raise
 
 
 class _BufferedWrite(NamedTuple):
@@ -153,12 +166,19 @@ class AsyncBatch(KeyspaceView[V]):
         """Read the keys that are deleted unconditionally, to get the contexts for these deletes."""
         items = self._buffered.values()
         keys = [item.write.key for item in items if item.write.kind == Kind.DELETE and not item.is_conditional]
-        if not keys:
+        return await self._read_readable(route, keys, deadline) if keys else {}
+
+    async def _read_readable(self, route: Route, keys: list[bytes], deadline: float) -> dict[bytes, Versions]:
+        """Return the versions of these keys. Unreadable ones are found by halving, and left out."""
+        with unless_unreadable():
+            way = self._options.read_mode(route.info, route.timeline)
+            rows = await Bulk(self._runtime, route, deadline).read(keys, way)
+            return {key: row for key, row in zip(keys, rows, strict=True) if isinstance(row, Versions)}
+        if len(keys) == 1:
             return {}
-        rows = await Bulk(self._runtime, route, deadline).read(
-            keys, self._options.read_mode(route.info, route.timeline)
-        )
-        return {key: row for key, row in zip(keys, rows, strict=True) if isinstance(row, Versions)}
+        half = len(keys) // 2
+        first = await self._read_readable(route, keys[:half], deadline)
+        return first | await self._read_readable(route, keys[half:], deadline)
 
     def _store_outcomes(self, items: Sequence[_BufferedWrite], ended: Sequence[Ended]) -> None:
         """Store the outcome of each write. Raises an error if some failed."""

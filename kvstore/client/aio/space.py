@@ -6,15 +6,15 @@ CRDT, lock or watch.
 """
 
 from asyncio import sleep
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import wraps
 from itertools import count
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload
 
 from kvstore.client import codecs
-from kvstore.client.aio.batch import AsyncBatch
+from kvstore.client.aio.batch import AsyncBatch, unless_unreadable
 from kvstore.client.aio.conflicts import AsyncConflicts
 from kvstore.client.aio.crdt_values import (
     AsyncCounter,
@@ -77,12 +77,10 @@ from kvstore.client.transactions.attempt import FIRST_ATTEMPT, Precedence
 from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Kind, StoredValue
 from kvstore.core.errors import (
-    Corruption,
     DeadlineExceeded,
     InvalidRequest,
     KvError,
     PreconditionFailed,
-    RequestTooLarge,
     TransactionConflict,
     ValueTooLarge,
 )
@@ -102,18 +100,6 @@ K = TypeVar("K", str, bytes)
 D = TypeVar("D")
 P = ParamSpec("P")
 _PUT, _DELETE = int(Kind.PUT), int(Kind.DELETE)
-
-
-@contextmanager
-def _unless_unreadable() -> Iterator[None]:
-    """Skip the read before a delete if the key has too many siblings, or no replica has an intact row. The delete
-    has no context then.
-    """
-    try:
-        yield
-    except (RequestTooLarge, Corruption) as error:
-        if isinstance(error, Corruption) and not error.facts.get("is_lost"):
-            raise
 
 
 @with_method_hints
@@ -242,7 +228,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
             batcher = await self._write_batcher(deadline, options)
         terms = delete_condition_of(batcher.route, data, if_version, context)
         if batcher.route.is_causal and context is None:
-            with _unless_unreadable():
+            with unless_unreadable():
                 known, _ = await self._read_siblings(data, deadline)
                 if known.is_deleted:
                     return False
@@ -277,7 +263,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         terms = delete_condition_of(route, data, if_version, context)
         if route.is_causal and context is None:
             options.write_mode(route.info)
-            with _unless_unreadable():
+            with unless_unreadable():
                 known, receipt = await self._read_siblings(data, deadline)
                 if known.is_deleted:
                     ids = self._runtime.operation_ids
