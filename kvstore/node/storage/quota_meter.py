@@ -4,7 +4,8 @@ Each node reads the current values of its own replicas in passes, a slice at eac
 show the size of the other partitions, too. A pass can take minutes, and clients can write faster than it reads, so the
 meter also counts what each flush adds and replaces. The next pass corrects for all other changes, such as snapshots.
 
-Expired values do not count: they stay as long as old versions, or until all replicas are up.
+Expired values do not count: they stay as long as old versions, or until all replicas are up. Neither do tombstones
+without a leader: deletes would make no room while a replica is down.
 """
 
 from collections import defaultdict, deque
@@ -12,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
-from kvstore.core.causality import decode, fully_expired_at, may_expire
+from kvstore.core.causality import decode, fully_expired_at
 from kvstore.core.checksummed import CHECKSUM_BYTES
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, KeyspaceId, Millis
@@ -30,6 +31,8 @@ PAUSE_MS: Final = 1_000
 """Between the end of a keyspace's pass and its next one."""
 EXPIRY_BITS: Final = 6
 """Significant bits of the time until a value expires. Rounding it down keeps the number of sums small."""
+_LONG_AGO: Final = 1
+"""The expiry of a tombstone."""
 _PREFIX_BYTES: Final = len(value_prefix(0))
 
 
@@ -99,10 +102,11 @@ class KeyspaceSize:
     def _expiry_of(self, row: bytes) -> int:
         if self.keyspace.settings.mode == "leader":
             return expiry_of(row)
-        if may_expire(record := row[CHECKSUM_BYTES:]):
-            with suppress(Corruption):
-                return fully_expired_at(decode(record)) or 0
-        return 0
+        try:
+            expires = fully_expired_at(decode(row[CHECKSUM_BYTES:]))
+        except Corruption:
+            return 0
+        return 0 if expires is None else max(expires, _LONG_AGO)
 
 
 Pass = Iterator[tuple[int, int]]

@@ -55,6 +55,24 @@ def test_a_queue_that_stays_small_is_not_refused(cluster):
     assert used_bytes(cluster) < QUOTA
 
 
+def test_deletes_make_room_while_their_tombstones_wait_for_a_node():
+    with SimCluster(3, settings={"storage": {"flush_interval_ms": 200}}) as cluster:
+        cluster.client().create_keyspace("limited", mode="leaderless", partitions=1, quota_bytes=QUOTA)
+        db, keys = cluster.client(keyspace="limited"), [f"{number:0100}" for number in range(1_000)]
+        db.put_many(dict.fromkeys(keys, b"v"))
+        cluster.sleep(3)
+        cluster.kill("n3")
+        cluster.sleep(3)
+        with pytest.raises(StorageFull):
+            db.put("more", b"")
+        with db.batch() as batch:
+            for key in keys:
+                batch.delete(key)
+        cluster.sleep(3)
+        assert used_bytes(cluster) == 0
+        db.put("more", b"")
+
+
 @pytest.mark.parametrize("seed", range(3))
 def test_the_size_is_right_after_each_flush_while_a_pass_reads(cluster, seed):
     """Overwrites, deletes and new keys come before and behind the position of the pass."""
