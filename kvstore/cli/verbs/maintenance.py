@@ -115,10 +115,14 @@ def scrub(context: Context, parsed: Parsed) -> CliResult:
         StyledLine(),
     ]
     blocks.append(StyledLine(message, "bad" if damaged else "good"))
-    if damaged:
+    mending = sum(node.mending for node in found)
+    if mending:
         blocks.append(
             StyledLine("  rows are being restored from other replicas: see status, or run scrub again", "warn")
         )
+    if damaged > mending:
+        advice = "kvstore node verify DIR lists them at a stopped node; delete the keys that cannot be read"
+        blocks.append(StyledLine(f"  {format_count(damaged - mending, 'row')} cannot be restored: {advice}", "warn"))
     blocks += [StyledLine(f"  {node.node}: {node.failed}", "warn") for node in failed]
     document = {
         "complete": not failed,

@@ -86,6 +86,12 @@ def test_damage_and_nodes_that_are_down(kvstore: CommandLine) -> None:
     assert (document["complete"], document["damaged"], document["nodes"][2]["rows"]) == (False, 2, None)
 
 
+def test_damaged_rows_without_a_copy_are_not_said_to_be_restored(kvstore: CommandLine) -> None:
+    kvstore.client.store.scrubbings = [ScrubResult(node="n1", failed="", rows=9, bytes=99, damaged=2, mending=0, ms=3)]
+    text = kvstore("cluster", "scrub", "-o", "table").text
+    assert "2 rows cannot be restored: kvstore node verify" in text and "being restored" not in text
+
+
 def test_hints_of_all_nodes(kvstore: CommandLine) -> None:
     none = {"waiting": {}, "kept": {}, "returned": 0, "dropped": 0, "refused": 0}
     kvstore.client.store.reports = [report(name, hints=dict(none)) for name in NODES]
