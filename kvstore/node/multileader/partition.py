@@ -448,6 +448,7 @@ class MultileaderPartition(CausalPartition):
     def on_slice_done(self, out: StepOutput) -> None:
         """Handle that a slice is on disk. After the last one, the log may be shortened."""
         if self.state.is_flushing and self.state.end_slice():
+            self.replica.log.on_flushed()
             self._shorten_log(out)
 
     def _shorten_log(self, out: StepOutput) -> None:

@@ -136,11 +136,19 @@ class Log:
         self.last, self.step = Index(self.last + 1), step
         self._tail.append((self.last, step))
         self._tail_overhead += _overhead_of(step)
+        self._shorten_tail()
+        return self.last
+
+    def on_flushed(self) -> None:
+        """Drop entries from memory that the disk can read by now. No further entry may follow for a long time."""
+        self._next_check_at = 0
+        self._shorten_tail()
+
+    def _shorten_tail(self) -> None:
         while self._tail_bytes > self._tail_bytes_max and len(self._tail) > 1 and self._is_stored(self._tail[0][0]):
             _, oldest = self._tail.popleft()
             self._tail_position = oldest.position
             self._tail_overhead -= _overhead_of(oldest)
-        return self.last
 
     @property
     def _tail_bytes(self) -> int:
