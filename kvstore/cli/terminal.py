@@ -1,5 +1,6 @@
 """Standard streams of a command: results as bytes on standard output; notes, errors and progress on standard error."""
 
+import errno
 import os
 import re
 import shutil
@@ -62,7 +63,12 @@ class Terminal:
         return shutil.get_terminal_size((100, 24)).lines
 
     def write(self, data: bytes) -> None:
-        self.stdout.write(data)
+        rest = data
+        while rest:  # with PYTHONUNBUFFERED the stream is raw, and takes only what fits without an error
+            written: int | None = self.stdout.write(rest)
+            if written is None:
+                raise BlockingIOError(errno.EAGAIN, os.strerror(errno.EAGAIN))
+            rest = rest[written:]
         if self.copy_to is not None:
             plain = _CODES.sub("", data.decode("utf-8", "surrogateescape")).encode("utf-8", "surrogateescape")
             self._copy(lambda file: file.write(plain))

@@ -75,6 +75,13 @@ def test_exit_codes_with_a_closed_output(kvstore: CommandLine) -> None:
     assert set(kvstore.client.rows) == {b"a", b"b", b"c"}
 
 
+def test_an_unbuffered_export_that_is_cut_in_its_last_write_fails(kvstore: CommandLine) -> None:
+    kvstore("put", "a", "x" * 200_000)
+    read, write = os.pipe2(os.O_NONBLOCK)
+    with open(read, "rb"), open(write, "wb", buffering=0) as out:
+        assert run_program(["export"], Terminal(io.BytesIO(), out, io.BytesIO()), kvstore.connect, {}) == 1
+
+
 def test_a_copy_that_cannot_be_written_does_not_end_the_shell(kvstore: CommandLine) -> None:
     run = kvstore("shell", "-e", "\\tee /dev/full", "-e", "put a 1", "-e", "get a")
     assert run.code == 0 and run.text.endswith("\n1\n")

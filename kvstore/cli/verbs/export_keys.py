@@ -204,6 +204,8 @@ def _write_file(name: str, chunks: Iterator[bytes]) -> None:
             for chunk in chunks:
                 target.write(chunk)
         if is_replaced:
+            with written.open("rb") as complete:
+                os.fsync(complete.fileno())  # or a power failure may leave neither this export nor the earlier one
             written.replace(path)
     except CommandRefused as error:
         raise CommandRefused(f"{error}; {name} was not written", error.remedy, error.exit_code) from error
