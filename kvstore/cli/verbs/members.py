@@ -205,14 +205,25 @@ def resume(context: Context, parsed: Parsed) -> CliResult:
 
 def cancel(context: Context, parsed: Parsed) -> CliResult:
     plan = context.client.cluster.plan()
-    parts = [*map(str, plan.committed), *[format_count(len(plan.running), "running move")] * bool(plan.running)]
+    moves = sum(each.can_cancel for each in plan.running)
+    parts = [*map(str, plan.committed), *[format_count(moves, "running move")] * bool(moves)]
+    if not parts and (late := _too_late(plan)):
+        raise CommandRefused(late, FOLLOW, exit_code=1)
     if not parts:
         return _done("nothing to cancel" + "; kvstore cluster clear discards staged changes" * bool(plan.staged), plan)
     context.confirm(f"Cancel: {', '.join(parts)}? Replicas that have moved stay there, and dead nodes stay dead.")
     plan = context.client.cluster.cancel()
+    if late := _too_late(plan):
+        context.defer_note(f"{late}; {FOLLOW}")
     if plan.is_balancing:
         context.defer_note("automatic balancing may move replicas again: kvstore cluster balance off stops it")
     return _done(f"cancelled: {', '.join(parts)}", plan)
+
+
+def _too_late(plan: "ClusterPlan") -> str:
+    """Return a message about the moves that a cancellation does not end; empty if there are none."""
+    count = sum(not each.can_cancel and each.step != "cancelling" for each in plan.running)
+    return f"{format_count(count, 'running move')} cannot be cancelled any more" if count else ""
 
 
 # ── verbs without a plan ──────────────────────────────────────────────────────────────────────────────────────────────

@@ -107,6 +107,19 @@ def test_a_move_that_hangs_names_its_partition_and_can_be_cancelled(cluster, kvs
     assert document(kvstore, "cluster", "move", "0", source, target, "-k", "carts")["replicas"] == [target]
 
 
+def test_a_move_that_is_switching_is_not_reported_as_cancelled(cluster, kvstore):
+    db = cluster.client()
+    db.create_keyspace("carts", mode="leaderless", replicas=1, partitions=1)
+    (partition,) = db.keyspace("carts").partitions()
+    target = "n3" if "n4" in partition.replicas else "n4"
+    db.cluster.move(partition.group, [target])
+    while db.cluster.plan().running[0].can_cancel:
+        cluster.sleep(0.005)
+    cluster.pause(target)
+    run = kvstore("cluster", "cancel", "--yes")
+    assert run.code == 1 and "1 running move cannot be cancelled any more" in run.err
+
+
 def test_pause_resume_drain_and_balance(kvstore):
     kvstore("cluster", "pause")
     run = kvstore("cluster", "leave", "n1", "--yes")
