@@ -1,12 +1,16 @@
-"""Rules for changing the settings of a keyspace."""
+"""Rules for changing the settings of a keyspace, and for dropping it."""
 
 from collections.abc import Callable
 from typing import Any
+
+from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.core.log_entries import AlterPartition
 from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.state_machine import PartitionState
+from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.requests import DropKeyspaceRequest
 from kvstore.server.grpc_api.alter_keyspace import KeyspaceAlteration
 
 
@@ -15,6 +19,13 @@ def _collect_by_new_history(alter: Callable[..., bool]) -> Callable[..., bool]:
         has_effect = alter(self, stamp, change)
         self._flushed_history = self._history
         return has_effect
+
+    return broken
+
+
+def _drop_by_name(plan: Callable[..., Any]) -> Callable[..., Any]:
+    def broken(self: MetadataGroup, request: Any) -> Any:
+        return plan(self, replace(request, id=None) if isinstance(request, DropKeyspaceRequest) else request)
 
     return broken
 
@@ -45,5 +56,10 @@ RULES = (
         "The read quorum is lowered only after earlier writes are on all replicas.",
         replace_with(KeyspaceAlteration, "_repair", _skip),
         mode="leaderless",
+    ),
+    Rule(
+        "drops-name-the-id",
+        "A drop that is retried or delayed spares a newer keyspace of the same name.",
+        wrap_with(MetadataGroup, "_plan", _drop_by_name),
     ),
 )

@@ -200,6 +200,8 @@ class DropKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
 
     name: str
     group: GroupId = METADATA_GROUP
+    id: int | None = None
+    """The id that it must have: the name may be in use again when a late or repeated request arrives."""
 
 
 class AdmitRequest(msgspec.Struct, frozen=True, gc=False):

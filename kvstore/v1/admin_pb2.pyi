@@ -91,10 +91,12 @@ class AlterKeyspaceRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., force: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ...) -> None: ...
 
 class DropKeyspaceRequest(_message.Message):
-    __slots__ = ("name",)
+    __slots__ = ("name", "id")
     NAME_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
     name: str
-    def __init__(self, name: _Optional[str] = ...) -> None: ...
+    id: int
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ...) -> None: ...
 
 class DropKeyspaceReply(_message.Message):
     __slots__ = ()

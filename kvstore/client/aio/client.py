@@ -35,7 +35,7 @@ from kvstore.client.options import (
 )
 from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
-from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring, find_route
+from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring, find_route, pin_drop
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import NetworkTransport, Transport
 from kvstore.core.errors import InvalidRequest, KvError, NotYetAvailable, UnknownKeyspace
@@ -345,13 +345,14 @@ class AsyncClient(AsyncSpace[bytes]):
 
     async def drop_keyspace(self, name: str, *, if_exists: bool = False, timeout: float | str | None = None) -> None:
         """Delete a keyspace with all its data. This cannot be undone. Raises UnknownKeyspace unless `if_exists` is
-        set. With `if_exists` the request is retried, so it may also drop a keyspace that gets the name during the call.
+        set. From format level 2 on, a retry or a delayed request never drops a newer keyspace of that name.
         Raises ChangeIncomplete, and drops nothing, while its transactions have not reached another keyspace.
         """
-        request = build_message(admin_pb2.DropKeyspaceRequest, name=name)
+        request, deadline = build_message(admin_pb2.DropKeyspaceRequest, name=name), self._deadline(timeout)
+        await pin_drop(self._runtime, request, deadline)
         dropped = self._runtime.cluster_map.id_of(name)
         try:
-            await self._request(request, timeout, repeatable=if_exists)
+            await call_admin(self._runtime, request, deadline, repeatable=if_exists)
         except UnknownKeyspace:
             if not if_exists:
                 raise

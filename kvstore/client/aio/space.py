@@ -892,7 +892,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         """Decorate a function so that it runs in a transaction, which it gets as its first argument; see
         `run_transaction`.
 
-            @db.transactional(retries=10)
+            @db.transactional
             async def transfer(tx, source, target, amount): ...
 
             await transfer("acct:a", "acct:b", 30)

@@ -28,7 +28,7 @@ from kvstore.client.backup.results import (
 )
 from kvstore.client.backup.targets import open_target
 from kvstore.client.options import AsOf, Options, snapshot_time_of
-from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring
+from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring, pin_drop
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core import causality
@@ -359,6 +359,7 @@ class RestoreRun:
             if self._runtime.closed:  # its connections stay open for a moment, but it retries nothing
                 await call_node(self._runtime, "", request, deadline)
             else:
+                await pin_drop(self._runtime, request, deadline)
                 await call_admin(self._runtime, request, deadline, repeatable=True)
         route = self._runtime.cluster_map.remove_keyspace(name)
         if route is not None:

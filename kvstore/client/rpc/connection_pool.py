@@ -29,8 +29,8 @@ from kvstore.core.errors import (
     WrongTimeline,
 )
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.v1 import admin_pb2, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.v1 import ring_pb2
 
 if TYPE_CHECKING:
     from kvstore.client.rpc.runtime import ClientRuntime
@@ -440,6 +440,13 @@ async def fetch_ring(runtime: "ClientRuntime", deadline: float, *, latest: bool 
         runtime.rings.update(await transport.get_ring(left_s, latest=latest), is_latest=latest)
 
     await _request_any_node(runtime, get_ring, deadline, repeatable=True)
+
+
+async def pin_drop(runtime: "ClientRuntime", request: admin_pb2.DropKeyspaceRequest, deadline: float) -> None:
+    """Limit a drop to the keyspace that has the name now, if any."""
+    await fetch_ring(runtime, deadline, latest=True)
+    if runtime.cluster_map.level >= GROUPS_LEVEL:  # the ring of an older node may be outdated
+        request.id = runtime.cluster_map.id_of(request.name) or 0
 
 
 async def find_route(runtime: "ClientRuntime", keyspace: str, deadline: float) -> Route:

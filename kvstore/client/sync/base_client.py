@@ -193,7 +193,7 @@ class BaseClient(Space[bytes]):
 
     def drop_keyspace(self, name: str, *, if_exists: bool = False, timeout: float | str | None = None) -> None:
         """Delete a keyspace with all its data. This cannot be undone. Raises UnknownKeyspace unless `if_exists` is
-        set. With `if_exists` the request is retried, so it may also drop a keyspace that gets the name during the call.
+        set. From format level 2 on, a retry or a delayed request never drops a newer keyspace of that name.
         Raises ChangeIncomplete, and drops nothing, while its transactions have not reached another keyspace.
         """
         self._thread.run(self._inner.drop_keyspace(name, if_exists=if_exists, timeout=timeout))

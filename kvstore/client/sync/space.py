@@ -773,7 +773,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         """Decorate a function so that it runs in a transaction, which it gets as its first argument; see
         `run_transaction`.
 
-            @db.transactional(retries=10)
+            @db.transactional
             def transfer(tx, source, target, amount): ...
 
             transfer("acct:a", "acct:b", 30)

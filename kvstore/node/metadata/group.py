@@ -30,7 +30,16 @@ from msgspec.structs import replace
 
 from kvstore.core import format_levels
 from kvstore.core.checksummed import seal, unseal
-from kvstore.core.errors import Corruption, KvError, NoLeader, NotLeader, NotYetAvailable, OutcomeUnknown, Unavailable
+from kvstore.core.errors import (
+    Corruption,
+    KvError,
+    NoLeader,
+    NotLeader,
+    NotYetAvailable,
+    OutcomeUnknown,
+    Unavailable,
+    UnknownKeyspace,
+)
 from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, Millis, NodeId, Term, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry, LogPosition, has_commands
 from kvstore.node.cluster_requests import AccessRequest, AlterKeyspaceRequest
@@ -378,7 +387,9 @@ class MetadataGroup(RaftGroup):
     def _plan(self, request: ChangeRequest) -> Change:
         now = self._latest
         if isinstance(request, DropKeyspaceRequest):
-            now.ring().keyspace(request.name)
+            if request.id not in (now.ring().keyspace(request.name).id, None):
+                message = f"keyspace {request.name!r} was created after this drop began; it was not dropped"
+                raise UnknownKeyspace(message, keyspace=request.name)
             return DropKeyspace(request.name)
         if isinstance(request, AlterKeyspaceRequest):
             return plan_alteration(now, AlterKeyspace(request.keyspace, request.revision, request.settings))

@@ -183,10 +183,11 @@ class AdminApi(AccessApi, BackupApi):
     async def drop_keyspace(self, request: pb.DropKeyspaceRequest, deadline_ms: int) -> None:
         check_founded(self._host.node.groups.metadata)
         keyspace, began = self._ring().keyspaces.get(request.name), now()
-        if keyspace is not None and keyspace.settings.mode == "leader":
+        drop = DropKeyspaceRequest(request.name, id=request.id if request.HasField("id") else None)
+        if keyspace is not None and keyspace.settings.mode == "leader" and drop.id in (keyspace.id, None):
             await wait_for_decisions(self._host, keyspace, min(DECISIONS_MS_MAX, deadline_ms // 2))
             deadline_ms -= int((now() - began) * 1000)
-        epoch = int(await self._submit(DropKeyspaceRequest(request.name), deadline_ms) or 0)  # 0: an older leader
+        epoch = int(await self._submit(drop, deadline_ms) or 0)  # 0: an older leader
         await self.wait_for_ring(  # the name may be in use again by then
             lambda ring: ring.epoch >= epoch if epoch else ring.keyspaces.get(request.name) is None, deadline_ms
         )
