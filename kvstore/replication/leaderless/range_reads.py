@@ -272,19 +272,25 @@ class ReplicaRebuild:
             return False
         self._number = 0
         self._patience_ms = max(2 * (now.monotonic - self._sent_at), 5 * (now.monotonic - self._first_sent_at) // 4)
+        if reply.recovering:
+            self._postpone(peer)
+            return True
         replica.merge_each(reply.records)
         if reply.upto:
             self._cursor[peer] = reply.upto
-        elif not reply.recovering:
-            self._copied.add(peer)
         else:
-            self._cursor.pop(peer, None)  # that replica is being rebuilt itself: copy it again later
-            return True
+            self._copied.add(peer)
         if len(self._copied) >= self._missing:
             self._ends_at = replica.log_index
         else:
             self._request_page(replica, now, out)
         return True
+
+    def _postpone(self, peer: NodeId) -> None:
+        """Copy the others before a replica that is being rebuilt itself: it may be waiting for this one."""
+        self._sources = (*(source for source in self._sources if source != peer), peer)
+        self._source = None
+        self._cursor.pop(peer, None)
 
     def is_complete(self, persisted: int) -> bool:
         """Return whether all copied records are on disk."""
