@@ -393,6 +393,8 @@ class MultileaderReplica:
         floor = decode_context(message.vector)
         if self.state_transfer is not None and self.state_transfer.has_source(self, except_peer=sender):
             return  # the source of the state transfer has these writes in its log
+        if self.links[sender].catching_up and not self.is_recovering:
+            return  # it is no source, and a leader that is one reports what it cannot send
         if self.is_closed or not any(self.links[peer].lead(self) for peer in self.sources):
             return  # this leader needs nothing, or no leader has more
         if not self._is_fetching_state and not descends(self.vector, floor):

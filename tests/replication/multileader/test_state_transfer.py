@@ -283,3 +283,32 @@ def test_a_merge_ends_after_a_restart_and_without_its_source(fault: str) -> None
         cluster.cut_off(N3)
     cluster.run(3_000)
     assert len(cluster.tables[N3].rows) == 11 and not cluster.replicas[N3].is_recovering
+
+
+def test_no_transfer_begins_for_writes_that_only_a_leader_has_that_is_catching_up() -> None:
+    """n4 has the state of n1, which goes down before it has sent the writes that it took during that transfer."""
+    cluster = MultileaderCluster(4, page_records=1)
+    cluster.run(500)
+    cluster.cut_off(N1)
+    for key in (b"a", b"b"):
+        cluster.write(N1, key, b"old")
+    cluster.wipe(N4)
+    cluster.cut_off(N4)
+    cluster.start(N4)
+    join(cluster, N1, N4)
+    transfer = cluster.replicas[N4].state_transfer
+    run_until(cluster, lambda: transfer._base)
+    cluster.write(N1, b"c", b"new")
+    run_until(cluster, lambda: transfer.goal)
+    cluster.cut_off(N1)
+    for name in (N2, N3):
+        join(cluster, name, N4)
+
+    def check() -> None:
+        assert not any(cluster.replicas[name].state_transfer for name in (N2, N3)), "it would be repeated without end"
+
+    cluster.run_far_apart(5_000, 20, check)
+    assert cluster.replicas[N4].is_recovering
+    cluster.heal()
+    cluster.run(5_000)
+    assert same_rows(cluster) and len(cluster.tables[N2].rows) == 3
