@@ -27,6 +27,8 @@ are adjacent.
     u                            present while the format level is held back here (see `node/metadata/level_raise.py`)
     pp                           the last known disk states of the peers (see `node/storage/rollback.py`)
 
+No table begins with byte 0: the engine keeps the pieces of large rows there (see `lmdb_engine/split_rows.py`).
+
 `data` is a 32-bit number that a node assigns to one copy of a group's state. A snapshot is received under a new data
 id; pointing the group at it is one small write, and the old copy is deleted in slices afterwards.
 """

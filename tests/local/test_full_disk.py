@@ -68,6 +68,30 @@ EMBEDDED = """
             db.delete(f"more:{number}")
         until_it_goes_on(db)
 """
+SCATTERED = """
+    folder, large = Path(sys.argv[1]) / "db", os.urandom(500_000)
+
+    def put_all(db, prefix, value, size):
+        give_up_at = time.monotonic() + 60
+        for number in range(size // len(value)):
+            while True:
+                try:
+                    db.put(f"{prefix}:{number}", value)
+                    break
+                except (Overloaded, StorageFull):
+                    assert time.monotonic() < give_up_at, "the free space is not used"
+                    time.sleep(0.05)
+
+    with kvstore.open(folder) as db:
+        db.alter_keyspace("default", history_versions=1)
+        put_all(db, "small", bytes(12_000), 27_000_000)
+        for number in range(0, 2_250, 2):
+            db.delete(f"small:{number}")
+        put_all(db, "large", large, 13_000_000)
+    assert b"\\0\\xc1sv" in (folder / "data" / "data.mdb").read_bytes(), "no value was split"
+    with kvstore.open(folder) as db:
+        assert [value for _, value in db.scan("large:")] == [large] * 26
+"""
 DELETES = """
     from concurrent.futures import ThreadPoolExecutor
 
@@ -153,6 +177,10 @@ def run_on_a_small_disk(script: str, folder: Path, size: str) -> None:
 
 def test_an_embedded_database(tmp_path: Path) -> None:
     run_on_a_small_disk(EMBEDDED, tmp_path, "40m")
+
+
+def test_large_values_fit_into_the_space_of_scattered_small_ones(tmp_path: Path) -> None:
+    run_on_a_small_disk(SCATTERED, tmp_path, "40m")
 
 
 @pytest.mark.heavy

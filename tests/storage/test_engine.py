@@ -264,7 +264,9 @@ def test_a_merged_batch_is_urgent_only_if_every_part_is() -> None:
 
 # ── against a dict ──
 
-KEYS = st.binary(min_size=1, max_size=3) | st.sampled_from([b"a", b"b", b"c", b"\x00", b"\xff"])
+KEYS = st.binary(min_size=1, max_size=3).filter(lambda key: key[:2] != b"\0\xc1") | st.sampled_from(
+    [b"a", b"b", b"c", b"\x00", b"\xff"]
+)
 VALUES = st.binary(max_size=20) | st.integers(0, 9).map(lambda number: b"%d" % number * 700)
 PUTS = st.tuples(KEYS, VALUES, st.none())
 DELETES = st.tuples(KEYS, st.none(), st.none())
@@ -435,6 +437,29 @@ class LmdbMachine(EngineMachine):
     def teardown(self) -> None:
         super().teardown()
         self.folder.cleanup()
+
+
+class SplittingMachine(LmdbMachine):
+    """With pieces of three bytes."""
+
+    @rule(operations=OPERATIONS)
+    def commit_split(self, operations: list[Operation]) -> None:
+        self.engine.may_have_split_rows = True
+        transaction = self.engine.begin()
+        transaction.apply(batch_of(*operations), split_at=19)
+        transaction.commit()
+        apply(self.model, operations)
+
+    @invariant()
+    def pieces_belong_to_split_rows(self) -> None:
+        with self.engine._environment.begin() as transaction:
+            rows = dict(transaction.cursor())
+        split = [key for key in self.model if b"\0\xc1s" + key in rows]
+        assert len(rows) == len(self.model) + sum(1 + -(-len(self.model[key]) // 3) for key in split)
+
+
+def test_the_disk_engine_is_a_dict_with_split_rows() -> None:
+    run_state_machine_as_test(SplittingMachine, settings=settings(max_examples=40, stateful_step_count=25))
 
 
 def test_the_memory_engine_is_a_dict() -> None:

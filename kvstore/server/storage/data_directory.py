@@ -151,6 +151,7 @@ class DataDirectory:
         self.path = path
         self.manifest = manifest
         self._lock: int | None = lock
+        self._engine: LmdbEngine | None = None
 
     @classmethod
     def open_or_create(cls, path: Path, cluster: ClusterId, node: NodeId) -> Self:
@@ -236,6 +237,11 @@ class DataDirectory:
             _write_manifest(self.path, manifest)
         _allocate_next_manifest(self.path)
         self.manifest = manifest
+        self._pass_level_to_engine()
+
+    def _pass_level_to_engine(self) -> None:
+        if self._engine is not None:
+            self._engine.may_split_rows = self.manifest.format >= GROUPS_LEVEL
 
     def open_engine(
         self,
@@ -246,12 +252,14 @@ class DataDirectory:
     ) -> LmdbEngine:
         """Open the data file. Raises Corruption, VersionSkew or StorageFull."""
         with _translate_errors(self.path):
-            return LmdbEngine.open(
+            self._engine = LmdbEngine.open(
                 self.path / ENGINE_FOLDER,
                 map_bytes_max=map_bytes_max,
                 map_bytes_start=map_bytes_start,
                 snapshot_ms_max=snapshot_ms_max,
             )
+        self._pass_level_to_engine()
+        return self._engine
 
     def open_journal(self, engine: LmdbEngine, size_bytes: int) -> Journal | None:
         """Open the journal, after its content was written to the engine. For a size of 0 remove the file and return

@@ -2,6 +2,7 @@
 
     engine.py        LmdbEngine: reads, writes, growth of the map, size limits
     transactions.py  the LMDB environment, its write transaction and its read views; the room left in its file
+    split_rows.py    large rows in pieces, if the free pages of a file that cannot grow are scattered
     readahead.py     lets the kernel read ahead while the file fits into unused memory
 
 When is a batch on disk? `WriteTransaction.commit` returns after LMDB (1) wrote every changed page to a new place in the

@@ -14,6 +14,7 @@ from kvstore.core.errors import Corruption, KvError, OutcomeUnknown, StorageFull
 from kvstore.core.ids import Millis
 from kvstore.storage.engine import DiskBatch, Row, check_row_key
 from kvstore.storage.lmdb_engine.readahead import Readahead
+from kvstore.storage.lmdb_engine.split_rows import has_split_rows, needs_consecutive_pages
 from kvstore.storage.lmdb_engine.transactions import (
     DATA_FILE,
     DiskSpace,
@@ -77,7 +78,11 @@ class LmdbEngine:
         self._stale = False
         self._readahead = Readahead(path / DATA_FILE)
         self._readahead.update()
-        self._view = View(environment)
+        self.may_split_rows = False
+        """Whether the format level allows that (`split_rows.py`)."""
+        self.may_have_split_rows = True
+        """If not, reads and writes need not look for pieces."""
+        self._view = View(environment, self)
         self._get = self._view.get
 
     @classmethod
@@ -110,6 +115,8 @@ class LmdbEngine:
                 disk = None if readonly else DiskSpace(path / DATA_FILE, disk_reserve_bytes)
                 engine = cls(environment, path, map_bytes_max, reserve, snapshot_ms_max, now_ms, disk)
                 engine._check_complete()
+                with suppress(lmdb.Error), environment.begin() as transaction:  # a damaged page is reported when read
+                    engine.may_have_split_rows, engine._stale = has_split_rows(transaction), True
                 if not readonly:
                     engine.reserve_disk(disk_reserve_bytes)
                     environment.reader_check()  # slots of dead processes would pin their pages forever
@@ -170,7 +177,7 @@ class LmdbEngine:
         with self._map_lock:
             self._stale = False  # before the new transaction begins: a commit that ends meanwhile sets it again
             try:
-                view = View(self._environment)
+                view = View(self._environment, self)
                 if self._view.is_shared:
                     self._view.outdated_at_ms = self._now_ms()
                     self._outdated_views.add(self._view)
@@ -212,15 +219,15 @@ class LmdbEngine:
     # ── writing: only on the writer's thread ──
 
     def commit(self, batch: DiskBatch) -> None:
-        """Begin, apply and commit, growing the map as needed. See `Engine.commit`.
+        """Begin, apply and commit, growing the map or splitting large rows as needed. See `Engine.commit`.
 
         If this runs on another thread than the one that opened the engine, the latter must call `refresh` afterwards.
         """
-        may_release = batch.urgent
+        may_release, split_at = batch.urgent, 0
         while True:
             transaction = self.begin()
             try:
-                transaction.apply(batch)
+                transaction.apply(batch, split_at=split_at)
                 transaction.commit()
                 if get_ident() == self._reading_thread:
                     self.refresh()
@@ -229,11 +236,17 @@ class LmdbEngine:
                 transaction.abort()
                 if error.facts.get("map_full") and self._grow():
                     continue
-                if not (may_release and self._release_freed_pages()):
+                if may_release and self._release_freed_pages():
+                    may_release = False
+                elif not split_at and "limit" not in error.facts and self._can_split(batch):
+                    self.may_have_split_rows, split_at = True, self._page_bytes
+                else:
                     raise
-                may_release = False
             finally:
                 transaction.abort()
+
+    def _can_split(self, batch: DiskBatch) -> bool:
+        return self.may_split_rows and any(needs_consecutive_pages(each, self._page_bytes) for each in batch.operations)
 
     def _release_freed_pages(self) -> bool:
         """Commit a transaction that changes no row, so that the next one can use the pages that the last one freed.

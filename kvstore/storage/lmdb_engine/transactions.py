@@ -28,9 +28,10 @@ import ctypes
 import fcntl
 import mmap
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from errno import ENOSPC
+from functools import partial
 from pathlib import Path
 from struct import Struct, iter_unpack, unpack_from
 from tempfile import TemporaryDirectory
@@ -51,6 +52,7 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import Millis
 from kvstore.storage.engine import DiskBatch, Operation, Row, check_row_key
+from kvstore.storage.lmdb_engine.split_rows import Get, get_whole, has_split_rows, whole_rows, with_pieces
 
 if TYPE_CHECKING:
     from kvstore.storage.lmdb_engine.engine import LmdbEngine
@@ -227,8 +229,9 @@ class WriteTransaction:
         self._is_finished = False
         self._thread = get_ident()
 
-    def apply(self, batch: DiskBatch, rows_deleted_max: int | None = None) -> None:
-        """Apply the batch's writes in order. After an error the transaction can only be aborted.
+    def apply(self, batch: DiskBatch, rows_deleted_max: int | None = None, *, split_at: int = 0) -> None:
+        """Apply the batch's writes in order. After an error the transaction can only be aborted. `split_at` is the size
+        of a page if large values are to be split (`split_rows.py`).
 
         Raises StorageFull (with the fact `map_full` if a larger map would help), EmptyKey, KeyTooLarge, Corruption, and
         RequestTooLarge if its range deletes would delete more rows than `rows_deleted_max`.
@@ -236,8 +239,11 @@ class WriteTransaction:
         self._check_thread()
         self._engine.on_transaction_write()
         try:
+            operations: Iterable[Operation] = batch.operations
+            if split_at or (self._engine.may_have_split_rows and has_split_rows(self._transaction)):
+                operations = with_pieces(self._transaction, operations, split_at)
             with self._transaction.cursor() as cursor:
-                _apply(cursor, batch.operations, rows_deleted_max)
+                _apply(cursor, operations, rows_deleted_max)
             self._live_bytes = self._engine.live_bytes_of(self._transaction)
         except lmdb.BadValsizeError as error:
             for key, value, _ in batch.operations:
@@ -248,7 +254,8 @@ class WriteTransaction:
             raise translated(error, "applying a batch") from error
         limit = self._engine.capacity(batch.urgent)
         if self._live_bytes > limit and self._live_bytes > self._live_bytes_before:
-            raise StorageFull(f"the store would hold {self._live_bytes} bytes, it may hold {limit}: delete something")
+            message = f"the store would hold {self._live_bytes} bytes, it may hold {limit}: delete something"
+            raise StorageFull(message, limit=limit)
 
     def commit(self) -> None:
         """Commit; on return the writes are on disk. Raises StorageFull (nothing was applied) or OutcomeUnknown (the
@@ -275,7 +282,7 @@ class WriteTransaction:
         assert get_ident() == self._thread, "a write transaction belongs to the thread that began it"
 
 
-def _apply(cursor: "lmdb.Cursor[bytes]", operations: list[Operation], rows_deleted_max: int | None) -> None:
+def _apply(cursor: "lmdb.Cursor[bytes]", operations: Iterable[Operation], rows_deleted_max: int | None) -> None:
     deleted = 0
     for key, value, end in operations:
         if value is not None:
@@ -307,11 +314,21 @@ def _delete_range(cursor: "lmdb.Cursor[bytes]", start: bytes, end: bytes, rows_m
 class View:
     """One read transaction. The engine keeps the latest one; scans and snapshots may keep older ones."""
 
-    __slots__ = ("__weakref__", "_close_reason", "_transaction", "get", "is_damaged", "is_shared", "outdated_at_ms")
+    __slots__ = (
+        "__weakref__",
+        "_close_reason",
+        "_joins",
+        "_transaction",
+        "get",
+        "is_damaged",
+        "is_shared",
+        "outdated_at_ms",
+    )
 
-    def __init__(self, environment: lmdb.Environment) -> None:
+    def __init__(self, environment: lmdb.Environment, engine: "LmdbEngine") -> None:
         self._transaction = environment.begin()
-        self.get = self._transaction.get
+        self._joins = engine.may_have_split_rows  # not earlier: the writer may split the first row meanwhile
+        self.get: Get = partial(get_whole, self._transaction.get) if self._joins else self._transaction.get
         self.is_shared = False  # a scan or snapshot uses it, too
         self.is_damaged = False  # it met a damaged page: LMDB refuses further reads through it
         self.outdated_at_ms = Millis(0)
@@ -320,7 +337,8 @@ class View:
     def scan(self, start: bytes, end: bytes, reverse: bool) -> Iterator[Row]:
         try:
             with self._transaction.cursor() as cursor:
-                yield from _backward(cursor, start, end) if reverse else _forward(cursor, start, end)
+                rows = _backward(cursor, start, end) if reverse else _forward(cursor, start, end)
+                yield from whole_rows(self._transaction.get, rows) if self._joins else rows
         except lmdb.Error as error:
             raise self.translate_error(error) from error
 

@@ -1,0 +1,108 @@
+"""Large rows in pieces, for a data file that cannot grow.
+
+LMDB stores a large value in consecutive pages. A file that fills its disk may have many free pages, but too few in a
+row, and an accepted write would fit nowhere. The engine then splits the large values of that batch into pieces of one
+page, which fit anywhere. Readers get the whole value, and never see the two tables below.
+
+    key                   `PLACEHOLDER`, so that scans find the row
+    00 c1 s key           empty: the row is split
+    00 c1 p digest index  one piece; `digest` is the BLAKE2b of the key, `index` is a u32
+
+Replacing or deleting the row deletes its pieces. A damaged or missing piece fails the checksum of the value.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from hashlib import blake2b
+from typing import Final
+
+import lmdb
+
+from kvstore.storage.engine import ROW_KEY_BYTES_MAX, Operation, Row
+
+Get = Callable[[bytes], bytes | None]
+
+PLACEHOLDER: Final = b"split"
+_PRIVATE, _PRIVATE_END = b"\0\xc1", b"\0\xc2"
+_SPLIT_KEYS, _PIECES = _PRIVATE + b"s", _PRIVATE + b"p"
+_PAGE_HEADER_BYTES: Final = 16
+
+
+def has_split_rows(transaction: "lmdb.Transaction[bytes]") -> bool:
+    with transaction.cursor() as cursor:
+        return cursor.set_range(_SPLIT_KEYS) and cursor.key().startswith(_SPLIT_KEYS)
+
+
+# ── writing ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def needs_consecutive_pages(operation: Operation, page_bytes: int) -> bool:
+    """Return whether this is a put that splitting helps."""
+    key, value, _ = operation
+    is_large = value is not None and len(value) > page_bytes - _PAGE_HEADER_BYTES
+    return is_large and len(_SPLIT_KEYS + key) <= ROW_KEY_BYTES_MAX
+
+
+def with_pieces(
+    transaction: "lmdb.Transaction[bytes]", operations: Iterable[Operation], page_bytes: int = 0
+) -> Iterator[Operation]:
+    """Yield the operations, and those that delete the pieces of the rows that they replace. With `page_bytes`, split
+    large values. The caller must apply each operation before it takes the next.
+    """
+    for operation in operations:
+        key, value, end = operation
+        for replaced in _split_keys(transaction, key, key + b"\0" if end is None else end):
+            yield _SPLIT_KEYS + replaced, None, None
+            prefix = _prefix_of_pieces(replaced)
+            yield prefix, None, prefix + b"\xff"
+        if end is not None:
+            yield key, None, min(end, _PRIVATE)
+            yield max(key, _PRIVATE_END), None, end
+        elif value is not None and page_bytes and needs_consecutive_pages(operation, page_bytes):
+            yield from _split(key, value, page_bytes - _PAGE_HEADER_BYTES)
+        else:
+            yield operation
+
+
+def _split(key: bytes, value: bytes, piece_bytes: int) -> Iterator[Operation]:
+    yield key, PLACEHOLDER, None
+    yield _SPLIT_KEYS + key, b"", None
+    prefix = _prefix_of_pieces(key)
+    for index, start in enumerate(range(0, len(value), piece_bytes)):
+        yield prefix + index.to_bytes(4), value[start : start + piece_bytes], None
+
+
+def _split_keys(transaction: "lmdb.Transaction[bytes]", start: bytes, end: bytes) -> list[bytes]:
+    keys = []
+    with transaction.cursor() as cursor:
+        is_found = cursor.set_range(_SPLIT_KEYS + start)
+        while is_found and cursor.key() < _SPLIT_KEYS + end:
+            keys.append(cursor.key().removeprefix(_SPLIT_KEYS))
+            is_found = cursor.next()
+    return keys
+
+
+def _prefix_of_pieces(key: bytes) -> bytes:
+    return _PIECES + blake2b(key, digest_size=16).digest()
+
+
+# ── reading ───────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def get_whole(get: Get, key: bytes) -> bytes | None:
+    value = get(key)
+    return _join(get, key) if value == PLACEHOLDER else value
+
+
+def whole_rows(get: Get, rows: Iterable[Row]) -> Iterator[Row]:
+    for key, value in rows:
+        if not key.startswith(_PRIVATE):
+            yield key, _join(get, key) if value == PLACEHOLDER else value
+
+
+def _join(get: Get, key: bytes) -> bytes:
+    """Return the value of a row that has the placeholder. Without pieces, that is its real value."""
+    prefix = _prefix_of_pieces(key)
+    pieces: list[bytes] = []
+    while (piece := get(prefix + len(pieces).to_bytes(4))) is not None:
+        pieces.append(piece)
+    return b"".join(pieces) or PLACEHOLDER
