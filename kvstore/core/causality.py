@@ -98,6 +98,11 @@ class Versions(msgspec.Struct, frozen=True):
     def values(self) -> list[bytes]:
         return [sibling.value for sibling in self.writes if sibling.value is not None]
 
+    @property
+    def sibling_count(self) -> int:
+        """The number in a receipt. Tombstones need no resolution, so they count only if nothing else is left."""
+        return len(self.siblings) if len(self.siblings) <= 1 else len(self.values) or 1
+
 
 EMPTY_VERSIONS = Versions({})
 """The state of a key that was never written."""
@@ -358,7 +363,7 @@ def most_siblings(records: Iterable[bytes]) -> int:
     known = list(filter(None, records))
     if have_single_sibling(known):  # the usual case
         return 1 if known else 0
-    return max(len(decode(record).writes) for record in known)
+    return max(decode(record).sibling_count for record in known)
 
 
 def encoded_context_of(data: bytes) -> bytes:

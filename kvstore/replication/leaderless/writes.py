@@ -326,7 +326,7 @@ def _execute(
     for command, decision in zip(commands, decisions, strict=True):
         _apply(replica, command.key, decision, records)
         results.append(decision.result)
-        siblings = max(siblings, len(decision.after.writes))
+        siblings = max(siblings, decision.after.sibling_count)
     if all(status != _WRITTEN for status, *_ in results):
         out.replies.append((request.handle, WriteDone(results, 0, siblings)))
         return None
@@ -363,7 +363,7 @@ def _put_beside_siblings(
     after = after_write(known, write, _decode_client_context(replica, context))
     if _exceeds_limits(replica, known, after):
         return None
-    return encode(after), encode_context(context_for_writer(after, write.dot)), len(after.writes)
+    return encode(after), encode_context(context_for_writer(after, write.dot)), after.sibling_count
 
 
 def _context_of(replica: "LeaderlessReplica", command: Command) -> Context:

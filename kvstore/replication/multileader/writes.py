@@ -221,7 +221,7 @@ class OpenWrites:
         for decision in _decide_all(replica, now, request, contexts):
             _apply(replica, decision)
             results.append(decision.result)
-            siblings = max(siblings, len(decision.after.writes))
+            siblings = max(siblings, decision.after.sibling_count)
         if all(status != _WRITTEN for status, *_ in results):
             out.replies.append((request.handle, WriteDone(results, 0, siblings)))
             return
@@ -463,7 +463,7 @@ def _put_beside_siblings(
     after = policy.after(known, change)
     if _exceeds_limits(replica, known, after) or any(each.expires for each in after.siblings):
         return None
-    return encode_record(after), encode_context(policy.seen_by_writer(after, change.sibling.dot)), len(after.writes)
+    return encode_record(after), encode_context(policy.seen_by_writer(after, change.sibling.dot)), after.sibling_count
 
 
 def _exceeds_limits(replica: "MultileaderReplica", known: Versions, after: Versions) -> bool:
