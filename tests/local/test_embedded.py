@@ -340,6 +340,19 @@ def test_a_batch_deletes_a_damaged_key_with_the_others(tmp_path, monkeypatch, mo
         assert not list(db.keyspace("other").scan())
 
 
+@pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+@pytest.mark.parametrize("was_read", [False, True])
+def test_a_backup_names_a_damaged_row_at_once_and_works_after_its_delete(tmp_path, monkeypatch, mode, was_read):
+    with kvstore.open(with_damaged_key(tmp_path / "db", monkeypatch, mode)) as db:
+        if was_read:
+            with pytest.raises(Corruption):
+                db.keyspace("other").get("bad")
+        with pytest.raises(Corruption, match="partition 0 of other has a damaged row and no other replica"):
+            db.backup(tmp_path / "backups", timeout=5)
+        db.keyspace("other").delete("bad")
+        assert db.backup(tmp_path / "backups").state == "complete"
+
+
 def test_a_damaged_folder_is_refused_with_a_reason(tmp_path: Path) -> None:
     with kvstore.open(tmp_path / "db") as db:
         db.put("key", b"value")

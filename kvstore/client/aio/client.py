@@ -387,7 +387,7 @@ class AsyncClient(AsyncSpace[bytes]):
         second at most (0: no limit), and while clients are busy for that `share` of the time. `progress` is called on
         the client's event loop. `timeout` is how long a partition may be unavailable.
 
-        Raises BackupError, Unavailable, UnknownKeyspace or NotYetAvailable. The backup is incomplete then.
+        Raises BackupError, Corruption, Unavailable, UnknownKeyspace or NotYetAvailable. The backup is incomplete then.
         """
         from kvstore.client.backup.take import BackupOptions, take_backup
 

@@ -9,7 +9,15 @@ from typing import Any, Final, TypeVar
 from kvstore.client.backup.batches import Batches, Call
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.runtime import ClientRuntime
-from kvstore.core.errors import DeadlineExceeded, FeedCompacted, KvError, StorageFull, Unavailable, UnknownKeyspace
+from kvstore.core.errors import (
+    Corruption,
+    DeadlineExceeded,
+    FeedCompacted,
+    KvError,
+    StorageFull,
+    Unavailable,
+    UnknownKeyspace,
+)
 from kvstore.v1 import admin_pb2 as pb
 
 T = TypeVar("T")
@@ -142,6 +150,8 @@ class Calls:
         except KvError as error:
             if isinstance(error, StorageFull) or not (error.retryable or isinstance(error, FeedCompacted)):
                 raise
+            if isinstance(error, Corruption) and self._is_only_copy(call):
+                raise
             if not error.facts.get("is_behind"):
                 self._failing_since.setdefault(node, began)
             return error
@@ -151,6 +161,10 @@ class Calls:
             writes = reply.count if isinstance(call, pb.BackupLogRequest) else 0
             self._throttle.on_reply(node, reply.operations, writes)
         return reply
+
+    def _is_only_copy(self, call: Call) -> bool:
+        """Return whether the call reads rows that no other replica could restore."""
+        return isinstance(call, pb.BackupPageRequest) and len(self.runtime.cluster_map.replicas_of(call.group)) == 1
 
     def has_run_since(self, reply: pb.BackupReply | KvError, since: float) -> bool:
         """Return whether the node of a reply has run since this time, or since the parent was taken.

@@ -21,7 +21,15 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import FIRST_PAGES_BYTES, PAGE_BYTES_MAX, next_page_bytes
 from kvstore.core.access.state import Access
-from kvstore.core.errors import BackupError, FeedCompacted, InvalidRequest, KvError, PermissionDenied, Unavailable
+from kvstore.core.errors import (
+    BackupError,
+    Corruption,
+    FeedCompacted,
+    InvalidRequest,
+    KvError,
+    PermissionDenied,
+    Unavailable,
+)
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Stamp, last_stamp_at, wall_of
 from kvstore.core.ids import has_same_origin
 from kvstore.core.watch_groups import WATCH_GROUPS
@@ -295,6 +303,11 @@ class BackupRun:
             if job.copier is copier and not self._has_ended.is_set():
                 outcome = ", and the backup is incomplete" if self._checkpoint is None else ""
                 raise Unavailable(f"{job} cannot be read{outcome}: {error}") from error
+        except Corruption as error:
+            raise Corruption(
+                f"{job} has a damaged row and no other replica, and the backup is incomplete: {error}. `kvstore node "
+                "verify DIR` lists such rows at a stopped node; delete their keys, or back up the other keyspaces"
+            ) from error
 
     async def _routes(self) -> dict[int, Route]:
         """Return the present keyspaces of the backup, by their ids. Raises UnknownKeyspace."""

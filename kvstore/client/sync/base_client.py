@@ -221,7 +221,7 @@ class BaseClient(Space[bytes]):
         second at most (0: no limit), and while clients are busy for that `share` of the time. `progress` is called on
         the client's event loop. `timeout` is how long a partition may be unavailable.
 
-        Raises BackupError, Unavailable, UnknownKeyspace or NotYetAvailable. The backup is incomplete then.
+        Raises BackupError, Corruption, Unavailable, UnknownKeyspace or NotYetAvailable. The backup is incomplete then.
         """
         return self._thread.run(
             self._inner.backup(
