@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 
 BACKOFF_S_MIN: Final = 0.02
 BACKOFF_S_MAX: Final = 0.25
+REPLY_SHARE: Final = 0.05
+"""Retries end this part of the time early: a failure must reach the caller before gRPC reports the deadline."""
 TRANSIENT_ERRORS: Final = frozenset(kind.code for kind in (NoLeader, NotConnected, NotLeader, NotReady, OutcomeUnknown))
 """Failures that end when a leader is elected. An overloaded or full node is reported to the caller at once."""
 
@@ -52,18 +54,14 @@ async def retry(
     repeated.
     """
     end = seconds() + deadline_ms / 1000
+    reply_s = min(max(BACKOFF_S_MIN, deadline_ms / 1000 * REPLY_SHARE), BACKOFF_S_MAX)
     bound_s, maybe_applied = BACKOFF_S_MIN, False
     while True:
         answer = await send(int((end - seconds()) * 1000))
         if not isinstance(answer, Failure):
             return answer
         left_s = end - seconds()
-        if (
-            answer.code not in TRANSIENT_ERRORS
-            or stopping()
-            or left_s < BACKOFF_S_MIN
-            or (once and not answer.definite)
-        ):
+        if answer.code not in TRANSIENT_ERRORS or stopping() or left_s < reply_s or (once and not answer.definite):
             return _as_unknown_outcome(answer, maybe_applied)
         maybe_applied = maybe_applied or not answer.definite
         await asyncio.sleep(min(random.uniform(0, bound_s), left_s / 2))
