@@ -139,9 +139,10 @@ class DataFile:
         The event loop waits for this and is released however it ends.
         """
         try:
-            if self._transaction is not None:
-                self._transaction.apply(batch, ROWS_DELETED_ON_LOOP_MAX)
-            return self._transaction is not None
+            if self._transaction is None or self._engine.may_have_dead_pieces:
+                return False
+            self._transaction.apply(batch, ROWS_DELETED_ON_LOOP_MAX)
+            return True
         except Exception:
             return False  # applying the batches again reports the error
         finally:

@@ -14,7 +14,7 @@ from kvstore.core.errors import Corruption, KvError, OutcomeUnknown, StorageFull
 from kvstore.core.ids import Millis
 from kvstore.storage.engine import DiskBatch, Row, check_row_key
 from kvstore.storage.lmdb_engine.readahead import Readahead
-from kvstore.storage.lmdb_engine.split_rows import has_split_rows, needs_consecutive_pages
+from kvstore.storage.lmdb_engine.split_rows import has_dead_pieces, has_split_rows, needs_consecutive_pages
 from kvstore.storage.lmdb_engine.transactions import (
     DATA_FILE,
     DiskSpace,
@@ -82,6 +82,8 @@ class LmdbEngine:
         """Whether the format level allows that (`split_rows.py`)."""
         self.may_have_split_rows = True
         """If not, reads and writes need not look for pieces."""
+        self.may_have_dead_pieces = False
+        """If so, batches must be written with `commit`, which deletes them."""
         self._view = View(environment, self)
         self._get = self._view.get
 
@@ -116,7 +118,9 @@ class LmdbEngine:
                 engine = cls(environment, path, map_bytes_max, reserve, snapshot_ms_max, now_ms, disk)
                 engine._check_complete()
                 with suppress(lmdb.Error), environment.begin() as transaction:  # a damaged page is reported when read
-                    engine.may_have_split_rows, engine._stale = has_split_rows(transaction), True
+                    engine.may_have_dead_pieces = has_dead_pieces(transaction)
+                    engine.may_have_split_rows = engine.may_have_dead_pieces or has_split_rows(transaction)
+                    engine._stale = True
                 if not readonly:
                     engine.reserve_disk(disk_reserve_bytes)
                     environment.reader_check()  # slots of dead processes would pin their pages forever
@@ -223,6 +227,7 @@ class LmdbEngine:
 
         If this runs on another thread than the one that opened the engine, the latter must call `refresh` afterwards.
         """
+        self._sweep()
         may_release, split_at = batch.urgent, 0
         while True:
             transaction = self.begin()
@@ -231,6 +236,9 @@ class LmdbEngine:
                 transaction.commit()
                 if get_ident() == self._reading_thread:
                     self.refresh()
+                if split_at:
+                    self.may_have_dead_pieces = True
+                    self._sweep()
                 return
             except StorageFull as error:
                 transaction.abort()
@@ -246,7 +254,25 @@ class LmdbEngine:
                 transaction.abort()
 
     def _can_split(self, batch: DiskBatch) -> bool:
-        return self.may_split_rows and any(needs_consecutive_pages(each, self._page_bytes) for each in batch.operations)
+        """Return whether the batch may have large rows, or replace split ones."""
+        return self.may_split_rows and (
+            self.may_have_split_rows
+            or any(needs_consecutive_pages(each, self._page_bytes) for each in batch.operations)
+        )
+
+    def _sweep(self) -> None:
+        """Delete the dead pieces in small transactions. After an error, the next commit continues."""
+        with suppress(KvError):
+            while self.may_have_dead_pieces:
+                transaction = self.begin()
+                try:
+                    self.may_have_dead_pieces = transaction.sweep()
+                    if self.may_have_dead_pieces:
+                        transaction.commit()
+                finally:
+                    transaction.abort()
+                if get_ident() == self._reading_thread:
+                    self.refresh()
 
     def _release_freed_pages(self) -> bool:
         """Commit a transaction that changes no row, so that the next one can use the pages that the last one freed.

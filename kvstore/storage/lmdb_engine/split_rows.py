@@ -2,17 +2,22 @@
 
 LMDB stores a large value in consecutive pages. A file that fills its disk may have many free pages, but too few in a
 row, and an accepted write would fit nowhere. The engine then splits the large values of that batch into pieces of one
-page, which fit anywhere. Readers get the whole value, and never see the two tables below.
+page, which fit anywhere. Readers get the whole value, and never see the tables below.
 
     key                   `PLACEHOLDER`, so that scans find the row
-    00 c1 s key           empty: the row is split
-    00 c1 p digest index  one piece; `digest` is the BLAKE2b of the key, `index` is a u32
+    00 c1 s key           the row is split; a random salt
+    00 c1 p digest index  one piece; `digest` is the BLAKE2b of key and salt, `index` is a u32
+    00 c1 d digest        empty: these pieces are dead
 
-Replacing or deleting the row deletes its pieces. A damaged or missing piece fails the checksum of the value.
+Replacing or deleting the row deletes its pieces. But LMDB lists the pages that a transaction frees in one value, which
+needs consecutive pages, too. So a batch that did not fit only marks the pieces as dead, and small transactions delete
+them afterwards. A damaged or missing piece fails the checksum of the value.
 """
 
+import os
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import blake2b
+from itertools import islice, takewhile
 from typing import Final
 
 import lmdb
@@ -23,13 +28,24 @@ Get = Callable[[bytes], bytes | None]
 
 PLACEHOLDER: Final = b"split"
 _PRIVATE, _PRIVATE_END = b"\0\xc1", b"\0\xc2"
-_SPLIT_KEYS, _PIECES = _PRIVATE + b"s", _PRIVATE + b"p"
+_SPLIT_KEYS, _PIECES, _DEAD = _PRIVATE + b"s", _PRIVATE + b"p", _PRIVATE + b"d"
+_SWEPT_PIECES_MAX: Final = 256
+"""A page of 4 KiB lists about twice as many freed pages."""
 _PAGE_HEADER_BYTES: Final = 16
 
 
 def has_split_rows(transaction: "lmdb.Transaction[bytes]") -> bool:
+    return bool(_first_keys(transaction, _SPLIT_KEYS, 1))
+
+
+def has_dead_pieces(transaction: "lmdb.Transaction[bytes]") -> bool:
+    return bool(_first_keys(transaction, _DEAD, 1))
+
+
+def _first_keys(transaction: "lmdb.Transaction[bytes]", prefix: bytes, count: int) -> list[bytes]:
     with transaction.cursor() as cursor:
-        return cursor.set_range(_SPLIT_KEYS) and cursor.key().startswith(_SPLIT_KEYS)
+        keys = cursor.iternext(values=False) if cursor.set_range(prefix) else ()
+        return list(takewhile(lambda key: key.startswith(prefix), islice(keys, count)))
 
 
 # ── writing ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -46,14 +62,14 @@ def with_pieces(
     transaction: "lmdb.Transaction[bytes]", operations: Iterable[Operation], page_bytes: int = 0
 ) -> Iterator[Operation]:
     """Yield the operations, and those that delete the pieces of the rows that they replace. With `page_bytes`, split
-    large values. The caller must apply each operation before it takes the next.
+    large values, and only mark replaced pieces as dead. The caller must apply each operation before it takes the next.
     """
     for operation in operations:
         key, value, end = operation
-        for replaced in _split_keys(transaction, key, key + b"\0" if end is None else end):
+        for replaced, salt in _split_keys(transaction, key, key + b"\0" if end is None else end):
             yield _SPLIT_KEYS + replaced, None, None
-            prefix = _prefix_of_pieces(replaced)
-            yield prefix, None, prefix + b"\xff"
+            digest = _digest(replaced, salt)
+            yield (_DEAD + digest, b"", None) if page_bytes else (_PIECES + digest, None, _PIECES + digest + b"\xff")
         if end is not None:
             yield key, None, min(end, _PRIVATE)
             yield max(key, _PRIVATE_END), None, end
@@ -63,26 +79,37 @@ def with_pieces(
             yield operation
 
 
+def delete_some_dead_pieces(transaction: "lmdb.Transaction[bytes]") -> bool:
+    """Return False if there were none."""
+    marks = _first_keys(transaction, _DEAD, 1)
+    for mark in marks:
+        for key in _first_keys(transaction, _PIECES + mark.removeprefix(_DEAD), _SWEPT_PIECES_MAX) or [mark]:
+            transaction.delete(key)
+    return bool(marks)
+
+
 def _split(key: bytes, value: bytes, piece_bytes: int) -> Iterator[Operation]:
     yield key, PLACEHOLDER, None
-    yield _SPLIT_KEYS + key, b"", None
-    prefix = _prefix_of_pieces(key)
+    salt = os.urandom(8)  # dead pieces of this key may still be there
+    yield _SPLIT_KEYS + key, salt, None
+    prefix = _PIECES + _digest(key, salt)
     for index, start in enumerate(range(0, len(value), piece_bytes)):
         yield prefix + index.to_bytes(4), value[start : start + piece_bytes], None
 
 
-def _split_keys(transaction: "lmdb.Transaction[bytes]", start: bytes, end: bytes) -> list[bytes]:
+def _split_keys(transaction: "lmdb.Transaction[bytes]", start: bytes, end: bytes) -> list[Row]:
+    """Return the keys in this range whose rows are split, with their salts."""
     keys = []
     with transaction.cursor() as cursor:
         is_found = cursor.set_range(_SPLIT_KEYS + start)
         while is_found and cursor.key() < _SPLIT_KEYS + end:
-            keys.append(cursor.key().removeprefix(_SPLIT_KEYS))
+            keys.append((cursor.key().removeprefix(_SPLIT_KEYS), cursor.value()))
             is_found = cursor.next()
     return keys
 
 
-def _prefix_of_pieces(key: bytes) -> bytes:
-    return _PIECES + blake2b(key, digest_size=16).digest()
+def _digest(key: bytes, salt: bytes) -> bytes:
+    return blake2b(key + salt, digest_size=16).digest()
 
 
 # ── reading ───────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -101,7 +128,8 @@ def whole_rows(get: Get, rows: Iterable[Row]) -> Iterator[Row]:
 
 def _join(get: Get, key: bytes) -> bytes:
     """Return the value of a row that has the placeholder. Without pieces, that is its real value."""
-    prefix = _prefix_of_pieces(key)
+    salt = get(_SPLIT_KEYS + key) if len(_SPLIT_KEYS + key) <= ROW_KEY_BYTES_MAX else None
+    prefix = _PIECES + _digest(key, salt or b"")
     pieces: list[bytes] = []
     while (piece := get(prefix + len(pieces).to_bytes(4))) is not None:
         pieces.append(piece)

@@ -52,7 +52,14 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import Millis
 from kvstore.storage.engine import DiskBatch, Operation, Row, check_row_key
-from kvstore.storage.lmdb_engine.split_rows import Get, get_whole, has_split_rows, whole_rows, with_pieces
+from kvstore.storage.lmdb_engine.split_rows import (
+    Get,
+    delete_some_dead_pieces,
+    get_whole,
+    has_split_rows,
+    whole_rows,
+    with_pieces,
+)
 
 if TYPE_CHECKING:
     from kvstore.storage.lmdb_engine.engine import LmdbEngine
@@ -256,6 +263,15 @@ class WriteTransaction:
         if self._live_bytes > limit and self._live_bytes > self._live_bytes_before:
             message = f"the store would hold {self._live_bytes} bytes, it may hold {limit}: delete something"
             raise StorageFull(message, limit=limit)
+
+    def sweep(self) -> bool:
+        """Delete some dead pieces (`split_rows.py`); return False without any. Raises StorageFull or Corruption."""
+        self._check_thread()
+        self._engine.on_transaction_write()
+        with translating("deleting dead pieces"):
+            has_deleted = delete_some_dead_pieces(self._transaction)
+            self._live_bytes = self._engine.live_bytes_of(self._transaction)
+        return has_deleted
 
     def commit(self) -> None:
         """Commit; on return the writes are on disk. Raises StorageFull (nothing was applied) or OutcomeUnknown (the
