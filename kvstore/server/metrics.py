@@ -397,9 +397,8 @@ class NodeCollector(Collector):
         yield _gauge("kvstore_watchers", "Feed requests that wait for changes.", len(node.feeds))
         yield CounterMetricFamily("kvstore_events", "Changes sent to watch clients.", value=node.feeds.changes_sent)
         yield _gauge("kvstore_storage_bytes", "Disk used by the data.", node.engine.size_bytes())
-        yield _gauge(
-            "kvstore_storage_free_bytes", "Free space; at 0 only deletes are accepted.", node.disk_space.free_bytes
-        )
+        free_bytes = max(0, node.disk_space.free_bytes)  # negative while the reserve is in use
+        yield _gauge("kvstore_storage_free_bytes", "Free space; at 0 only deletes are accepted.", free_bytes)
         yield CounterMetricFamily(
             "kvstore_storage_dropped_messages",
             "Messages with data that peers have to repeat, because too many writes waited for a flush.",

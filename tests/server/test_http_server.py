@@ -9,6 +9,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvstore.server import http_server
+from kvstore.storage.lmdb_engine import LmdbEngine
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster
@@ -108,6 +109,13 @@ async def test_metrics_are_what_prometheus_reads(tmp_path: Path) -> None:
         assert samples["kvstore_ready",] == 1
         assert [value for (name, *_), value in samples.items() if name == "kvstore_peer_up"] == [1, 1]
         assert samples["kvstore_peer_bytes_sent_total",] > 0
+
+
+async def test_free_space_is_not_negative(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running_cluster(tmp_path, 1) as cluster:
+        monkeypatch.setattr(LmdbEngine, "free_bytes", lambda self: -4096)
+        cluster.one.node.disk_space.measure()
+        assert "\nkvstore_storage_free_bytes 0.0\n" in (await fetch(cluster, "n1", "/metrics"))[1]
 
 
 async def test_leaderless_replicas_are_counted(tmp_path: Path) -> None:
