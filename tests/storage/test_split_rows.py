@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from kvstore.core.errors import StorageFull
-from kvstore.server.storage.data_directory import DataDirectory
+from kvstore.server.storage.data_directory import DataDirectory, accept_older_data
 from kvstore.server.storage.disk_writer import DiskWriter
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine
@@ -128,3 +128,11 @@ def test_rows_are_split_only_at_a_level_that_the_release_refuses(tmp_path):
             assert engine.may_split_rows
         with closing(directory.open_engine()) as engine:
             assert engine.may_split_rows
+
+
+@pytest.mark.parametrize("level", [1, 2])
+def test_accepting_older_data_splits_the_rows_of_the_journal_as_a_start_does(tmp_path, monkeypatch, level):
+    with DataDirectory.open_or_create(tmp_path, "cluster", "n1") as directory, closing(directory.open_engine()):
+        directory.record_level(level)
+    monkeypatch.setattr("kvstore.server.storage.data_directory.accept", lambda engine: engine.may_split_rows)
+    assert accept_older_data(tmp_path) is (level == 2)

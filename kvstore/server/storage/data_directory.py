@@ -320,7 +320,9 @@ def accept_older_data(path: Path) -> list[GroupId]:
     if not (rows / DATA_FILE).exists():
         raise ConfigError(f"{path} is not a data directory: it has no {ENGINE_FOLDER}/{DATA_FILE}")
     with locked(path):
+        manifest = _read_manifest(path)
         engine = LmdbEngine.open(rows)
+        engine.may_split_rows = manifest is not None and manifest.format >= GROUPS_LEVEL
         try:
             position = load_position(engine)
             if position is not None:  # write the journal's content to the engine first
