@@ -27,6 +27,7 @@ from kvstore.replication.multileader import (
     replica,
     row_repair,
     state_transfer,
+    step_log,
     tombstone_gc,
     writes,
 )
@@ -140,6 +141,18 @@ def _find_no_gaps(self: Link, leader: MultileaderReplica, now: Millis, out: Any)
     return set()
 
 
+def _give_up_alone(self: StateTransfer, *arguments: Any) -> list[Link]:
+    return []
+
+
+def _take_sender_for_source(on_truncated: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: MultileaderReplica, now: Any, sender: Any, *arguments: Any) -> None:
+        with replaced(self.links[sender], "catching_up", False):  # type: ignore[arg-type]
+            on_truncated(self, now, sender, *arguments)
+
+    return broken
+
+
 _multileader_rule = partial(Rule, mode="multileader")
 
 RULES = (
@@ -218,6 +231,26 @@ RULES = (
         "transfer-restarts-if-its-source-goes-back",
         "A transfer begins again if its source has lost writes since an earlier answer.",
         replace_with(StateTransfer, "_has_source_lost_writes", return_false),
+    ),
+    _multileader_rule(
+        "partners-merge-before-giving-up",
+        "A leader merges the states of the other nodes that are catching up before it declares lost writes applied.",
+        replace_with(StateTransfer, "_partners", _give_up_alone),
+    ),
+    _multileader_rule(
+        "rows-ahead-cover-earlier-writes",
+        "In a merge, a row that is ahead of its leader's vector replaces the earlier writes of its actors.",
+        replace_with(step_log, "merged_ahead", lambda policy, *sides: policy.merged(*sides)),
+    ),
+    _multileader_rule(
+        "rollback-restores-replaced-values",
+        "A leader that rolls back lost writes gets back the values that they had replaced.",
+        replace_with(step_log, "rolled_back", conflict_policies.merged_ahead),
+    ),
+    _multileader_rule(
+        "no-transfer-for-incomplete-leaders",
+        "No state transfer begins for writes that only a leader has that is catching up.",
+        wrap_with(MultileaderReplica, "_on_truncated", _take_sender_for_source),
     ),
     _multileader_rule(
         "transfer-rejects-damaged-pages",

@@ -92,6 +92,7 @@ def _tree_fetched_of(it: pb.TreeFetched) -> TreeFetched:
 def _put_state_fetched(addressed: pb.Addressed, message: StateFetched) -> None:
     to = addressed.state_fetched
     to.id, to.upto, to.vector, to.catching_up = message.id, message.upto, message.vector, message.catching_up
+    to.goal = message.goal
     to.damaged.extend(message.damaged)
     to.keys.extend([key for key, _ in message.records])
     to.versions.extend([versions for _, versions in message.records])
@@ -101,7 +102,7 @@ def _state_fetched_of(it: pb.StateFetched) -> StateFetched:
     if len(it.keys) != len(it.versions):
         raise MalformedFrame(f"{len(it.versions)} versions for {len(it.keys)} keys")
     records = list(zip(it.keys, it.versions, strict=True))
-    return StateFetched(it.id, records, it.upto, it.vector, it.catching_up, list(it.damaged))
+    return StateFetched(it.id, records, it.upto, it.vector, it.catching_up, list(it.damaged), it.goal)
 
 
 ENCODERS: dict[type, Callable[[pb.Addressed, Any], None]] = {
@@ -179,5 +180,7 @@ def _check(message: Message) -> None:
             decode_context(message.vector)
             if isinstance(message, Applied) and message.stable:
                 decode_context(message.stable)
+            if isinstance(message, StateFetched) and message.goal:
+                decode_context(message.goal)
         except Corruption as error:
             raise MalformedFrame(str(error)) from error

@@ -33,6 +33,7 @@ from kvstore.core.causality import (
     covers,
     descends,
     encode,
+    joined,
     write_order,
 )
 from kvstore.core.commands import Command, Kind
@@ -235,6 +236,20 @@ def concurrent(ours: Versions, seen: Context, theirs: Versions, their_seen: Cont
     here, there = {each.dot for each in ours.siblings}, {each.dot for each in theirs.siblings}
     left = [each for each in ours.siblings if each.dot in there or their_seen.get(each.actor, 0) < each.counter]
     return left + [each for each in theirs.siblings if each.dot not in here and seen.get(each.actor, 0) < each.counter]
+
+
+def merged_ahead(policy: Policy, ours: Versions, seen: Context, theirs: Versions, their_seen: Context) -> Versions:
+    """Merge versions that may be ahead of their vectors. A row with a write of an actor also contains that actor's
+    earlier writes of the key; otherwise a counter would count them twice.
+    """
+    return policy.merged(ours, joined(seen, ours.context), theirs, joined(their_seen, theirs.context))
+
+
+def rolled_back(policy: Policy, ours: Versions, seen: Context, theirs: Versions, their_seen: Context) -> Versions:
+    """Return their versions; `their_seen` must include `seen`. This undoes the writes by which ours are ahead of
+    `seen`. As in any merge, a tombstone stays if the other leader has collected it.
+    """
+    return policy.merged(applied_part(policy, ours, seen), {}, theirs, their_seen)
 
 
 def applied_part(policy: Policy, versions: Versions, applied: Context) -> Versions:

@@ -81,8 +81,8 @@ class StateFetched(msgspec.Struct, frozen=True, gc=False):
     """Records in key order. They are complete up to before the key `upto`; empty: to the end.
 
     `vector`: what the sender had applied when it read them, all on its disk by now. `catching_up`: the records are not
-    causally consistent, so the receiver ignores them. `damaged`: keys in the range whose rows are
-    damaged at the sender.
+    causally consistent, but depend on the vector `goal`, which older nodes do not send. Only a leader that is about to
+    give up lost writes takes such records. `damaged`: keys in the range whose rows are damaged at the sender.
     """
 
     id: int
@@ -91,6 +91,7 @@ class StateFetched(msgspec.Struct, frozen=True, gc=False):
     vector: bytes
     catching_up: bool = False
     damaged: list[bytes] = []
+    goal: bytes = b""
 
 
 Message = Commits | Applied | Truncated | FetchTree | TreeFetched | FetchState | StateFetched

@@ -393,7 +393,7 @@ class MultileaderReplica:
         floor = decode_context(message.vector)
         if self.state_transfer is not None and self.state_transfer.has_source(self, except_peer=sender):
             return  # the source of the state transfer has these writes in its log
-        if self.links[sender].catching_up and not self.is_recovering:
+        if self.links[sender].catching_up:
             return  # it is no source, and a leader that is one reports what it cannot send
         if self.is_closed or not any(self.links[peer].lead(self) for peer in self.sources):
             return  # this leader needs nothing, or no leader has more
@@ -532,6 +532,8 @@ class MultileaderReplica:
 
     def _on_fetch_state(self, sender: NodeId, request: FetchState, out: Effects) -> None:
         """Send a page of this leader's records with its vector."""
+        if self.state_transfer is not None and self.state_transfer.is_merging:
+            return  # the page would lack fetched records; the request is repeated
         relation = self.links[sender].offline_relation
         start, end = (request.start, b"") if relation is None else relation.range_from(request.start)
         records, upto, damaged = readable_page(self.table, start, end, request.limit, request.bytes_max)
@@ -542,8 +544,9 @@ class MultileaderReplica:
         if request.start == b"":
             self.links[sender].on_fetch(self)
         vector = encode_context(self.vector)
+        goal = encode_context(joined(self.vector, self.merged_vector)) if self.is_recovering and self.vector else b""
         out.send_after_fsync.append(
-            (sender, StateFetched(request.id, selected, upto, vector, self.is_recovering, damaged))
+            (sender, StateFetched(request.id, selected, upto, vector, self.is_recovering, damaged, goal))
         )
 
     # ── state ─────────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -14,12 +14,22 @@ state, the leader merges page by page. From the first merge to the goal it serve
 (`GroupMetadata.voter_status`), so a leader that crashes during the transfer starts it again. The next source may have
 applied less than the first one, so the log also has the vectors of all merged pages, and the goal includes them.
 
+If a source loses its disk, the goal may include *lost writes*, which no node has applied. The merged records have a
+part of their effects, and another leader that is catching up may have another part. There are two ways out:
+
+    roll back   take the state of a complete leader that has applied all that this one has, and drop the goal
+    give up     merge the states of the other nodes that are catching up, the *partners*, and declare the writes applied
+
+After the second, all others fetch this state. Without the partners' parts, a partner would drop a lost value, which the
+vector now covers, but not get back the value that it had replaced: equal vectors, but different rows.
+
 Both sides build their tree of hashes on request, a few records at a time, and keep it for a while; so writes pay
 nothing for it otherwise. One message contains all leaves. Leaderless replicas use the same tree
 (`replication/merkle.py`).
 """
 
 from collections import Counter, deque
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
 from kvstore.core.causality import Context, decode_context, descends, encode_context, joined
@@ -41,6 +51,8 @@ RECORD_COST_BYTES: Final = 512
 MERGED_PAGES_MAX: Final = 2
 """One step merges as many records as these pages may have, which takes some 25 ms."""
 PATIENCE_MS_MAX: Final = 30_000
+_OFFLINE_PATIENCE: Final = 30
+"""If no node serves, an offline leader has this many times `stuck_ms` to send lost writes."""
 DAMAGED_PAGES_MAX: Final = 10
 """Damaged pages that are requested again from the only source, so that the other leaders can repair it."""
 
@@ -80,7 +92,16 @@ class StateTransfer:
         """The actor as which the source wrote when its last page arrived."""
         self._source_vector: Context = {}
         """That of the source's last answer. The rest of the goal comes from the sources of earlier transfers."""
-        self._lost_since: Millis | None = None
+        self._lost_since: tuple[Millis, Context] | None = None
+        """Since when no complete leader has had writes of the goal, and what this one had applied then."""
+        self._partner: NodeId | None = None
+        """The source, if it is catching up itself."""
+        self._has_old_partner = False
+        """Whether the partner has sent a page without its goal, which cannot be merged."""
+        self._merged_partners: frozenset[NodeId] = frozenset()
+        """The partners of the transfers directly before this one, and of this one."""
+        self._rolls_back = False
+        """Whether the fetched records replace those that earlier transfers have left."""
         self._damaged_pages: Counter[NodeId] = Counter()
         self.throttled_until: Millis | None = None
         """When an arriving leader requests the next page, if it has to wait."""
@@ -118,7 +139,7 @@ class StateTransfer:
     def tick(self, replica: "MultileaderReplica", now: Instant, out: Effects) -> None:
         """Continue a merge, or repeat the request for the next page if it was not answered in time."""
         if self.goal is not None:
-            self._give_up_lost_writes(replica, now, self.goal)
+            self._end_wait_for_lost_writes(replica, now, self.goal)
         elif self.is_merging:
             self._merge(replica, now, out)
         elif self._is_counting or self.throttled_until or self._is_overdue(replica, now.monotonic):
@@ -135,15 +156,20 @@ class StateTransfer:
         if replica.is_arriving and not replica.membership.may_copy:
             return
         sources = [peer for peer in replica.sources if not replica.links[peer].catching_up]
+        if self._peer != self._partner or (sources and self._partner in replica.down):
+            self._partner = None
+        if self._partner is not None:
+            sources = [self._partner]
         if not sources:
             if replica.must_serve_first():
-                _declare_applied(replica, _lost_writes(replica, replica.merged_vector))
-                self.goal = replica.vector
+                self._serve_first(replica)
             return
         if self._peer not in sources:
             self._peer = max(sources, key=lambda peer: self._rank(replica.links[peer], replica))
             self._number, self._start, self._base, self._leaves = 0, b"", None, None
             self._differing, self._differing_bytes, self._source_vector = deque(), 0, {}
+            self._merged_partners = frozenset()
+            self._rolls_back = replica.is_offline_leader and not descends(replica.vector, replica.merged_vector)
             if replica.is_partial:
                 self._leaves = frozenset()  # the source's hashes cover all keys
         if not self._number or self._is_counting:
@@ -160,6 +186,14 @@ class StateTransfer:
         settings, leaves = replica.settings, sorted(self._leaves or ())
         request = FetchState(self._number, self._start, settings.page_records, settings.page_bytes, leaves)
         out.send.append((self._peer, request))
+
+    def _serve_first(self, replica: "MultileaderReplica") -> None:
+        """End the transfer without a source. Records of earlier merges need the states of the partners, if possible."""
+        if self._has_old_partner or replica.is_arriving:
+            _declare_applied(replica, _lost_writes(replica, replica.merged_vector, replica.links.values()))
+            self.goal = replica.vector
+        else:
+            self.goal = replica.merged_vector
 
     def _rank(self, link: Link, replica: "MultileaderReplica") -> tuple[bool, bool, int]:
         """Rank a leader as a source, by the writes that can be fetched from it."""
@@ -190,10 +224,11 @@ class StateTransfer:
         if reply.id != self._number or sender != self._peer or self.goal is not None:
             return False
         self._number = 0
-        if reply.catching_up:
+        if reply.catching_up and not (sender == self._partner and isinstance(reply, StateFetched) and reply.goal):
             replica.links[sender].catching_up = True
+            self._has_old_partner = sender == self._partner and bool(decode_context(reply.vector))
             self._peer = None
-        return not reply.catching_up
+        return self._peer is not None
 
     def on_fetched(
         self, replica: "MultileaderReplica", now: Instant, sender: NodeId, page: StateFetched, out: Effects
@@ -208,6 +243,9 @@ class StateTransfer:
             self._send_request(replica, now, out)
             return
         self._source_vector = vector
+        self._rolls_back &= descends(vector, replica.vector)
+        if page.catching_up:
+            replica.merged_vector = joined(replica.merged_vector, decode_context(page.goal))
         if self._base is None:
             self._base = vector
         size = sum(len(key) + len(record) for key, record in page.records)
@@ -260,7 +298,10 @@ class StateTransfer:
         """Set the goal, because all pages are merged."""
         assert self._base is not None, "every answer has a vector"
         replica.advance_vector(self._base)
-        self.goal = replica.merged_vector = joined(replica.merged_vector, self._source_vector)
+        earlier = {} if self._rolls_back else replica.merged_vector
+        self.goal = replica.merged_vector = joined(earlier, self._source_vector)
+        if self._partner is not None:
+            self._merged_partners |= {self._partner}
         for link in replica.links.values():
             link.request_vector(replica, out)
 
@@ -301,7 +342,7 @@ class StateTransfer:
         if kept and replica.vector:  # without a vector, the next transfer replaces all records
             replica.merged_vector = joined(replica.merged_vector, kept[-1][2])
         for key, record, vector in kept:
-            replica.step_log.merge(replica, key, record, vector)
+            replica.step_log.merge(replica, key, record, vector, rolls_back=self._rolls_back)
         self.is_merging, self._differing_bytes = bool(self._differing), 0
         if self.is_merging:
             return
@@ -320,33 +361,81 @@ class StateTransfer:
         is_exhausted = descends(replica.vector, self._source_vector)
         return link.actor == self._source and not link.catching_up and not is_exhausted
 
-    def _give_up_lost_writes(self, replica: "MultileaderReplica", now: Instant, goal: Context) -> None:
-        """Give up writes that no leader has any more, because a source has lost its disk since: their records in the
-        fetched state are all that is left.
-
-        This leader then declares them applied, so that the others fetch those records from it. It waits `stuck_ms`
-        before that, so that the vectors of the others are newer than the merged pages.
+    def _end_wait_for_lost_writes(self, replica: "MultileaderReplica", now: Instant, goal: Context) -> None:
+        """Act if no complete node has had some writes of the goal for `stuck_ms`, while all nodes were up. By then the
+        vectors of the others are newer than the merged pages.
         """
-        lost = _lost_writes(replica, goal)
-        if self._peer is not None and replica.links[self._peer].actor == self._source:
-            lost = {actor: count for actor, count in lost.items() if count > self._source_vector.get(actor, 0)}
-        links = [link for peer, link in replica.links.items() if peer not in replica.membership.arriving]
-        is_unknown = any(link.catching_up or not link.has_sent_vector for link in links)
-        if not lost or any(link.peer in replica.down for link in links):
+        sources = [link for link in replica.links.values() if link.is_source]
+        missing = _lost_writes(replica, goal, [link for link in sources if not link.catching_up])
+        source = replica.links.get(self._peer) if self._peer is not None else None
+        if source is not None and source.actor == self._source and not source.catching_up:
+            missing = {actor: count for actor, count in missing.items() if count > self._source_vector.get(actor, 0)}
+        nodes = [link for link in sources if link.peer not in replica.membership.arriving]
+        if not missing or any(link.peer in replica.down for link in nodes):
             self._lost_since = None
         elif self._lost_since is None:
-            self._lost_since = now.monotonic
-        elif now.monotonic - self._lost_since >= replica.settings.stuck_ms and not is_unknown:
+            self._lost_since = now.monotonic, replica.vector
+        elif now.monotonic - self._lost_since[0] >= replica.settings.stuck_ms and all(
+            link.has_sent_vector for link in nodes
+        ):
+            self._roll_back_or_give_up(
+                replica, missing, nodes, now.monotonic - self._lost_since[0], self._lost_since[1]
+            )
+
+    def _roll_back_or_give_up(
+        self, replica: "MultileaderReplica", missing: Context, nodes: list[Link], waited_ms: int, applied: Context
+    ) -> None:
+        """Give up the missing writes, which keeps their records, if no other leader may have some of them. Otherwise
+        roll back or, if no complete node has all of `applied`, merge the states of the partners first.
+
+        No node fetches the state of an offline leader. So that one rolls back whenever it can, and is no partner. Nodes
+        wait for its writes, unless it is catching up itself; for a limited time if no node serves.
+        """
+        complete = [link for link in nodes if not link.catching_up]
+        partners = self._partners(replica, missing, nodes)
+        may_wait = complete or waited_ms < _OFFLINE_PATIENCE * replica.settings.stuck_ms
+        offline = [link for link in replica.links.values() if may_wait and not link.is_source]
+        is_unknown = any(link.peer in replica.down or not link.has_sent_vector for link in offline)
+        lost = _lost_writes(replica, missing, [link for link in offline if not link.catching_up])
+        may_give_up = lost and not partners and not is_unknown
+        source = next((link.peer for link in complete if descends(link.vector, applied)), None)
+        if source is not None and (replica.is_offline_leader or not may_give_up):
+            replica.state_transfer = self._followed_by(source, rolls_back=True)
+        elif may_give_up and (complete or not replica.is_offline_leader):
             _declare_applied(replica, lost)
+        elif partners and partners[0].vector and not (replica.is_offline_leader or replica.is_arriving):
+            replica.state_transfer = self._followed_by(partners[0].peer, rolls_back=False)
+
+    def _partners(self, replica: "MultileaderReplica", missing: Context, nodes: list[Link]) -> list[Link]:
+        """Return the nodes that are catching up and have applied missing writes, or may have a part of their effects.
+
+        One that has applied nothing replaces all its records by those of its next source. It counts only while there is
+        such a source: otherwise it waits for this leader.
+        """
+        has_source = not all(link.catching_up for link in nodes)
+        unmerged = [link for link in nodes if link.peer not in self._merged_partners and (link.vector or has_source)]
+        return [
+            link
+            for link in map(replica.links.__getitem__, replica.sources)
+            if link.catching_up and (link in unmerged or _lost_writes(replica, missing, [link]) != missing)
+        ]
+
+    def _followed_by(self, source: NodeId, *, rolls_back: bool) -> "StateTransfer":
+        """Return a transfer that rolls back to the state of this source, or has it as its partner."""
+        transfer = StateTransfer()
+        transfer._peer, transfer._rolls_back = source, rolls_back
+        if not rolls_back:
+            transfer._partner, transfer._merged_partners = source, self._merged_partners
+        return transfer
 
     def is_complete(self, vector: Context) -> bool:
         """Return whether the state is consistent again."""
         return self.goal is not None and descends(vector, self.goal)
 
 
-def _lost_writes(replica: "MultileaderReplica", goal: Context) -> Context:
-    """Return the entries of the goal that this leader lacks, and to which no other leader brings it closer."""
-    left = {actor: max((link.vector.get(actor, 0) for link in replica.links.values()), default=0) for actor in goal}
+def _lost_writes(replica: "MultileaderReplica", goal: Context, links: Collection[Link]) -> Context:
+    """Return the entries of the goal that this leader lacks, and to which none of these leaders brings it closer."""
+    left = {actor: max((link.vector.get(actor, 0) for link in links), default=0) for actor in goal}
     return {actor: count for actor, count in goal.items() if left[actor] <= replica.vector.get(actor, 0) < count}
 
 

@@ -10,7 +10,13 @@ from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry
 from kvstore.replication.multileader.change_sets import Change, Commit, LoggedCommit, Record, RecordTable, encode_commit
-from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, concurrent, encode_record
+from kvstore.replication.multileader.conflict_policies import (
+    LAST_WRITER_WINS,
+    concurrent,
+    encode_record,
+    merged_ahead,
+    rolled_back,
+)
 from kvstore.replication.multileader.effects import Effects
 from kvstore.replication.multileader.log import LoggedStep, encode_step
 from kvstore.replication.multileader.writes import are_plain, row_after
@@ -107,7 +113,9 @@ class StepLog:
 
     # ── records ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def merge(self, replica: "MultileaderReplica", key: bytes, record: bytes, their_vector: Context) -> None:
+    def merge(
+        self, replica: "MultileaderReplica", key: bytes, record: bytes, their_vector: Context, *, rolls_back: bool
+    ) -> None:
         """Merge another leader's record of a key (b"": none). `their_vector` is what that leader had applied."""
         theirs = decode(record) if record else EMPTY_VERSIONS
         observe_writes(replica, theirs.siblings)
@@ -118,7 +126,8 @@ class StepLog:
             return
         # A leader that has applied nothing got its records from a leader that it fetched state from before.
         ours = known if replica.vector else EMPTY_VERSIONS
-        both = replica.settings.policy.merged(ours, replica.vector, theirs, their_vector)
+        merged = rolled_back if rolls_back else merged_ahead
+        both = merged(replica.settings.policy, ours, replica.vector, theirs, their_vector)
         if replica.settings.policy is LAST_WRITER_WINS and both.siblings:
             self.lost += dropped_by(both.siblings[0], concurrent(ours, replica.vector, theirs, their_vector), key)
         if both != known:

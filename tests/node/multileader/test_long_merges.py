@@ -18,7 +18,7 @@ SHORT_LOGS = {"multileader": {"log_bytes_max": 1024}, "storage": {"flush_interva
 def test_partitions_take_turns_to_merge(monkeypatch):
     merged, steps, step, merge = Counter(), [], Node.step, StepLog.merge
     monkeypatch.setattr(Node, "step", lambda *args: steps.append(0) or step(*args))
-    monkeypatch.setattr(StepLog, "merge", lambda *args: merged.update([len(steps)]) or merge(*args))
+    monkeypatch.setattr(StepLog, "merge", lambda *args, **kw: merged.update([len(steps)]) or merge(*args, **kw))
     with SimCluster(mode="multileader", partitions=4, settings=SHORT_LOGS) as cluster:
         db = cluster.client(near="n1")
         cluster.kill("n3")

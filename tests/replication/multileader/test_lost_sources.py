@@ -1,0 +1,157 @@
+"""Leaders that have merged different parts of writes that were then lost with the disk of their source."""
+
+import pytest
+
+from kvstore.core.crdt.state import decode as decode_state
+from kvstore.core.crdt.state import value_of
+from kvstore.core.crdt.updates import Type, Update, Verb
+from kvstore.core.ids import NodeId
+from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, SIBLINGS
+from kvstore.replication.multileader.messages import Commits, FetchState, Message
+from tests.replication.multileader.cluster import MultileaderCluster
+from tests.replication.multileader.test_state_transfer import join, run_until, same_rows
+
+N1, N2, N3, N4, LAPTOP = map(NodeId, ("n1", "n2", "n3", "n4", "laptop"))
+KEYS = (b"a", b"b", b"c")
+
+
+def write(cluster: MultileaderCluster, at: NodeId, key: bytes, value: bytes) -> None:
+    """Replace the value, or add one to a counter."""
+    if cluster.settings.policy is CRDT:
+        cluster.update(at, key, Update(Type.COUNTER, Verb.ADD, (1,)))
+    else:
+        cluster.write(at, key, value, cluster.tables[at].known(key).context)
+
+
+def cluster_with_keys(count: int, **options) -> MultileaderCluster:
+    cluster = MultileaderCluster(count, page_records=1, **options)
+    cluster.check = lambda name: None  # type: ignore[method-assign]  # the model knows of no writes that are lost
+    for key in KEYS:
+        write(cluster, N1, key, b"old")
+    cluster.run(500)
+    for name in cluster.names:
+        cluster.cut_off(name)
+    return cluster
+
+
+def merge_ahead(cluster: MultileaderCluster, source: NodeId, changed: dict[NodeId, list[bytes]]) -> None:
+    """Let these leaders fetch the state onto empty disks. All of them get the pages before their first key. Then, for
+    one after the other, the source changes the keys and sends the remaining pages, but no commits.
+    """
+    held: list[tuple[NodeId, NodeId, Message]] = []
+
+    def hold(message: Message) -> bool:
+        if isinstance(message, FetchState) and message.start >= changed[cluster.in_flight[0][0]][0]:
+            held.append(cluster.in_flight[0])
+            return False
+        return not isinstance(message, Commits)
+
+    for name in changed:
+        cluster.wipe(name)
+        cluster.start(name)
+        join(cluster, name, source)
+        run_until(cluster, lambda name=name: any(sender == name for sender, _, _ in held), hold)
+    for name, keys in changed.items():
+        for other in changed:
+            cluster.cut_off_pair(other, source)
+        for key in keys:
+            write(cluster, source, key, b"lost")
+        join(cluster, name, source)
+        transfer = cluster.replicas[name].state_transfer
+        run_until(cluster, lambda transfer=transfer: transfer.goal, lambda message: not isinstance(message, Commits))
+    cluster.in_flight.clear()
+
+
+def lose_disk(cluster: MultileaderCluster, name: NodeId) -> None:
+    cluster.wipe(name)
+    cluster.start(name)
+    cluster.heal()
+
+
+def all_serve(cluster: MultileaderCluster) -> bool:
+    return not any(replica.is_recovering for replica in cluster.replicas.values())
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("source", [N1, N3])
+@pytest.mark.parametrize("policy", [SIBLINGS, LAST_WRITER_WINS, CRDT])
+def test_leaders_that_wait_for_the_same_lost_writes_merge_their_states(policy, source: NodeId, restarts: bool) -> None:
+    cluster = cluster_with_keys(3, policy=policy)
+    first, second = (name for name in cluster.names if name != source)
+    merge_ahead(cluster, source, {first: [b"b", b"c"], second: [b"c"]})
+    if restarts:
+        cluster.crash(first)
+        cluster.start(first)
+    lose_disk(cluster, source)
+    cluster.run(15_000)
+    assert all_serve(cluster) and same_rows(cluster)
+    values = [cluster.tables[source].known(key).values for key in KEYS]
+    if policy is CRDT:
+        assert [value_of(decode_state(value)) for (value,) in values] == [1, 2, 3]
+    else:
+        assert values == [[b"old"], [b"lost"], [b"lost"]]
+
+
+def test_waiting_leaders_roll_back_to_a_leader_that_has_all_that_they_have_applied() -> None:
+    cluster = cluster_with_keys(4)
+    merge_ahead(cluster, N1, {N2: [b"b"], N3: [b"c"]})
+    lose_disk(cluster, N1)
+    cluster.run(15_000)
+    assert all_serve(cluster) and same_rows(cluster)
+    assert all(len(cluster.tables[N2].known(key).values) == 1 for key in KEYS)
+
+
+def test_no_leader_rolls_back_a_write_that_it_has_applied() -> None:
+    cluster = cluster_with_keys(4)
+    write(cluster, N1, b"a", b"applied")
+    merge_ahead(cluster, N1, {N2: [b"b"], N3: [b"c"]})
+    lose_disk(cluster, N1)
+    cluster.run(15_000)
+    assert all_serve(cluster) and same_rows(cluster) and cluster.tables[N4].known(b"a").values == [b"applied"]
+
+
+@pytest.mark.parametrize("is_connected", [False, True])
+def test_a_node_does_not_wait_for_an_offline_leader_that_cannot_send_the_writes(is_connected: bool) -> None:
+    cluster = cluster_with_keys(3, offline_leaders={LAPTOP: b""})
+    merge_ahead(cluster, N1, {N2: [b"b"], LAPTOP: [b"c"]})
+    lose_disk(cluster, N1)
+    if not is_connected:
+        cluster.cut_off(LAPTOP)
+    cluster.run(15_000)
+    assert not cluster.replicas[N2].is_recovering
+    cluster.heal()
+    cluster.run(15_000)
+    assert all_serve(cluster) and same_rows(cluster) and sorted(cluster.tables[LAPTOP].rows) == list(KEYS)
+
+
+def test_nodes_wait_for_an_offline_leader_only_for_a_while_if_none_of_them_serves() -> None:
+    cluster = cluster_with_keys(3, offline_leaders={LAPTOP: b""})
+    merge_ahead(cluster, N3, {N1: [b"b"], N2: [b"c"]})
+    lose_disk(cluster, N3)
+    cluster.cut_off(LAPTOP)
+    cluster.run(15_000)
+    assert cluster.replicas[N1].is_recovering
+    cluster.run(30_000)
+    assert all_serve(cluster)
+    cluster.heal()
+    cluster.run(5_000)
+    assert same_rows(cluster)
+
+
+def test_a_node_that_cannot_roll_back_serves_when_the_offline_leader_with_the_writes_is_forgotten() -> None:
+    cluster = cluster_with_keys(3, offline_leaders={LAPTOP: b""})
+    write(cluster, N1, b"a", b"applied")
+    merge_ahead(cluster, N1, {N2: [b"b"]})
+    cluster.cut_off(N2)
+    cluster.wipe(LAPTOP)
+    cluster.start(LAPTOP)
+    join(cluster, LAPTOP, N1)
+    run_until(cluster, lambda: not cluster.replicas[LAPTOP].is_recovering)
+    lose_disk(cluster, N1)
+    cluster.run(15_000)
+    assert cluster.replicas[N2].is_recovering
+    del cluster.replicas[LAPTOP], cluster.tables[LAPTOP]
+    for replica in cluster.replicas.values():
+        replica.set_offline_leaders({})
+    cluster.run(15_000)
+    assert all_serve(cluster) and same_rows(cluster)
