@@ -4,6 +4,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
 from chaos.mutations.patching import Rule, replace_with, return_false, return_true, wrap_with
 from kvstore.core.causality import Context, Dot, Sibling, Versions, after_write
 from kvstore.core.ids import Index, Millis, NodeId
@@ -16,7 +18,7 @@ from kvstore.node.liveness import Identity
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.leaderless import range_reads, replica, writes
 from kvstore.replication.leaderless.effects import Effects
-from kvstore.replication.leaderless.messages import Record, Store
+from kvstore.replication.leaderless.messages import PageFetched, Record, Store
 from kvstore.replication.leaderless.reads import QuorumReads, Read
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.storage import entry_log
@@ -93,6 +95,19 @@ def _take_last_page(parts: list[tuple[list[Record], bytes]], *, lww: bool) -> tu
 
 def _ignore_expiry(record: bytes, wall: Millis) -> bytes:
     return record
+
+
+def _keep_source(self: range_reads.ReplicaRebuild, peer: NodeId) -> None:
+    self._cursor.pop(peer, None)
+
+
+def _take_incomplete_pages(on_page_fetched: Callable[..., bool]) -> Callable[..., bool]:
+    """Check only at the last page whether the source is complete."""
+
+    def broken(self: Any, replica: Any, now: Any, peer: NodeId, reply: PageFetched, out: Effects) -> bool:
+        return on_page_fetched(self, replica, now, peer, replace(reply, recovering=False) if reply.upto else reply, out)
+
+    return broken
 
 
 Leaderless = partial(Rule, mode="leaderless")
@@ -172,6 +187,16 @@ RULES = (
         "recovering-is-no-answer",
         "A replica that lost its disk counts for no read until it has recovered everything.",
         replace_with(LeaderlessReplica, "is_recovering", property(return_false)),
+    ),
+    Leaderless(
+        "rebuilds-do-not-wait-for-each-other",
+        "A rebuild turns to another source if its source is being rebuilt, too.",
+        replace_with(range_reads.ReplicaRebuild, "_postpone", _keep_source),
+    ),
+    Leaderless(
+        "rebuild-takes-complete-pages",
+        "A rebuild takes no page of a replica that is being rebuilt, too.",
+        wrap_with(range_reads.ReplicaRebuild, "on_page_fetched", _take_incomplete_pages),
     ),
     Leaderless(
         "log-until-rows",
