@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.errors import OutcomeUnknown, UnknownKeyspace
+from kvstore.core.errors import NoLeader, OutcomeUnknown, UnknownKeyspace
 from kvstore.server.grpc_api.admin import AdminApi
 from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2
@@ -61,3 +61,12 @@ def test_a_client_with_an_outdated_ring_drops_the_present_keyspace():
         cluster.heal()
         outdated.drop_keyspace("jobs", if_exists=True)
         assert [info.name for info in db.list_keyspaces(latest=True)] == ["default"]
+
+
+def test_a_drop_without_a_majority_says_that_nothing_was_dropped():
+    with SimCluster(3) as cluster:
+        db = cluster.client(near="n1")
+        cluster.kill("n2", "n3")
+        cluster.sleep(5)
+        with pytest.raises(NoLeader, match="nothing was dropped"):
+            db.drop_keyspace("default")

@@ -20,6 +20,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.transport import Transport, with_address
 from kvstore.core.errors import (
     KvError,
+    NoLeader,
     NotConnected,
     NotLeader,
     NotReady,
@@ -444,7 +445,10 @@ async def fetch_ring(runtime: "ClientRuntime", deadline: float, *, latest: bool 
 
 async def pin_drop(runtime: "ClientRuntime", request: admin_pb2.DropKeyspaceRequest, deadline: float) -> None:
     """Limit a drop to the keyspace that has the name now, if any."""
-    await fetch_ring(runtime, deadline, latest=True)
+    try:
+        await fetch_ring(runtime, deadline, latest=True)
+    except NoLeader as error:
+        raise NoLeader("nothing was dropped: the metadata group has no leader right now", **error.facts) from error
     if runtime.cluster_map.level >= GROUPS_LEVEL:  # the ring of an older node may be outdated
         request.id = runtime.cluster_map.id_of(request.name) or 0
 
