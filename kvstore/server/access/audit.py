@@ -1,6 +1,6 @@
 """The audit log: one line for each call of administration that changes something, exports data, or is refused.
 
-    user=root address=10.0.0.7:51234 action=drop_keyspace result=ok request={name: 'carts'}
+    user=root address=10.0.0.7:51234 action=drop_keyspace result=ok request={name: 'carts', id: 7}
 
 The lines go to the log of the node that has received the call, whatever `log.level` is.
 """

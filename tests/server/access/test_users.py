@@ -209,7 +209,7 @@ async def test_the_audit_log_has_changes_and_refusals_without_secrets(tmp_path, 
         "operations_per_s: 0, connections: 0}}",
         "user=root action=change_access result=ok request={create_token: {user: 'ada'}}",
         f"user=root action=change_access result=InvalidRequest request={{add_role: 'a\\n{token[:17]}...'}}",
-        "user=ada action=drop_keyspace result=PermissionDenied request={name: 'default'}",
+        "user=ada action=drop_keyspace result=PermissionDenied request={name: 'default', id: 0}",
     ]
 
 

@@ -236,10 +236,10 @@ async def test_no_batch_overtakes_a_journal_that_cannot_be_handed_over(
     """A delete would pass on its own, and the journal would bring back at the next start what it deleted."""
     real = WriteTransaction.apply
 
-    def apply(transaction: WriteTransaction, batch: DiskBatch, *more: Any) -> None:
+    def apply(transaction: WriteTransaction, batch: DiskBatch, *more: Any, **options: Any) -> None:
         if any(key == JOURNAL_POSITION for key, _, _ in batch.operations):
             raise StorageFull("no room for what the journal holds")
-        real(transaction, batch, *more)
+        real(transaction, batch, *more, **options)
 
     deleting = batch_of((log_key(G, Index(1)), None, None), (group_metadata_key(G), None, None))
     harness.writer.submit(entry(1), 1)
