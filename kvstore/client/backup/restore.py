@@ -356,10 +356,11 @@ class RestoreRun:
     async def _drop(self, name: str, deadline: float) -> None:
         request = pb.DropKeyspaceRequest(name=name)
         with suppress(UnknownKeyspace):
+            if not self._runtime.closed:  # it may be closed during this call
+                await pin_drop(self._runtime, request, deadline)
             if self._runtime.closed:  # its connections stay open for a moment, but it retries nothing
                 await call_node(self._runtime, "", request, deadline)
             else:
-                await pin_drop(self._runtime, request, deadline)
                 await call_admin(self._runtime, request, deadline, repeatable=True)
         route = self._runtime.cluster_map.remove_keyspace(name)
         if route is not None:

@@ -346,7 +346,8 @@ def test_the_rate_is_kept_and_a_failed_backup_is_never_restored(tmp_path, monkey
         assert db.backup(tmp_path / "failed", incremental=True).parent == ""
 
 
-def test_a_cancelled_restore_drops_its_keyspaces(tmp_path):
+@pytest.mark.parametrize("turns", [0, 20], ids=["closed before the clean-up", "closed during it"])
+def test_a_cancelled_restore_drops_its_keyspaces(tmp_path, turns):
     with SimCluster(1) as cluster:
 
         async def main():
@@ -357,6 +358,8 @@ def test_a_cancelled_restore_drops_its_keyspaces(tmp_path):
             restore = asyncio.create_task(db.restore(tmp_path, rename="part", progress=lambda _: has_begun.set()))
             await has_begun.wait()
             restore.cancel()
+            for _ in range(turns):
+                await asyncio.sleep(0)
             await db.close()
 
         cluster.run(main())
