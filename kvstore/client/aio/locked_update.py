@@ -44,6 +44,12 @@ class LockedUpdate(Generic[V]):
     async def write(self, value: V, ttl: Ttl | None) -> bool:
         """End the attempt. Return whether the value was written; if not, the key has to be read again."""
         assert self._tx is not None, "the key was read"
+        if not self._tx._attempt.is_open:  # computing the value took longer than a transaction may last
+            versions = self._tx._attempt.read_write_set.checks
+            await self.read()
+            if self._tx._attempt.read_write_set.checks != versions:
+                self.close()
+                return False
         try:
             await self._tx.put(self._key, value, ttl=ttl)
             await self._tx.commit()

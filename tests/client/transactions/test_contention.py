@@ -100,6 +100,20 @@ def test_a_slow_update_loses_its_lock_but_no_write(cluster):
     assert db.update("n", disturbed(other, slow)) == b"6" == db.get("n")
 
 
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_a_change_may_take_longer_than_a_transaction(cluster, monkeypatch, is_changed):
+    monkeypatch.setattr("kvstore.client.aio.transaction.DURATION_S_MAX", 0.2)
+    db, other = cluster.client(), cluster.client()
+
+    def slow(value):
+        cluster.sleep(0.3)
+        if is_changed and value == b"4":
+            other.increment("n")
+        return plus_one(value)
+
+    assert db.update("n", disturbed(other, slow), timeout=2) == (b"6" if is_changed else b"5") == db.get("n")
+
+
 def test_an_update_in_a_session_takes_no_lock(cluster):
     db, other = cluster.client(), cluster.client()
     with db.session() as session:
