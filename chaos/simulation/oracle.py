@@ -40,6 +40,7 @@ from kvstore.core.log_entries import (
     Entry,
     OpenPartitions,
     PartitionChange,
+    RetainFeeds,
     SealPartition,
     Share,
     UnsealPartition,
@@ -86,6 +87,8 @@ class GroupOracle:
         self.seal: tuple[int, int] | None = None
         """The hand-over and position at which the partition was sealed."""
         self.closed_timestamp = 0
+        self.retains_feed = True
+        """False from the opening in a shared group until `RetainFeeds`."""
         self.adopted = 0
         """The number of the last hand-over to this group."""
         self.carried: dict[GroupId, GroupOracle] = {}
@@ -260,7 +263,7 @@ class GroupOracle:
                     if number in self._partitions and self._partitions[number]._spans[-1][1].entries:
                         raise Violation(ONE_GROUP, f"group {self.group} opens {number}, which existed before")
                     oracle = self.carried[number] = self._partitions[number] = GroupOracle(number)
-                    oracle._spans = [(0, self, 0)]
+                    oracle._spans, oracle.retains_feed = [(0, self, 0)], False
                     oracle.history, self.opened = History(settings.history_versions, settings.history_seconds), number
             case DropPartitions(first=first, count=count):
                 for number in map(GroupId, range(first, first + count)):
@@ -271,6 +274,9 @@ class GroupOracle:
                 self._adopt(index, stamp, change)
             case AlterPartition():
                 self._alter(stamp, change)
+            case RetainFeeds(first=first, count=count):
+                for number in map(GroupId, range(first, first + count)):
+                    self._partitions[number].retains_feed |= self._partitions[number]._is_open_in(self)
 
     def _alter(self, stamp: int, change: AlterPartition) -> None:
         partition = self._partitions[change.partition]

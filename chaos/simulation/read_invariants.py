@@ -21,6 +21,8 @@ def check_feed(oracle: GroupOracle, node: str, request: FeedRequest, answer: Fee
 
     The feed may contain a delete in a transaction that found nothing.
     """
+    if not oracle.retains_feed:
+        raise Violation("cursors are retained", f"group {oracle.group}: {node} returns a cursor before RetainFeeds")
     if not request.after:
         return
     begin, end = _command_before(request.after), _command_before(answer.position)

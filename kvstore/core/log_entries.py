@@ -10,6 +10,7 @@ The entries of a group that carries many partitions have this payload, which nee
     UnsealPartition := [3, partition, hand_over]
     AdoptPartition  := [4, partition, source, settings, Seal]
     AlterPartition  := [5, partition, revision, history_versions, history_seconds, value_bytes_max]
+    RetainFeeds     := [6, first, count]
 
 A partition enters and leaves a group by an entry of the group, because the members learn of new metadata at different
 times. Partitions are opened in the order of their numbers: opening one that is not above the last opened one has no
@@ -155,7 +156,16 @@ class AlterPartition(msgspec.Struct, array_like=True, frozen=True, gc=False, tag
     value_bytes_max: int
 
 
-PartitionChange = OpenPartitions | DropPartitions | SealPartition | UnsealPartition | AdoptPartition | AlterPartition
+class RetainFeeds(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=6):
+    """Retain the later writes of these partitions for watches and backups. It has no effect on a sealed one."""
+
+    first: int
+    count: int
+
+
+PartitionChange = (
+    OpenPartitions | DropPartitions | SealPartition | UnsealPartition | AdoptPartition | AlterPartition | RetainFeeds
+)
 
 
 class GroupEntry(msgspec.Struct, array_like=True, frozen=True, gc=False):

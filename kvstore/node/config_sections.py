@@ -200,8 +200,9 @@ class RaftConfig(Section):
     quiesce_after_ms: Annotated[int, Meta(ge=0, le=HOUR_MS)] = 5_000
     """A group without work for this time stops its heartbeats; 0: never."""
     log_bytes_max: Annotated[int, Meta(ge=MIB, le=TIB)] = 16 * MIB
-    """Log that a group keeps for watches and for followers that lag, on disk and in memory: this much for each of
-    its partitions, up to eight. A follower that needs older entries gets a snapshot.
+    """Log that a group keeps for watches and for followers that lag. While a replica lags, and once a keyspace
+    was watched or backed up, it keeps this much for each of its partitions, up to eight; otherwise half of it in all. A
+    follower that needs older entries gets a snapshot.
     """
     log_entries_max: Annotated[int, Meta(ge=16, le=10_000_000)] = 10_000
     auto_spread: bool = True

@@ -36,6 +36,7 @@ from kvstore.node.effects import (
     Stopping,
     TimePassed,
 )
+from kvstore.node.feeds.first_readers import FirstReaders
 from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.forwards import HOPS_MAX, Forwarded, Forwards
 from kvstore.node.leader.hand_over import HandOverMember
@@ -137,7 +138,7 @@ class Node:
         self.call_durations: dict[str, list[int]] = {}
         """Calls in each bucket of the server's histogram, by kind. The server counts; only reports read them."""
         self.feeds, self.page_backlog = Feeds(self.me, self.liveness), Backlog[tuple[int, Request]]()
-        self.commit_backlog = CommitBacklog()
+        self.first_readers, self.commit_backlog = FirstReaders(self), CommitBacklog()
         self.epoch_waiters = EpochWaiters(self.open_requests)
         self.stored_epoch_waiters = EpochWaiters(self.open_requests)
         self._pending_writes = PendingWrites(self.groups.snapshots.on_written)
@@ -216,6 +217,8 @@ class Node:
             self.lifecycle.finish(out)
             if groups.metadata_group.is_flush_urgent:
                 self.flush_scheduler.flush_now(groups.metadata_group)
+        if self.first_readers.waiting:
+            route_deferred(self, out, self.first_readers.pop_ready())
         if self.feeds.examined or self.feeds.backlog.deferred:
             route_deferred(self, out, self.feeds.resume(out.now.monotonic))
         if self.feeds.polls:

@@ -37,6 +37,7 @@ from kvstore.node.cluster_requests import (
 from kvstore.node.default_ttl import share_with_ttl, with_default_ttl
 from kvstore.node.disaster_recovery import inventory_of, on_force_request
 from kvstore.node.feeds.feed_copy import on_feed_copy_page, on_feed_copy_request
+from kvstore.node.feeds.first_readers import lacks_retention
 from kvstore.node.leader.edit_commands import check_edits
 from kvstore.node.leader.joint_commit import JointCommit
 from kvstore.node.leader.partition import LeaderPartition
@@ -346,6 +347,8 @@ def _feed(node: "Node", out: StepOutput, handle: int, request: FeedRequest, forw
     if host is None or (isinstance(host, LeaderPartition) and not host.raft.is_leader):
         leader = host.raft.leader if host is not None else None
         _forward(node, out, handle, request, leader or _find_replica(node, out, place), forwarded)
+    elif lacks_retention(host):
+        node.first_readers.wait(out, handle, request, host)
     elif isinstance(host, LeaderPartition) or forwarded or not _forward_feed(node, out, handle, request, host):
         node.feeds.on_request(out, handle, request, host, place)
 

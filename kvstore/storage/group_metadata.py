@@ -35,6 +35,7 @@ from kvstore.storage.keys import (
     STATE_TABLES,
     group_metadata_key,
     partition_key,
+    retained_feed_key,
     seal_key,
     table_range,
 )
@@ -113,6 +114,14 @@ def load_seal(reader: Reader, data: int) -> Seal | None:
     """Return the seal of a state; None if it has none. Raises Corruption."""
     row = reader.get(seal_key(data))
     return None if row is None else _SEALS.decode(unseal(row, "the seal of a partition"))
+
+
+def put_retained_feed(batch: DiskBatch, data: int) -> None:
+    batch.put(retained_feed_key(data), seal(b""))
+
+
+def has_retained_feed(reader: Reader, data: int) -> bool:
+    return reader.get(retained_feed_key(data)) is not None
 
 
 FIRST_DATA_ID = 1

@@ -8,6 +8,7 @@ are adjacent.
     w partition [position]       writes that the log no longer has, kept for change feeds (see `feed_archive.py`)
     m data                       a state's applied index, and the data that must change with it
     m data e                     the latest expiry of a value whose row was removed, at format level 2
+    m data f                     present if the change feed is retained (see `node/leader/log_retention.py`)
     m data r                     the log rounds of a leaderless state (see `node/leaderless/log.py`)
     m data s                     the seal of a partition that is being handed over (see `group_metadata.py`)
     v data key                   the current version of a key; leaderless: all its siblings and their context
@@ -101,6 +102,10 @@ def rounds_key(data: int) -> bytes:
 
 def removed_expiry_key(data: int) -> bytes:
     return meta_key(data) + b"e"
+
+
+def retained_feed_key(data: int) -> bytes:
+    return meta_key(data) + b"f"
 
 
 def seal_key(data: int) -> bytes:

@@ -32,6 +32,31 @@ def replicas(db: Client) -> list[dict[str, Any]]:
     return [group for node in db.status().nodes for group in node.get("groups", ()) if group["keyspace"] == "events"]
 
 
+def test_the_next_leader_retains_a_feed_that_it_has_never_served(tmp_path: Path) -> None:
+    settings = {**SETTINGS, "raft": {"log_bytes_max": 1 << 20}}
+    keys = [b"%03d" % number for number in range(40)]
+    with (
+        ProcessCluster.create(Topology.plain(3, settings=settings), folder=tmp_path / "trial") as cluster,
+        Client(cluster.url, timeout=TIMEOUT_S, acks="all") as db,
+    ):
+        db.create_keyspace("events")
+        space = db.keyspace("events")
+
+        def write_4_mb() -> None:
+            for key in keys:
+                space.put(key, bytes(100_000))
+            wait_until(lambda: not any(each["unflushed_rows"] for each in replicas(db)))
+
+        write_4_mb()
+        wait_until(lambda: all(each["log_start"] for each in replicas(db)))
+        with space.watch() as events:
+            cursor = events.cursor
+        write_4_mb()
+        cluster.kill(space.where("key").leader)
+        with space.watch(since=cursor) as events:
+            assert sorted(islice((event.key for event in events if event.key), len(keys))) == keys
+
+
 def test_a_watch_and_a_follower_get_evicted_entries(tmp_path: Path) -> None:
     with (
         ProcessCluster.create(Topology.plain(3, settings=SETTINGS), folder=tmp_path / "trial") as cluster,

@@ -20,6 +20,7 @@ from kvstore.node.cluster_requests import (
     RestorePageRequest,
 )
 from kvstore.node.feeds.decoded_entries import LogReader
+from kvstore.node.feeds.first_readers import lacks_retention
 from kvstore.node.open_requests import check_bound
 from kvstore.node.requests import AdminResult
 from kvstore.node.step_output import StepOutput
@@ -78,6 +79,8 @@ class BackupService:
         if host is None:
             raise NotReady(f"{node.me} holds no replica of partition {place.number} of {place.keyspace.name}")
         source = source_of(host, node.me, place, self._reader_of)
+        if isinstance(request, BackupPageRequest | BackupLogRequest) and lacks_retention(host):
+            node.first_readers.start_retention(out, host)  # it need not wait: after a gap it reads the rows again
         match request:
             case BackupMarkRequest():
                 node.clock.check(out.now.wall, Stamp(request.closes))

@@ -17,7 +17,7 @@ from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import Engine
-from kvstore.storage.group_metadata import NO_DATA, PartitionRow, load_seal
+from kvstore.storage.group_metadata import NO_DATA, PartitionRow, has_retained_feed, load_seal
 from kvstore.storage.keys import EXPIRY, TRANSACTION, table_range
 
 
@@ -98,6 +98,8 @@ class CarriedPartitions:
         """The states that are in use. They may lack the latest entries."""
         self.dirty: dict[GroupId, PartitionState] = {}
         """Those with writes that are in no flush yet."""
+        self.retained: set[GroupId] = set()
+        """The partitions whose state `retains_feed`, also if it is not in use."""
         self.expiring = ExpiryQueue()
         self._sealed: dict[GroupId, PartitionState] = {}
         self._with_transactions: dict[GroupId, PartitionState] = {}
@@ -129,6 +131,8 @@ class CarriedPartitions:
         row, applied = self.rows[partition], self.flushed.applied.index
         if not self.is_here(partition, applied):
             return Index(0)
+        if has_retained_feed(self._engine, row.data):
+            self.retained.add(partition)
         redo_until = load_meta(self._engine, row.data).redo_until
         if (
             self.has_rows(partition, EXPIRY)
@@ -171,7 +175,13 @@ class CarriedPartitions:
         if state.open:
             self._with_transactions[partition] = state
 
+    def retain_feed(self, partition: GroupId) -> None:
+        """The state must be in use, and the caller has to store it."""
+        self.states[partition].retains_feed = True
+        self.retained.add(partition)
+
     def close(self, partition: GroupId) -> None:
+        self.retained.discard(partition)
         self.buffer.uncheck(partition)
         self.buffer.puts.pop(partition, None)
         for states in (self.states, self.dirty, self.expiring.times, self._with_transactions, self._sealed):
@@ -238,6 +248,8 @@ class CarriedPartitions:
             state.adopt(position, stamp, closed_timestamp)
             self.states[partition] = state
             self.rows[partition] = self.changed_rows[partition] = row
+            if state.retains_feed or change.source == partition:  # a group of its own has not recorded its readers
+                self.retain_feed(partition)
             self.adoptions.append((change, state))
             self.register(partition, state)
         elif row.adopted_at < position.index:

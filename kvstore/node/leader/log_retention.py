@@ -4,12 +4,19 @@ These are in the log of the group, and before that in the archive of the partiti
 Entries go to the archive when the log is cut, and before a hand-over. A keyspace that still fills a large part of the
 log needs no archive. So the writes of the busiest keyspaces, which cause the cuts, are not written a second time.
 
+Most keyspaces never have a reader of their past writes. So a shared group retains the feed of a partition only after
+the entry `RetainFeeds`. Its leader proposes that for the first watch or backup of the keyspace, and returns no cursor
+before it is committed. Other partitions get no archive. If the group retains no feed at all, its log is short,
+unless a replica lags or is down.
+
 Only the end of a log stays in memory. Followers and watches that lag more get its entries from the data file.
 """
 
+from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from itertools import accumulate
 from typing import TYPE_CHECKING
 
 from kvstore.core.errors import Corruption, FeedCompacted
@@ -30,6 +37,8 @@ NEEDED_LOG_FACTOR = 4
 """For followers that are catching up, a log may exceed its limit of bytes by this factor."""
 LOG_SHARES_MAX = 8
 """A group with several partitions keeps as many bytes of log as that many groups, but not of more than this."""
+SHORT_LOG_SHARE = 2
+"""A log that no feed or replica needs keeps the bytes of `LogLimits` divided by this, for a change of the leader."""
 MEMORY_SHARE = 4
 """Flushed entries stay in memory up to the `LogLimits` divided by this."""
 CUTS_PER_LOG = 16
@@ -38,6 +47,8 @@ ENTRIES_AT_ONCE = 256
 SHARES_AT_ONCE = 1_000
 BYTES_AT_ONCE = 1 << 20
 """Limits for the entries that one step archives, which takes some 10 ms. Each run of a batch becomes a share."""
+HEADERS_AT_ONCE = 1_000
+"""Partitions for which one step checks that they have an archive."""
 
 
 class LogLimits:
@@ -119,11 +130,15 @@ class LogCompaction:
         matches = [each.match for each in self._raft.followers() if not each.down and each.match >= start]
         return min(marks + matches, default=None)
 
+    def _surplus_upto(self) -> int:
+        """Return the index up to which entries are cut even within `_log_bytes_max`."""
+        return self._raft.last.index - self.limits.entries_max
+
     def compact(self, out: StepOutput, *, whole: bool = False) -> None:
         """Cut the log, but leave as much as the limits allow; `whole`: leave only what is not flushed."""
         assert self._group.state is not None, "there is a state: it was just flushed"
         flushed = self._group.state.flushed.index
-        cut = flushed if whole else min(flushed, self._raft.last.index - self.limits.entries_max)
+        cut = flushed if whole else min(flushed, self._surplus_upto())
         needed = None if whole else self._needed_after()
         self.is_log_needed = needed is not None and needed < cut
         if needed is not None:
@@ -150,10 +165,18 @@ class SharedLogCompaction(LogCompaction):
         self._rows, self._usage = group.rows, LogUsage(limits, applied)
         self.cut_wanted = Index(0)
         """Where the log is cut as soon as the archive has the entries."""
+        self._with_archive: set[GroupId] = set()
+        """Partitions with a retained feed that are known to have an archive."""
 
     def restart(self, applied: Index) -> None:
         super().restart(applied)
         self._usage, self.cut_wanted = LogUsage(self.limits, applied), Index(0)
+        self._with_archive.clear()
+
+    @property
+    def _retained(self) -> set[GroupId]:
+        assert self._group.state is not None, "a log without a state is not cut"
+        return self._group.state.partitions.retained
 
     @property
     def _log_bytes_max(self) -> int:
@@ -163,6 +186,15 @@ class SharedLogCompaction(LogCompaction):
     def _needed_after(self) -> Index | None:
         """A snapshot of all partitions takes long, also for a voter."""
         return self._needed_by_followers()
+
+    def _surplus_upto(self) -> int:
+        """Followers, too, keep the long log for a replica that is down: one of them may lead when it returns."""
+        raft, upto = self._raft, super()._surplus_upto()
+        if self._retained or not raft.down.isdisjoint(raft.configuration.members):
+            return upto
+        newest_first = reversed([*raft.log.sizes(raft.log_start.index, raft.last.index)])
+        kept = 1 + bisect_left([*accumulate(newest_first)], self.limits.bytes_max // SHORT_LOG_SHARE)
+        return max(upto, min([raft.last.index - kept, *(each.match for each in raft.followers())]))
 
     def cut(self, out: StepOutput, cut: Index, *, whole: bool = False) -> None:
         """Cut the log, as far as one step can archive the writes of quiet keyspaces. A full disk gets no archives."""
@@ -174,15 +206,19 @@ class SharedLogCompaction(LogCompaction):
             self._usage.add(state.applied.index, state.logged)
             state.logged.clear()
         if whole:
-            unarchived = [each for each, row in self._rows.items() if row.data != NO_DATA]
+            unarchived = {each for each, row in self._rows.items() if row.data != NO_DATA}
         else:
-            busy, has_quiet = self._usage.before_cut(start, cut, lambda keyspace: len(self._stored_of(keyspace)))
-            unarchived = [each for keyspace in sorted(busy) for each in self._stored_of(keyspace)]
+            skipped, has_quiet = self._usage.before_cut(start, cut, self._count_retained)
+            unarchived = {each for keyspace in skipped for each in self._stored_of(keyspace)}
+            if not self._begin_archives(out.batch, unarchived):
+                self.cut_wanted = cut
+                return
             if has_quiet:
-                archived = self._archive_quiet(out.batch, start, cut, busy)
+                archived = self._archive_quiet(out.batch, start, cut, unarchived)
                 if archived < cut:
                     cut, self.cut_wanted = archived, cut
-        for partition in unarchived:
+        self._with_archive -= unarchived
+        for partition in sorted(unarchived):
             self._group.archive.discard(
                 out.batch, partition, unless_upto=None if whole else cut + self._group.offset_of(partition)
             )
@@ -195,14 +231,37 @@ class SharedLogCompaction(LogCompaction):
         rows = ((each, self._rows.get(each)) for each in numbers)
         return [each for each, row in rows if row and row.data != NO_DATA and row.settings.keyspace == keyspace]
 
-    def _archive_quiet(self, batch: DiskBatch, after: Index, upto: Index, busy: set[int]) -> Index:
-        """Archive the first of the entries between two indexes. Return the index of the last one."""
+    def _count_retained(self, keyspace: int) -> int:
+        return len(self._retained.intersection(self._stored_of(keyspace))) if self._retained else 0
+
+    def _begin_archives(self, batch: DiskBatch, unarchived: set[GroupId]) -> bool:
+        """Give an empty archive to the next partitions that have lost theirs. Return whether none is left.
+
+        Without it, the cut would end the cursors of a partition that has no writes in the log.
+        """
+        self._with_archive &= self._retained
+        unknown = sorted(self._retained - self._with_archive - unarchived)
+        for partition in unknown[:HEADERS_AT_ONCE]:
+            if not self._group.archive.has(partition):
+                start = self._group.log_start_of(partition) + self._group.offset_of(partition)
+                self._group.archive.add(batch, partition, start, start)
+            self._with_archive.add(partition)
+        return len(unknown) <= HEADERS_AT_ONCE
+
+    def _archive_quiet(self, batch: DiskBatch, after: Index, upto: Index, unarchived: set[GroupId]) -> Index:
+        """Archive the first of the entries between two indexes. Return the index of the last one.
+
+        Partitions that have writes there, and no retained feed, are added to `unarchived`.
+        """
+        retained = self._retained
 
         def position_of(partition: GroupId, index: Index) -> int | None:
             row = self._rows.get(partition)
-            if row is None or row.data == NO_DATA or row.settings.keyspace in busy or index < row.adopted_at:
+            if row is None or row.data == NO_DATA or index < row.adopted_at:
                 return None
-            return index + row.offset
+            if partition not in retained:
+                unarchived.add(partition)
+            return None if partition in unarchived else index + row.offset
 
         found, last = _next_piece(self._group, after, upto, position_of)
         for partition, writes in found.items():
@@ -235,9 +294,9 @@ class LogUsage:
         self._bytes += sizes
 
     def before_cut(self, start: Index, cut: Index, partitions: Callable[[int], int]) -> tuple[set[int], bool]:
-        """Return the keyspaces that keep enough of the log after the cut, and whether any other has entries before it.
+        """Return the keyspaces that need no archive, and whether any other has entries before the cut.
 
-        `partitions` returns the number of partitions of each keyspace in the group.
+        These keep enough of the log after it. `partitions` returns how many feeds of a keyspace the group retains.
         """
         while self._flushes and self._counted_after < cut:
             self._counted_after, shares, sizes = self._flushes.popleft()
@@ -247,9 +306,9 @@ class LogUsage:
         while self._being_cut and self._being_cut[0][0] <= start:
             self._being_cut.popleft()
         cut_from = {keyspace for _, keyspaces in self._being_cut for keyspace in keyspaces}
-        large = (keyspace for keyspace in self._shares if self._keeps_enough(keyspace, 1))
-        busy = {keyspace for keyspace in large if self._keeps_enough(keyspace, partitions(keyspace))}
-        return busy, start < self._unknown_until or not cut_from <= busy
+        large = {keyspace for keyspace in self._shares if self._keeps_enough(keyspace, 1)}
+        skipped = {keyspace for keyspace in large | cut_from if self._keeps_enough(keyspace, partitions(keyspace))}
+        return skipped, start < self._unknown_until or not cut_from <= skipped
 
     def _keeps_enough(self, keyspace: int, partitions: int) -> bool:
         """Return whether it keeps half of what its partitions would have in logs of their own."""

@@ -20,6 +20,7 @@ from kvstore.core.log_entries import (
     OpenPartitions,
     PartitionChange,
     PartitionSettings,
+    RetainFeeds,
     SealPartition,
     UnsealPartition,
 )
@@ -152,6 +153,8 @@ class SharedPartitionChanges(PartitionChanges):
         """At a leader: the partitions in which the log may differ from the metadata. None: any of them."""
         self._opening: set[GroupId] = set()
         """The partitions that this leader's last entry with changes opens."""
+        self._to_retain: dict[int, Keyspace] = {}
+        """At a leader: the keyspaces that have got their first reader, by id."""
         self.adopt_at: Millis | None = None
         """When the clock of this leader has passed the closed timestamp of the partition that it has to adopt."""
 
@@ -165,7 +168,11 @@ class SharedPartitionChanges(PartitionChanges):
 
     def on_role_changed(self) -> None:
         super().on_role_changed()
-        self._unsettled = None
+        self._unsettled, self._to_retain = None, {}
+
+    def retain_feeds(self, keyspace: Keyspace) -> None:
+        """Let this leader propose that the group retains the feeds of a keyspace (`log_retention.py`)."""
+        self._to_retain[keyspace.id], self.is_outdated = keyspace, True
 
     def on_rows_changed(self, partitions: Iterable[GroupId]) -> None:
         """Handle that the log has opened, adopted or dropped these partitions."""
@@ -202,9 +209,20 @@ class SharedPartitionChanges(PartitionChanges):
         return [
             *(OpenPartitions(first, count, self._settings_of(GroupId(first))) for first, count in new),
             *(DropPartitions(first, count) for first, count in _ranges(gone)),
+            *self._missing_retention(),
             *super()._missing(out),
             *self._missing_adoption(out, state),
         ]
+
+    def _missing_retention(self) -> list[RetainFeeds]:
+        missing: list[GroupId] = []
+        for keyspace in list(self._to_retain.values()):
+            states = ((each.group, self._group.state_of(each.group)) for each in keyspace.partitions)
+            if own := [partition for partition, state in states if state is not None and not state.retains_feed]:
+                missing += own
+            else:
+                del self._to_retain[keyspace.id]
+        return [RetainFeeds(first, count) for first, count in _ranges(sorted(missing))]
 
     def _settings_of(self, partition: GroupId) -> PartitionSettings:
         place = self.metadata.keyspaces.place_of(partition)

@@ -25,6 +25,7 @@ from kvstore.core.log_entries import (
     LogPosition,
     OpenPartitions,
     PartitionChange,
+    RetainFeeds,
     Run,
     SealPartition,
     Share,
@@ -344,6 +345,12 @@ class SharedEntry:
                 state = shared.to_change(change.partition)
                 if state is not None and state.alter(entry.first_stamp, change):
                     self.touched[change.partition] = partitions.dirty[change.partition] = state
+            case RetainFeeds():
+                for partition in map(GroupId, range(change.first, change.first + change.count)):
+                    state = shared.to_change(partition)
+                    if state is not None and state.seal is None and not state.has_applied(position.index):
+                        partitions.retain_feed(partition)
+                        self.touched[partition] = partitions.dirty[partition] = state
             case AdoptPartition() if change.seal.hand_over > partitions.adopted:
                 closed_timestamp = max(shared.closed_timestamp, entry.closed_timestamp)
                 partitions.adopt(change, position, entry.next_stamp, closed_timestamp)

@@ -69,7 +69,7 @@ from kvstore.node.leader.transactions import (
 from kvstore.node.leader.write_batches import apply_batch, redo_batch, value_after
 from kvstore.node.storage.amortized import DEFERRED_ENTRIES_MIN, DeferredFree
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.group_metadata import load_seal, put_seal
+from kvstore.storage.group_metadata import has_retained_feed, load_seal, put_retained_feed, put_seal
 
 RUN_WRITES = 2_048
 """Keys are sorted for scans and for the flush in runs of this length, as they come."""
@@ -98,6 +98,8 @@ class PartitionState(PartitionRows):
         self.offset = offset
         self.seal = self._flushing_seal = self._stored_seal = load_seal(engine, data)
         """Set while the partition is being handed over. It then serves no requests."""
+        self.retains_feed = self._is_retention_stored = not is_shared or has_retained_feed(engine, data)
+        """Whether a client may have a position in its log (`log_retention.py`). This never ends."""
         self.altered = self._meta.altered
         """The settings that the log has set; None while the partition has those of its creation."""
         self.value_bytes_max = value_bytes_max if self.altered is None else self.altered.value_bytes_max
@@ -284,6 +286,12 @@ class PartitionState(PartitionRows):
     def put_adopted(self, batch: DiskBatch) -> None:
         self._meta.put(batch, self.data)
         put_seal(batch, self.data, None)
+        self._put_retention(batch)
+
+    def _put_retention(self, batch: DiskBatch) -> None:
+        if self.retains_feed and not self._is_retention_stored:
+            put_retained_feed(batch, self.data)
+            self._is_retention_stored = True
 
     # ── commands ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -425,6 +433,7 @@ class PartitionState(PartitionRows):
             self._meta = self._meta._replace(past_from=self._flush.after.past_from)
         if self._flush.is_done:
             self.open.put_frozen(batch)
+            self._put_retention(batch)
             if self._flushing_seal != self._stored_seal:
                 put_seal(batch, self.data, self._flushing_seal)
         return rows

@@ -66,6 +66,7 @@ from kvstore.storage.keys import (
     VALUE,
     meta_key,
     removed_expiry_key,
+    retained_feed_key,
     rounds_key,
     seal_key,
 )
@@ -113,7 +114,9 @@ _KEY_BYTES |= {TRANSACTION: 21, CONFLICT: 26, CONFLICT_INDEX: 18, CONFLICT_TOTAL
 _KEY_BYTES_MIN = {VALUE: 6, EXPIRY: 14, POSITION: 1}
 """Minimum length of keys that end with the key of a value."""
 _DATA_KEY_BYTES = len(meta_key(0))
-_META_KEYS = tuple(key(0)[_DATA_KEY_BYTES:] for key in (meta_key, removed_expiry_key, rounds_key, seal_key))
+_META_KEYS = tuple(
+    key(0)[_DATA_KEY_BYTES:] for key in (meta_key, removed_expiry_key, retained_feed_key, rounds_key, seal_key)
+)
 """The possible endings of a key of `META`, after the data id."""
 FINDINGS_MAX = 1_000
 """Number of findings that are kept; `VerifyReport.omitted` counts the rest."""

@@ -1,0 +1,57 @@
+"""Rules by which a shared group retains the feeds of partitions that have readers, and only these."""
+
+from collections.abc import Callable
+from typing import Any
+
+from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true, wrap_with
+from kvstore.node import request_router
+from kvstore.node.backup import service
+from kvstore.node.leader.carried_partitions import CarriedPartitions
+from kvstore.node.leader.log_retention import SharedLogCompaction
+from kvstore.node.leader.state_machine import PartitionState
+
+
+def _adopt_without_retention(adopt: Callable[..., None]) -> Callable[..., None]:
+    def broken(self: CarriedPartitions, change: Any, *more: Any) -> None:
+        adopt(self, change, *more)
+        self.retained.discard(change.partition)
+
+    return broken
+
+
+def _keep_incomplete_archives(archive_quiet: Callable[..., Any]) -> Callable[..., Any]:
+    return lambda self, batch, after, upto, unarchived: archive_quiet(self, batch, after, upto, set(unarchived))
+
+
+RULES = (
+    Rule(
+        "cursors-await-retention",
+        "A leader returns a cursor only after the retention of its feed is committed.",
+        replace_with(request_router, "lacks_retention", return_false),
+    ),
+    Rule(
+        "backups-start-retention",
+        "A backup starts the retention of feeds, so that the next one can continue their logs.",
+        replace_with(service, "lacks_retention", return_false),
+    ),
+    Rule(
+        "retention-on-disk",
+        "A feed stays retained after a restart and in a snapshot.",
+        replace_with(PartitionState, "_put_retention", do_nothing),
+    ),
+    Rule(
+        "retention-is-adopted",
+        "A feed stays retained after a hand-over, also from a group of format level 1.",
+        wrap_with(CarriedPartitions, "adopt", _adopt_without_retention),
+    ),
+    Rule(
+        "idle-feeds-have-archives",
+        "A cut of the log keeps the cursors of a partition that has neither writes in it nor an archive.",
+        replace_with(SharedLogCompaction, "_begin_archives", return_true),
+    ),
+    Rule(
+        "unretained-archives-end",
+        "A cut that drops writes of a partition without a retained feed discards its archive.",
+        wrap_with(SharedLogCompaction, "_archive_quiet", _keep_incomplete_archives),
+    ),
+)

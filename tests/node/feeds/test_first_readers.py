@@ -1,0 +1,173 @@
+"""A shared group retains past writes only for keyspaces that were watched or backed up."""
+
+from itertools import islice
+
+import pytest
+
+from kvstore.core.errors import FeedCompacted
+from kvstore.node.leader import log_retention
+from kvstore.node.requests import Failure, FeedFound, FeedRequest
+from kvstore.testing import SimCluster
+from tests.node.test_ageing import MIB, log_bytes, table_bytes
+from tests.node.test_hand_over import KEY, changes, founded, write
+
+SETTINGS = {"raft": {"log_bytes_max": MIB}, "storage": {"flush_interval_ms": 100}}
+KEYS = [b"%02d" % number for number in range(40)]
+
+
+def fill(cluster, space, keys=KEYS):
+    """Write 100 kB to each key, over many flushes."""
+    for key in keys:
+        space.put(key, bytes(100_000))
+        cluster.sleep(0.02)
+    cluster.sleep(1)
+
+
+def cursor_of(space):
+    with space.watch() as events:
+        return events.cursor
+
+
+def keys_after(space, cursor, count):
+    with space.watch(since=cursor) as events:
+        return sorted(islice((event.key for event in events if event.key), count))
+
+
+def kept_bytes(cluster):
+    return [log_bytes(machine) + table_bytes(machine, b"w") for machine in cluster._cluster.up()]
+
+
+def restart(cluster):
+    cluster.kill(*cluster.nodes)
+    for node in cluster.nodes:
+        cluster.start(node, wait=False)
+    cluster.wait_ready()
+
+
+def test_keyspaces_without_readers_have_a_short_log_and_no_archive():
+    with SimCluster(1, settings=SETTINGS) as cluster:
+        db = cluster.client()
+        for name in "abc":
+            db.create_keyspace(name)
+            fill(cluster, db.keyspace(name))
+            assert 0.5 * MIB < max(kept_bytes(cluster)) < 0.7 * MIB
+            restart(cluster)
+
+
+def test_only_the_watched_keyspace_gets_an_archive():
+    with SimCluster(1, settings=SETTINGS) as cluster:
+        db = cluster.client()
+        cursor = cursor_of(db)
+        db.put("watched", b"v")
+        for name in "abcd":
+            db.create_keyspace(name)
+            fill(cluster, db.keyspace(name))
+        assert table_bytes(cluster._cluster.machines["n1"], b"w") < 10_000
+        assert keys_after(db, cursor, 1) == [b"watched"]
+
+
+@pytest.mark.parametrize("event", ["failover", "restart", "lost disk", "hand-over"])
+def test_a_first_cursor_stays_valid(event):
+    with SimCluster(3, settings=SETTINGS) as cluster:
+        db = cluster.client()
+        fill(cluster, db)
+        cursor, leader = cursor_of(db), db.where("k").leader
+        if event == "failover":
+            cluster.kill(leader)
+            db.get("k")
+            cluster.start(leader)
+        cluster.sleep(1)
+        if event == "restart":
+            restart(cluster)
+        if event == "lost disk":
+            cluster.kill(leader)
+            cluster.wipe(leader)
+            cluster.start(leader)
+            cluster.sleep(20)
+        if event == "hand-over":
+            for partition in db.partitions():
+                db.hand_over(partition.group, next(node for node in cluster.nodes if node != leader))
+        fill(cluster, db)
+        assert min(kept_bytes(cluster)) > 3.5 * MIB
+        assert keys_after(db, cursor, len(KEYS)) == KEYS
+
+
+def test_a_cursor_of_format_level_1_stays_valid_after_the_migration():
+    cluster = founded(single_groups=True)
+    _, cursor = changes(cluster, b"")
+    cluster.raise_level()
+    cluster.run(20_000)
+    for name in cluster.names:
+        cluster.crash(name)
+        cluster.start(name)
+    cluster.run(3_000)
+    partition = cluster.group_of(KEY)
+    for node in cluster.nodes.values():
+        assert partition in node.groups.raft_group(partition).state.partitions.retained
+    write(cluster, cluster.put(KEY, b"after"))
+    assert changes(cluster, cursor)[0] == [b"after"]
+
+
+def test_only_the_first_cursor_needs_a_majority():
+    for is_first in (True, False):
+        cluster = founded()
+        leader = cluster.leader_of(KEY)
+        if not is_first:
+            changes(cluster, b"")
+        for name in sorted(set(cluster.names) - {leader}):
+            cluster.crash(name)
+        answer = cluster.answer(leader, FeedRequest(cluster.group_of(KEY)), ms=6_000)
+        assert (isinstance(answer, Failure) and answer.retryable) if is_first else isinstance(answer, FeedFound)
+        assert not cluster.nodes[leader].first_readers.waiting
+
+
+def test_a_backup_starts_the_retention(tmp_path):
+    with SimCluster(3, settings=SETTINGS) as cluster:
+        db = cluster.client()
+        db.backup(tmp_path)
+        fill(cluster, db)
+        assert min(kept_bytes(cluster)) > 3.5 * MIB
+
+
+def test_all_replicas_keep_the_long_log_for_one_that_is_down():
+    with SimCluster(3, settings=SETTINGS) as cluster:
+        db = cluster.client()
+        db.put("k", b"v")
+        away = next(node for node in cluster.nodes if node != db.where("k").leader)
+        cluster.kill(away)
+        cluster.sleep(2)
+        fill(cluster, db)
+        assert min(kept_bytes(cluster)) > 3.5 * MIB
+        cluster.start(away)
+        fill(cluster, db)
+        assert max(kept_bytes(cluster)) < 0.7 * MIB
+
+
+@pytest.mark.parametrize("was_watched", [False, True])
+def test_a_cut_keeps_the_cursor_of_an_idle_partition_that_has_lost_its_archive(was_watched, monkeypatch):
+    monkeypatch.setattr(log_retention, "HEADERS_AT_ONCE", 3)
+    with SimCluster(1, settings=SETTINGS) as cluster:
+        db = cluster.client()
+        if was_watched:
+            cursor_of(db)
+        fill(cluster, db, [b"hot"] * 120)
+        cursor = cursor_of(db)
+        db.create_keyspace("other")
+        fill(cluster, db.keyspace("other"), KEYS * 3)
+        db.put_many(dict.fromkeys(KEYS, b"v"))
+        assert keys_after(db, cursor, len(KEYS)) == KEYS
+
+
+def test_a_position_from_before_the_retention_is_refused_if_writes_are_missing():
+    """A backup may have one. After a restart the group has not counted which keyspaces its log has."""
+    with SimCluster(1, settings=SETTINGS) as cluster:
+        db = cluster.client()
+        db.put("k", b"v")
+        cluster.sleep(1)
+        restart(cluster)
+        db.create_keyspace("other")
+        fill(cluster, db.keyspace("other"))
+        partition = db.where("k").group
+        group = cluster._cluster.machines["n1"].node.groups.raft_group(partition)
+        with pytest.raises(FeedCompacted):
+            list(log_retention.archived_writes_after(group, partition, 0))
