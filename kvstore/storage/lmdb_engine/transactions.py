@@ -434,8 +434,8 @@ RESERVE_BYTES_MIN: Final = 512 << 10
 """… and at most half of the data and this: deletes from a small tree need little space."""
 _STEP_BYTES_MAX: Final = 8 << 20
 """Largest step in which the file grows; otherwise it grows by a quarter."""
-_SURPLUS_BYTES_MAX: Final = 2 * _STEP_BYTES_MAX
-"""Unused space behind the reserve that the file may keep."""
+_SURPLUS_BYTES_MAX: Final = _STEP_BYTES_MAX + (1 << 20)
+"""Unused space behind the reserve that the file may keep. It exceeds a step, or each one would be undone."""
 
 
 class DiskSpace:
