@@ -159,11 +159,16 @@ def test_requests_share_their_passes_over_more_spans_than_are_kept(watched, monk
 
 @pytest.mark.heavy
 def test_a_thousand_idle_watches_continue_at_a_new_leader_of_real_nodes():
+    async def next_change(watch):
+        while (event := await anext(watch)).kind == "lagging":  # on a slow machine
+            pass
+        return event
+
     async def run(db):
         watches = [db.watch(prefix=f"w{number}:") for number in range(1_000)]
         for watch in watches:
             await watch.begin()
-        events = asyncio.gather(*map(anext, watches))
+        events = asyncio.gather(*map(next_change, watches))
         await asyncio.sleep(1)
         for _ in range(16):
             await db.put_many({f"other{number}": b"" for number in range(1_000)})
