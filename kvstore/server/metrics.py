@@ -185,16 +185,21 @@ def raft_group_metrics(replicas: Replicas) -> Iterator[Metric]:
         "kvstore_partition_group", "1 for the Raft group that carries a partition.", labels=["partition", "group"]
     )
     sizes = GaugeMetricFamily("kvstore_group_partitions", "Partitions that a shared group carries.", labels=["group"])
+    retained = GaugeMetricFamily(
+        "kvstore_group_retained_feeds", "Partitions whose past writes a shared group keeps.", labels=["group"]
+    )
     metadata = replicas.metadata
     listed = listed_partitions(metadata)
     for host in replicas.raft_groups():
         if isinstance(host, SharedGroup):
             sizes.add_metric([str(host.group)], host.size)
+            if host.state is not None:
+                retained.add_metric([str(host.group)], len(host.state.partitions.retained))
             for place in listed[host.group]:
                 groups.add_metric([str(place.partition.group), str(host.group)], 1)
         elif host.group != METADATA_GROUP:
             groups.add_metric([str(host.group)] * 2, 1)
-    yield from (groups, sizes)
+    yield from (groups, sizes, retained)
     yield CounterMetricFamily(
         "kvstore_hand_overs", "Hand-overs of partitions that the cluster has begun.", value=metadata.next_hand_over - 1
     )

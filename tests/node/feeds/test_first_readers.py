@@ -7,6 +7,7 @@ import pytest
 from kvstore.core.errors import FeedCompacted
 from kvstore.node.leader import log_retention
 from kvstore.node.requests import Failure, FeedFound, FeedRequest
+from kvstore.server.metrics import raft_group_metrics
 from kvstore.testing import SimCluster
 from tests.node.test_ageing import MIB, log_bytes, table_bytes
 from tests.node.test_hand_over import KEY, changes, founded, write
@@ -64,6 +65,8 @@ def test_only_the_watched_keyspace_gets_an_archive():
             fill(cluster, db.keyspace(name))
         assert table_bytes(cluster._cluster.machines["n1"], b"w") < 10_000
         assert keys_after(db, cursor, 1) == [b"watched"]
+        metrics = {each.name: each for each in raft_group_metrics(cluster._cluster.machines["n1"].node.groups)}
+        assert [sample.value for sample in metrics["kvstore_group_retained_feeds"].samples] == [8]
 
 
 @pytest.mark.parametrize("event", ["failover", "restart", "lost disk", "hand-over"])
