@@ -38,7 +38,9 @@ class DeferredFree:
             count = min(entries_max, len(container))
             entries_max -= count
             self._entries -= count
-            if isinstance(container, list):
+            if count == len(container):
+                container.clear()
+            elif isinstance(container, list):
                 del container[len(container) - count :]
             else:
                 for _ in range(count):
