@@ -232,7 +232,11 @@ class SharedLogCompaction(LogCompaction):
         return [each for each, row in rows if row and row.data != NO_DATA and row.settings.keyspace == keyspace]
 
     def _count_retained(self, keyspace: int) -> int:
-        return len(self._retained.intersection(self._stored_of(keyspace))) if self._retained else 0
+        """All its partitions count if one has a retained feed, because `LogUsage` has the writes of all."""
+        if not self._retained:
+            return 0
+        stored = self._stored_of(keyspace)
+        return 0 if self._retained.isdisjoint(stored) else len(stored)
 
     def _begin_archives(self, batch: DiskBatch, unarchived: set[GroupId]) -> bool:
         """Give an empty archive to the next partitions that have lost theirs. Return whether none is left.
@@ -296,7 +300,7 @@ class LogUsage:
     def before_cut(self, start: Index, cut: Index, partitions: Callable[[int], int]) -> tuple[set[int], bool]:
         """Return the keyspaces that need no archive, and whether any other has entries before the cut.
 
-        These keep enough of the log after it. `partitions` returns how many feeds of a keyspace the group retains.
+        These keep enough of the log after it. `partitions` returns for how many partitions a keyspace needs log.
         """
         while self._flushes and self._counted_after < cut:
             self._counted_after, shares, sizes = self._flushes.popleft()

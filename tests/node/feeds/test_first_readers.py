@@ -174,3 +174,24 @@ def test_a_position_from_before_the_retention_is_refused_if_writes_are_missing()
         group = cluster._cluster.machines["n1"].node.groups.raft_group(partition)
         with pytest.raises(FeedCompacted):
             list(log_retention.archived_writes_after(group, partition, 0))
+
+
+def test_a_keyspace_with_one_retained_feed_does_not_count_as_busy_earlier():
+    with SimCluster(3, settings=SETTINGS) as cluster:
+        db = cluster.client()
+        for name in "abc":
+            db.create_keyspace(name)
+            db.keyspace(name).put("k", b"v")
+        place = db.where("k")
+        busy = next(space for space in map(db.keyspace, "abc") if space.where("k").leader == place.leader)
+        db.hand_over(place.group, next(node for node in cluster.nodes if node != place.leader))
+        with db.watch(key="k") as events:
+            cursor = events.cursor
+        db.hand_over(place.group, place.leader)
+        db.put("k", b"new")
+        for key in KEYS * 3:
+            db.put(key, bytes(15_000))
+            busy.put(key, bytes(100_000))
+            cluster.sleep(0.02)
+        with db.watch(key="k", since=cursor) as events:
+            assert next(events).value == b"new"
