@@ -233,6 +233,8 @@ class SharedLogCompaction(LogCompaction):
 
     def _count_retained(self, keyspace: int) -> int:
         """All its partitions count if one has a retained feed, because `LogUsage` has the writes of all."""
+        if self._group.changes.metadata.keyspaces.by_id(KeyspaceId(keyspace)) is None:
+            return LOG_SHARES_MAX  # `_stored_of` would search all rows for each dropped keyspace
         if not self._retained:
             return 0
         stored = self._stored_of(keyspace)

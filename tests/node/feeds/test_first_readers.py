@@ -195,3 +195,22 @@ def test_a_keyspace_with_one_retained_feed_does_not_count_as_busy_earlier():
             cluster.sleep(0.02)
         with db.watch(key="k", since=cursor) as events:
             assert next(events).value == b"new"
+
+
+def test_a_cut_does_not_search_all_partitions_for_each_dropped_keyspace(monkeypatch):
+    searched, stored_of = set(), log_retention.SharedLogCompaction._stored_of
+
+    def record(self, keyspace):
+        searched.add(keyspace)
+        return stored_of(self, keyspace)
+
+    monkeypatch.setattr(log_retention.SharedLogCompaction, "_stored_of", record)
+    with SimCluster(1, settings=SETTINGS) as cluster:
+        db = cluster.client()
+        for name in "abcde":
+            db.create_keyspace(name)
+            db.keyspace(name).put("k", b"v")
+            db.drop_keyspace(name)
+        fill(cluster, db)
+        assert len(searched) == 1
+        assert max(kept_bytes(cluster)) < 0.7 * MIB
