@@ -88,6 +88,11 @@ class FeedArchive:
                 rows, size_bytes = rows + 1, size_bytes + len(row)
         self._put_header(batch, partition, _Header(self._group, header.after, upto, rows, size_bytes))
 
+    def begin(self, batch: DiskBatch, partition: GroupId, position: int) -> None:
+        """Begin an empty archive, unless any group has one: the target of a hand-over may be ahead of its source."""
+        if self._any_header(partition) is None:
+            self.add(batch, partition, position, position)
+
     def take_over(self, batch: DiskBatch, partition: GroupId, source: GroupId, position: int) -> None:
         """Continue the archive of an adopted partition if it reaches up to its seal; otherwise begin a new one."""
         header = self._any_header(partition)

@@ -49,6 +49,8 @@ BYTES_AT_ONCE = 1 << 20
 """Limits for the entries that one step archives, which takes some 10 ms. Each run of a batch becomes a share."""
 HEADERS_AT_ONCE = 1_000
 """Partitions for which one step checks that they have an archive."""
+FEW_KEYSPACES = 8
+"""If a cut has the writes of more, examining its entries in steps is better than visiting all their partitions."""
 
 
 class LogLimits:
@@ -248,9 +250,8 @@ class SharedLogCompaction(LogCompaction):
         self._with_archive &= self._retained
         unknown = sorted(self._retained - self._with_archive - unarchived)
         for partition in unknown[:HEADERS_AT_ONCE]:
-            if not self._group.archive.has(partition):
-                start = self._group.log_start_of(partition) + self._group.offset_of(partition)
-                self._group.archive.add(batch, partition, start, start)
+            start = self._group.log_start_of(partition) + self._group.offset_of(partition)
+            self._group.archive.begin(batch, partition, start)
             self._with_archive.add(partition)
         return len(unknown) <= HEADERS_AT_ONCE
 
@@ -312,8 +313,10 @@ class LogUsage:
         while self._being_cut and self._being_cut[0][0] <= start:
             self._being_cut.popleft()
         cut_from = {keyspace for _, keyspaces in self._being_cut for keyspace in keyspaces}
-        large = {keyspace for keyspace in self._shares if self._keeps_enough(keyspace, 1)}
-        skipped = {keyspace for keyspace in large | cut_from if self._keeps_enough(keyspace, partitions(keyspace))}
+        candidates = {keyspace for keyspace in self._shares if self._keeps_enough(keyspace, 1)}
+        if len(cut_from) <= FEW_KEYSPACES:
+            candidates |= cut_from
+        skipped = {keyspace for keyspace in candidates if self._keeps_enough(keyspace, partitions(keyspace))}
         return skipped, start < self._unknown_until or not cut_from <= skipped
 
     def _keeps_enough(self, keyspace: int, partitions: int) -> bool:

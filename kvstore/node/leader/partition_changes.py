@@ -9,6 +9,7 @@ and a replica that has applied the seal serves no reads.
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from kvstore.core.hybrid_clock import HybridClock, Stamp
@@ -34,6 +35,9 @@ from kvstore.storage.group_metadata import PartitionRow
 if TYPE_CHECKING:
     from kvstore.node.leader.partition_group import PartitionGroup
     from kvstore.node.leader.shared_group import SharedGroup
+
+RETAINED_AT_ONCE = 256
+"""Partitions whose feeds one entry retains. Each replica opens their states, which takes some 10 ms."""
 
 
 class PartitionChanges:
@@ -170,6 +174,10 @@ class SharedPartitionChanges(PartitionChanges):
         super().on_role_changed()
         self._unsettled, self._to_retain = None, {}
 
+    def on_applied(self, out: StepOutput) -> None:
+        super().on_applied(out)
+        self.is_outdated |= bool(self._to_retain) and not self.end
+
     def retain_feeds(self, keyspace: Keyspace) -> None:
         """Let this leader propose that the group retains the feeds of a keyspace (`log_retention.py`)."""
         self._to_retain[keyspace.id], self.is_outdated = keyspace, True
@@ -209,19 +217,21 @@ class SharedPartitionChanges(PartitionChanges):
         return [
             *(OpenPartitions(first, count, self._settings_of(GroupId(first))) for first, count in new),
             *(DropPartitions(first, count) for first, count in _ranges(gone)),
-            *self._missing_retention(),
+            *self._missing_retention(state.partitions.retained),
             *super()._missing(out),
             *self._missing_adoption(out, state),
         ]
 
-    def _missing_retention(self) -> list[RetainFeeds]:
+    def _missing_retention(self, retained: set[GroupId]) -> list[RetainFeeds]:
         missing: list[GroupId] = []
         for keyspace in list(self._to_retain.values()):
-            states = ((each.group, self._group.state_of(each.group)) for each in keyspace.partitions)
-            if own := [partition for partition, state in states if state is not None and not state.retains_feed]:
-                missing += own
-            else:
+            numbers = (each.group for each in keyspace.partitions if each.group not in retained)
+            unsealed = (each for each in numbers if self._group.state_of(each) is not None)
+            if not (own := list(islice(unsealed, RETAINED_AT_ONCE - len(missing)))):
                 del self._to_retain[keyspace.id]
+            missing += own
+            if len(missing) == RETAINED_AT_ONCE:
+                break
         return [RetainFeeds(first, count) for first, count in _ranges(sorted(missing))]
 
     def _settings_of(self, partition: GroupId) -> PartitionSettings:

@@ -5,7 +5,7 @@ from itertools import islice
 import pytest
 
 from kvstore.core.errors import FeedCompacted
-from kvstore.node.leader import log_retention
+from kvstore.node.leader import log_retention, partition_changes
 from kvstore.node.requests import Failure, FeedFound, FeedRequest
 from kvstore.server.metrics import raft_group_metrics
 from kvstore.testing import SimCluster
@@ -45,7 +45,9 @@ def restart(cluster):
     cluster.wait_ready()
 
 
-def test_keyspaces_without_readers_have_a_short_log_and_no_archive():
+@pytest.mark.parametrize("few", [0, log_retention.FEW_KEYSPACES])
+def test_keyspaces_without_readers_have_a_short_log_and_no_archive(few, monkeypatch):
+    monkeypatch.setattr(log_retention, "FEW_KEYSPACES", few)
     with SimCluster(1, settings=SETTINGS) as cluster:
         db = cluster.client()
         for name in "abc":
@@ -122,6 +124,17 @@ def test_only_the_first_cursor_needs_a_majority():
         answer = cluster.answer(leader, FeedRequest(cluster.group_of(KEY)), ms=6_000)
         assert (isinstance(answer, Failure) and answer.retryable) if is_first else isinstance(answer, FeedFound)
         assert not cluster.nodes[leader].first_readers.waiting
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_many_partitions_are_retained_by_entries_that_follow_each_other_at_once(nodes, monkeypatch):
+    monkeypatch.setattr(partition_changes, "RETAINED_AT_ONCE", 3)
+    with SimCluster(nodes) as cluster:
+        db = cluster.client()
+        before, began = db.write("k", b"v").receipt.index, cluster.now
+        cursor_of(db)
+        assert cluster.now - began < 0.1
+        assert db.write("k", b"v").receipt.index == before + 4
 
 
 def test_a_backup_starts_the_retention(tmp_path):
