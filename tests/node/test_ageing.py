@@ -44,6 +44,8 @@ def test_a_watch_continues_with_a_backlog_of_months(mode):
 def test_a_log_keeps_its_limit_if_each_process_writes_less_than_that(mode):
     with SimCluster(1, mode=mode, partitions=1, settings=SMALL_LOGS, **MODES[mode]) as cluster:
         db = cluster.client()
+        with db.watch():  # an unwatched log is shorter
+            pass
         for _ in range(8):
             for _ in range(6):
                 db.put("k", bytes(100_000))

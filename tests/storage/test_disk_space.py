@@ -113,7 +113,7 @@ def test_an_allocation_ends_at_an_error_of_the_disk(disk: Disk, space: DiskSpace
 
 def test_only_a_large_surplus_is_released(disk: Disk, space: DiskSpace) -> None:
     space.allocate(40 * MIB)
-    space.release(30 * MIB)
+    space.release(32 * MIB)
     assert disk.file_bytes == 40 * MIB + space.reserve_bytes
     space.release(10 * MIB)
     assert disk.file_bytes == space.file_bytes == 10 * MIB + space.reserve_bytes

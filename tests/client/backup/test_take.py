@@ -94,6 +94,7 @@ def test_an_increment_after_a_physical_restore_has_the_present_rows(tmp_path, mo
         db.backup(tmp_path)
         for name in cluster.nodes:
             cluster.inject(RestoreDisk(name))
+        cluster.sleep(0.1)  # a heartbeat in transit would show that these disks are older
         cluster.inject(ClockJump("n3", -5_000))
         for name in cluster.nodes:
             cluster.start(name, wait=False)
