@@ -3,7 +3,9 @@
 import os
 import random
 import socket
-from itertools import islice
+from collections.abc import Iterator
+from functools import cache
+from itertools import cycle, islice
 from pathlib import Path
 
 from kvstore.core.errors import ConfigError
@@ -28,13 +30,21 @@ def free_ports(count: int) -> list[int]:
     """Return `count` different free ports. Raises OSError if there are not enough.
 
     They are below the range from which the kernel takes the ports of outgoing connections. Otherwise such a connection
-    could occupy the port of a node that is down for a moment, and prevent its restart.
+    could occupy the port of a node that is down for a moment, and prevent its restart. For the same reason a process
+    gets a port again only after it has tried all others.
     """
     allowed = _allowed()
-    ports = list(islice(filter(is_free, random.sample(allowed, len(allowed))), count))
+    candidates = islice(_candidates(allowed, os.getpid()), len(allowed))
+    ports = list(islice(filter(is_free, candidates), count))
     if len(ports) < count:
         raise OSError(f"no {count} free ports from {allowed.start} to {allowed.stop - 1}")
     return ports
+
+
+@cache
+def _candidates(allowed: range, pid: int) -> Iterator[int]:
+    """Return the ports in an endless, random order. `pid` gives a forked process its own order."""
+    return cycle(random.Random().sample(allowed, len(allowed)))
 
 
 def _allowed() -> range:

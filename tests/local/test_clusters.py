@@ -146,8 +146,13 @@ def test_a_port_taken_meanwhile_is_named(file: Path) -> None:
         up(file=file, command=FAKE)
 
 
+def three_free_ports():
+    """Return the first of three consecutive ones."""
+    return next(port for port in free_ports(30) if port < 65_000 and is_free(port + 1) and is_free(port + 2))
+
+
 def test_base_ports_are_used_when_they_are_free(tmp_path: Path) -> None:
-    (base,) = free_ports(1)
+    base = three_free_ports() - 1
     file = tmp_path / "cluster.toml"
     ports = f"ports = {{client = {base}, http = {base + 1}, peer = {base + 2}}}"
     file.write_text(f'{ports}\nnodes = [{{id = "a"}}]\n')
@@ -158,7 +163,7 @@ def test_base_ports_are_used_when_they_are_free(tmp_path: Path) -> None:
 
 
 def test_the_first_port_is_chosen(tmp_path: Path) -> None:
-    port = next(port for port in free_ports(30) if port < 65_000 and is_free(port + 1) and is_free(port + 2))
+    port = three_free_ports()
     with socket.create_server((HOST, port)), pytest.raises(InvalidRequest, match=f"port {port} is in use"):
         up(1, "picked", port=port, command=FAKE)
     cluster = up(1, "picked", port=port, command=FAKE, keep=True)
@@ -200,7 +205,7 @@ def test_data_in_a_folder_that_was_named_is_kept_from_then_on(file: Path, tmp_pa
 
 
 def test_the_ports_of_a_stopped_cluster_are_not_reused(tmp_path: Path) -> None:
-    (base,) = free_ports(1)
+    base = three_free_ports() - 1
     file = tmp_path / "cluster.toml"
     ports = f"ports = {{client = {base}, http = {base + 1}, peer = {base + 2}}}"
     file.write_text(f'{ports}\nnodes = [{{id = "a"}}]\n')

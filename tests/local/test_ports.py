@@ -13,6 +13,10 @@ def test_ports_are_different_and_can_be_listened_on() -> None:
     assert all(ports.LOWEST <= port < 60_000 and ports.is_free(port) for port in found)
 
 
+def test_a_port_is_not_given_out_twice_while_nothing_listens_on_it():
+    assert len({port for _ in range(100) for port in ports.free_ports(10)}) == 1000
+
+
 def test_a_port_in_use_is_not_free() -> None:
     with socket.create_server((ports.HOST, 0)) as server:
         assert not ports.is_free(server.getsockname()[1])
@@ -29,7 +33,8 @@ def test_node_i_gets_the_redis_port_base_plus_i_if_all_are_free(monkeypatch):
 def test_ports_in_use_are_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
     (free,) = ports.free_ports(1)
     with socket.create_server((ports.HOST, 0)) as server:
-        monkeypatch.setattr(ports.random, "sample", lambda *_: [server.getsockname()[1], free])
+        used = server.getsockname()[1]
+        monkeypatch.setattr(ports, "_allowed", lambda: range(free, used + 1, used - free))
         assert ports.free_ports(1) == [free]
         with pytest.raises(OSError, match="no 2 free ports"):
             ports.free_ports(2)

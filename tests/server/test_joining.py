@@ -126,7 +126,7 @@ def test_further_nodes_of_a_machine_take_the_next_ports(tmp_path):
 
 
 async def test_one_command_joins_with_two_nodes_after_a_refusal(cluster):
-    ports = [port for port in free_ports(30) if port % 2 == 0 and is_free(port + 1)][:3]
+    ports = [port for port in free_ports(100) if port % 2 == 0 and is_free(port + 1)][:3]
     client, peer, http = (f"127.0.0.1:{port}" for port in ports)
     file = cluster.folder / "m.toml"
 

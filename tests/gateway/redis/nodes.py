@@ -81,9 +81,7 @@ class RedisNodes(InProcessCluster):
 
     def __init__(self, folder, count, **parts):
         super().__init__(folder, count, **parts)
-        taken = {int(each.rpartition(":")[2]) for m in self.members for each in (m.client, m.peer, m.http)}
-        free = (port for port in free_ports(4 * count) if port not in taken)
-        self.ports = {member.id: next(free) for member in self.members}
+        self.ports = {member.id: port for member, port in zip(self.members, free_ports(count), strict=True)}
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever)
         self._opened = contextlib.ExitStack()
