@@ -144,16 +144,18 @@ def on_append_reply(replica: "RaftReplica", now: Millis, sender: NodeId, reply: 
         snapshot.begin_repair(replica, now, progress, reply.needs_snapshot, out)
     if progress.next <= replica.log.last.index or progress.state is ProgressState.PROBE:
         send_more(replica, now, leadership, progress, out)
-    if out.committed and sum([len(entry.payload) for entry in out.committed]) >= replica.settings.announce_bytes_min:
-        _announce_commit(replica, now, leadership, out)
+    if out.committed:
+        announce_commit(replica, now, leadership, out)
 
 
-def _announce_commit(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
-    """Send the commit index to the followers that were sent no later entry, in an append without entries.
+def announce_commit(replica: "RaftReplica", now: Millis, leadership: LeaderState, out: Effects) -> None:
+    """After a large commit, send its index to the followers that were sent no later entry, in an empty append.
 
     They apply the entries while the clients prepare their next writes. Otherwise the next append would bring the index,
     and its acknowledgement would wait until they are applied.
     """
+    if sum([len(entry.payload) for entry in out.committed]) < replica.settings.announce_bytes_min:
+        return
     for progress in leadership.followers:
         if progress.state is ProgressState.STREAM and progress.next - 1 == replica.commit == replica.log.last.index:
             _send(replica, now, leadership, progress, out)
@@ -214,25 +216,16 @@ def on_append_request(
         _merge(replica, entries, out)
     if out.append:
         membership.on_appended(replica, now, out)
+    is_announcement = not entries and request.commit == end <= state.verified
     if end > state.verified:
         state.verified = end
     if request.commit > replica.commit:
         commitment.follow_leader_commit(replica, request.commit, out)
     follower.learn_freshness(replica, now, request.echo, request.commit)
-    # This reply is sent when everything up to `verified` is on disk.
-    out.send_after_fsync.append(
-        (
-            sender,
-            AppendReply(
-                replica.hard_state.term,
-                state.verified,
-                request.sent_at,
-                follower.clock_for_leader(replica, now),
-                recovering=replica.voter_status is VoterStatus.RECOVERING,
-                needs_snapshot=snapshot.snapshot_needed(replica),
-            ),
-        )
-    )
+    # A reply to `announce_commit` would repeat the last one. A probe that looks the same is sent again, and then
+    # advances no commit index.
+    if not (is_announcement and out.committed):
+        out.send_after_fsync.append((sender, _acknowledgement(replica, now, request)))
     if replica.recovery is not None:
         recovery.finish_if_caught_up(replica, now, out)
 
@@ -253,6 +246,18 @@ def _merge(replica: "RaftReplica", entries: tuple[Entry, ...], out: Effects) -> 
         out.append = list(entries[position:])
         log.extend(out.append)
         return
+
+
+def _acknowledgement(replica: "RaftReplica", now: Millis, request: AppendRequest) -> AppendReply:
+    """It must be sent only when everything up to `verified` is on disk."""
+    return AppendReply(
+        replica.hard_state.term,
+        replica.follower_state.verified,
+        request.sent_at,
+        follower.clock_for_leader(replica, now),
+        recovering=replica.voter_status is VoterStatus.RECOVERING,
+        needs_snapshot=snapshot.snapshot_needed(replica),
+    )
 
 
 def _rejection(replica: "RaftReplica", now: Millis, request: AppendRequest) -> AppendReply:

@@ -464,6 +464,8 @@ class RaftReplica:
             return
         if self.leader_state is not None:
             commitment.advance(self, now, out)
+            if out.committed:
+                append.announce_commit(self, now, self.leader_state, out)
         elif self.recovery is not None:
             recovery.finish_if_caught_up(self, now, out)
 

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
-from kvstore.replication.raft.effects import ProposalRequested, Received, TransferLeadership
+from kvstore.replication.raft.effects import Persisted, ProposalRequested, Received, TransferLeadership
 from kvstore.replication.raft.messages import AppendReply, AppendRequest
 from kvstore.replication.raft.replica import RaftSettings
 from tests.raft_cluster import RaftCluster
@@ -40,6 +40,27 @@ def test_followers_get_a_large_commit_without_a_heartbeat(size: int, is_announce
     cluster.propose("n1", "a" * size)
     cluster.settle()
     assert [cluster[name].commit == cluster["n1"].commit for name in ("n2", "n3")] == [is_announced] * 2
+
+
+def test_a_commit_is_also_announced_if_the_leaders_disk_completes_the_majority():
+    cluster = led_by_n1(announce_bytes_min=1)
+    leader, now = cluster["n1"], cluster.now
+    leader.step(now, ProposalRequested((b"a",)))
+    assert not leader.step(now, Received(N2, AppendReply(Term(1), leader.last.index, now, now))).committed
+    sent = leader.step(now, Persisted(leader.last)).send
+    assert [(peer, request.commit) for peer, request in sent] == [(N2, leader.last.index), (N3, leader.last.index)]
+
+
+def test_an_append_that_only_brings_the_commit_index_is_answered_when_it_is_repeated():
+    cluster = led_by_n1()
+    cluster.propose("n1", "a")
+    cluster.settle()
+    follower, last = cluster["n2"], cluster["n1"].last
+    request = Received(N1, AppendRequest(last.term, last, (), last.index, cluster.now, None))
+    first, second = (follower.step(cluster.now, request) for _ in range(2))
+    assert follower.commit == last.index
+    assert not first.send and not first.send_after_fsync
+    assert [reply.match for _, reply in second.send_after_fsync] == [last.index]
 
 
 def test_bytes_in_flight_are_limited() -> None:
