@@ -42,8 +42,9 @@ class FlushScheduler:
     """Chooses the groups to flush.
 
     A slice is the content of one commit: as many rows as a transaction can have without delaying the next one
-    noticeably. It is built in pieces, one in each step, because everything in that step waits for the piece. There is
-    one slice at a time, being built or on its way to the disk.
+    noticeably. It is built in pieces, one in each step, because everything in that step waits for the piece. For the
+    same reason, a step with messages, replies or log writes leaves its piece to the next step, which follows at once.
+    There is one slice at a time, being built or on its way to the disk.
 
     A step may apply more writes than a piece has rows. So pieces grow while flushes are behind, which slows the writers
     down evenly. Otherwise they would reach `unflushed_bytes_max`, and wait seconds for the end of the flush.
@@ -74,6 +75,8 @@ class FlushScheduler:
         self._is_short_of_space = False
         """Whether groups are flushed before they are due, because their rows are large for the disk or the memory."""
         self._is_closing = False
+        self._is_postponed = False
+        """Whether the last step has left its piece to this one, which must not do the same."""
         self._excess_share = 0.0
         """The part of the waiting rows that takes more memory than should wait."""
         self.wake_at = NEVER
@@ -134,7 +137,7 @@ class FlushScheduler:
             return None
         begun = self._slice
         self._advance(out, groups)
-        self.wake_at = now if self._slice_groups else next(iter(self._waiting.values()), NEVER)
+        self.wake_at = now if self._slice_groups or self._is_postponed else next(iter(self._waiting.values()), NEVER)
         is_pausing = bool(self._due) and not self._being_written and now < self._pauses.pause_until
         if is_pausing:
             self.wake_at = min(self.wake_at, self._pauses.pause_until)
@@ -145,6 +148,7 @@ class FlushScheduler:
     def _advance(self, out: StepOutput, groups: Replicas) -> None:
         """Build the next piece of what is due, and write the slice when it is complete."""
         is_hurried, self._is_hurried = self._is_hurried or self._is_closing, False
+        may_postpone, self._is_postponed = not (self._is_postponed or is_hurried or self._is_short_of_space), False
         if self._groups_to_free:
             self._free(groups, FREED_PER_STEP)
         while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= out.now.monotonic):
@@ -165,9 +169,14 @@ class FlushScheduler:
                 return
             if out.now.monotonic < self._pauses.pause_until and not (is_hurried or self._is_urgent(groups)):
                 return
-        self._pauses.begin_slice(out.now.monotonic)
-        if self._has_replaced_state(groups) or self._build_piece(out, groups, is_hurried):
+        if self._has_replaced_state(groups):
             self._write_slice(out)
+        elif may_postpone and (out.effects.send or out.effects.replies or out.batch.operations):
+            self._is_postponed = True
+        else:
+            self._pauses.begin_slice(out.now.monotonic)
+            if self._build_piece(out, groups, is_hurried):
+                self._write_slice(out)
 
     def _may_wait_longer(self, host: Host | None, now: Millis) -> bool:
         """Return whether a group has only a few writes in each of many partitions, so that it should collect more."""

@@ -12,6 +12,8 @@ from kvstore.node.effects import ClientRequest, Effects, Event, Persisted, RowsW
 from kvstore.node.leader.flush import Flush
 from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Failure, Written
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.flush_scheduler import PIECES_PER_SLICE
 from kvstore.node.storage.pacer import PAUSE_FACTOR, SlicePacer
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.engine import DiskBatch
@@ -107,6 +109,27 @@ def test_many_rows_are_written_before_their_interval_is_over_and_in_slices() -> 
     assert unflushed(host) == 0, "it did not wait for the interval"
     assert max(alone.rows_per_batch) <= STORAGE.flush_slice_rows
     assert sum(alone.rows_per_batch) == 60
+
+
+def step_with_reply(nodes):
+    """Step only the scheduler, as if a request was answered. Return its slice."""
+    node, out = nodes.nodes[N1], StepOutput(nodes.instant())
+    out.reply(1, AdminResult())
+    return node.flush_scheduler.step(out, node.groups)
+
+
+def test_a_reply_does_not_wait_for_a_piece_and_constant_replies_stop_no_flush(alone):
+    alone.answer(N1, alone.batch(many(alone, 60)))
+    assert not host_of(alone, N1, b"k0").state.is_flushing
+    assert alone.nodes[N1].flush_scheduler.wake_at == alone.instant().monotonic
+    assert any(step_with_reply(alone) for _ in range(2 * PIECES_PER_SLICE))
+
+
+def test_the_slice_of_a_dropped_group_is_written_in_the_same_step(alone, monkeypatch):
+    alone.answer(N1, alone.batch(many(alone, 60)))
+    assert step_with_reply(alone) is None
+    monkeypatch.setattr(alone.nodes[N1].groups, "host", lambda group: None)
+    assert step_with_reply(alone) is not None
 
 
 def test_slices_grow_while_a_flush_is_behind(alone: SlowDisks, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -320,9 +343,9 @@ def half_a_slice(nodes: SlowDisks) -> LeaderPartition:
     """A group that has made a piece of its next slice, and not the whole."""
     nodes.step(N1, [ClientRequest(1_000, nodes.batch(many(nodes, 60)), Millis(nodes.now + 5_000))])
     host = host_of(nodes, N1, b"k0")
-    while not nodes.nodes[N1].flush_scheduler._slice_groups:
-        assert nodes.inbox, "the flush must begin when the entries are on disk"
-        nodes.step(N1, [nodes.inbox.popleft()[1]])
+    nodes.settle()
+    nodes.step(N1, [])
+    assert nodes.nodes[N1].flush_scheduler._slice_groups, "the flush must begin in the step after the reply"
     assert host.state is not None and host.state.is_flushing and nodes.rows_per_batch[-1:] != [STORAGE.flush_slice_rows]
     return host
 
