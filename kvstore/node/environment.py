@@ -74,7 +74,8 @@ class Environment(Protocol):
 def execute_effects(effects: Effects, environment: Environment) -> None:
     """Carry out the effects of a step: first the manifest, then frames and disk writes in parallel.
 
-    These frames do not depend on the disk writes of the same step.
+    These frames do not depend on the disk writes of the same step. A step without a batch replies before it sends
+    frames: clients wait for the replies, and the frames mostly have only a commit index.
     """
     if effects.failure is not None:
         environment.fail(effects.failure)
@@ -89,14 +90,17 @@ def execute_effects(effects: Effects, environment: Environment) -> None:
         return
     if effects.level > FIRST_LEVEL:
         environment.record_level(effects.level)
+    if effects.batch is None:
+        for handle, answer in effects.replies:
+            environment.reply(handle, answer)
     for peer, messages in effects.send.items():
         environment.send(peer, messages)
     if effects.batch is not None:
         environment.persist(effects.batch, effects.ticket)
+        for handle, answer in effects.replies:
+            environment.reply(handle, answer)
     if effects.rows is not None:
         environment.write_rows(effects.rows, effects.rows_ticket)
-    for handle, answer in effects.replies:
-        environment.reply(handle, answer)
     if effects.ring_changed:
         environment.publish_ring()
     environment.set_wake_up(effects.wake_at)

@@ -51,6 +51,7 @@ from kvstore.server.storage.disk_writer import DiskWriter
 from kvstore.server.storage.journal import Journal
 from kvstore.server.storage.write_jobs import Completion
 from kvstore.server.tls.node_tls import NodeTls
+from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine
 
 log = logging.getLogger("kvstore.server")
@@ -112,7 +113,7 @@ class NodeRuntime:
         self.sync_streams = SyncStreams(self)
         """Streams with offline leaders; in an embedded node, with the clusters whose keyspaces it leads."""
         self._writer = DiskWriter(engine, self._on_batches_written, journal, self._on_rows_written)
-        self.persist, self.write_rows = self._writer.submit, self._writer.submit_rows
+        self.persist = self._writer.submit
         self.environment: Environment = self
         """Carries out the effects of each step. Fault injection replaces it."""
         self._node_lock = engine.reading_lock
@@ -120,8 +121,8 @@ class NodeRuntime:
         self._thread = get_ident()
         self._events: list[Event] = []
         self._scheduled = False
-        self.after_step: list[Callable[[], None]] = []
-        """Called once, after the effects of the running or next step. Sessions write their replies then."""
+        self.after_replies: list[Callable[[], None]] = []
+        """Called once, after all replies of the running or next step. Sessions write them as one message then."""
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at: Millis | None = None
         self._handles: dict[int, Reply] = {}
@@ -177,8 +178,7 @@ class NodeRuntime:
             with self._node_lock:
                 effects = self.node.step(self.clock.now(), events)
             execute_effects(effects, self.environment)
-            while self.after_step:
-                self.after_step.pop()()
+            self._write_replies()
         except VersionSkew as error:
             self.refusal = error
             self.fail(str(error))
@@ -187,6 +187,10 @@ class NodeRuntime:
         except Exception as error:
             log.exception("the node failed in a step")
             self.fail(f"internal error: {error!r}")
+
+    def _write_replies(self) -> None:
+        while self.after_replies:
+            self.after_replies.pop()()
 
     def set_wake_up(self, when: Millis | None) -> None:
         """Arm the timer, unless one is armed that fires early enough: an early TimePassed is harmless."""
@@ -252,8 +256,13 @@ class NodeRuntime:
         self.peer_connections.level = level
 
     def send(self, peer: NodeId, messages: list[Addressed]) -> None:
+        self._write_replies()
         if not self.peer_connections.send(peer, messages) and peer in self.sync_streams:
             self.sync_streams.send(peer, messages)
+
+    def write_rows(self, rows: DiskBatch, ticket: int) -> None:
+        self._write_replies()  # the event loop itself puts the rows into their transaction
+        self._writer.submit_rows(rows, ticket)
 
     # ── requests ──────────────────────────────────────────────────────────────────────────────────────────────────────
 

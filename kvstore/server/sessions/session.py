@@ -261,7 +261,7 @@ class ServerSession:
         self._replies.append((size, number, answer))
         if not self._is_flush_due:
             self._is_flush_due = True
-            runtime.after_step.append(self.flush)
+            runtime.after_replies.append(self.flush)
 
     def _count_unread(self, size: int) -> None:
         self._unread_bytes += size

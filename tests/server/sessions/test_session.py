@@ -54,6 +54,30 @@ async def test_a_hello_is_answered_with_welcome_and_ring(cluster: InProcessClust
     await raw_session.end()
 
 
+async def test_the_reply_to_a_write_leaves_before_its_commit_index(tmp_path, monkeypatch):
+    async with running_cluster(tmp_path, 3) as cluster:
+        leader, order = cluster.leader_of(b"key"), []
+        raw, peers = RawSession(cluster.kv(leader)), cluster.runtimes[leader].peer_connections
+        send, put_reply = peers.send, session.put_reply
+
+        def record_frame(peer, messages):
+            order.extend("index" for _, each in messages if getattr(each, "entries", None) == ())
+            return send(peer, messages)
+
+        await raw.send(pb.SessionHello(client=77), [put(1, cluster.group_of(b"key"), b"key", b"v", 1)])
+        await raw.answers(1)
+        monkeypatch.setattr(peers, "send", record_frame)
+        monkeypatch.setattr(session, "put_reply", lambda *arguments: (order.append("reply"), put_reply(*arguments)))
+        for number in range(2, 20):  # soon after the start, probes look the same
+            order.clear()
+            await raw.send(calls=[put(number, cluster.group_of(b"key"), b"key", bytes(8_000), number)])
+            await raw.answers(number)
+            if order[:2] == ["reply", "index"]:
+                break
+        assert order[:2] == ["reply", "index"]
+        await raw.end()
+
+
 async def test_many_calls_of_all_kinds_in_one_message_are_each_answered_once(
     cluster: InProcessCluster, raw_session: RawSession
 ) -> None:
