@@ -464,3 +464,37 @@ def test_an_old_keyspace_with_one_replica_migrates_to_groups_that_were_empty():
     cluster.run(20_000)
     assert all(each.carrier for each in metadata(cluster).keyspaces.get("small").partitions)
     assert metadata(cluster).next_group - first <= 2 * len(cluster.nodes)
+
+
+def test_a_cut_of_the_source_keeps_the_archive_that_the_target_got_with_a_snapshot():
+    """That replica of the source has the sealed rows until the hand-over ends, here when a second node is back."""
+    cluster = founded(count=5)
+    assert isinstance(cluster.answer("n1", DropKeyspaceRequest("default")), AdminResult)
+    assert cluster.answer("n1", CreateKeyspaceRequest(Settings("default", replicas=5))) == AdminResult()
+    cluster.run(3_000)
+    partition, source = cluster.group_of(KEY), carriers(cluster)
+    staying = next(key for key in KEYS if cluster.group_of(key) != partition and carriers(cluster, key) == source)
+    changes(cluster, b"")
+    write(cluster, cluster.put(KEY, b"before"))
+    begin(cluster)
+    run_until_stage(cluster, Stage.ADOPTING)
+    cluster.crash("n4")
+    cluster.crash("n5")
+    cluster.run(3_000)
+
+    def push_log_out(key):
+        for _ in range(40):
+            write(cluster, cluster.put(key, b"after"))
+        cluster.run(1_000)
+
+    push_log_out(KEY)
+    _, cursor = changes(cluster, b"")
+    write(cluster, cluster.put(KEY, b"last"))
+    cluster.run(1_000)
+    cluster.start("n4")
+    cluster.run(3_000)
+    push_log_out(staying)
+    cluster.answer("n4", TransferRequest(partition, "n4"))
+    cluster.run(100)
+    assert cluster.leader_of(KEY) == "n4"
+    assert changes(cluster, cursor)[0] == [b"last"]
