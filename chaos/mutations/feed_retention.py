@@ -20,7 +20,7 @@ def _adopt_without_retention(adopt: Callable[..., None]) -> Callable[..., None]:
 
 
 def _keep_incomplete_archives(archive_quiet: Callable[..., Any]) -> Callable[..., Any]:
-    return lambda self, batch, after, upto, unarchived: archive_quiet(self, batch, after, upto, set(unarchived))
+    return lambda *arguments: (archive_quiet(*arguments)[0], set())
 
 
 RULES = (

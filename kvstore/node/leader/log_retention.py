@@ -6,8 +6,9 @@ log needs no archive. So the writes of the busiest keyspaces, which cause the cu
 
 Most keyspaces never have a reader of their past writes. So a shared group retains the feed of a partition only after
 the entry `RetainFeeds`. Its leader proposes that for the first watch or backup of the keyspace, and returns no cursor
-before it is committed. Other partitions get no archive. If the group retains no feed at all, its log is short,
-unless a replica lags or is down.
+before it is committed. A cut archives no writes of other partitions. Hand-overs and snapshots still do; such an archive
+is discarded when a cut drops later writes. If the group retains no feed at all, its log is short, unless a replica lags
+or is down.
 
 Only the end of a log stays in memory. Followers and watches that lag more get its entries from the data file.
 """
@@ -218,7 +219,8 @@ class SharedLogCompaction(LogCompaction):
             # The target of a hand-over may have replaced the archive with that of a snapshot.
             unarchived |= {each for each in self._group.seals() if not self._group.archive.has(each)}
             if has_quiet:
-                archived = self._archive_quiet(out.batch, start, cut, unarchived)
+                archived, left_out = self._archive_quiet(out.batch, start, cut, unarchived)
+                unarchived |= left_out
                 if archived < cut:
                     cut, self.cut_wanted = archived, cut
         self._with_archive -= unarchived
@@ -257,26 +259,30 @@ class SharedLogCompaction(LogCompaction):
             self._with_archive.add(partition)
         return len(unknown) <= HEADERS_AT_ONCE
 
-    def _archive_quiet(self, batch: DiskBatch, after: Index, upto: Index, unarchived: set[GroupId]) -> Index:
-        """Archive the first of the entries between two indexes. Return the index of the last one.
+    def _archive_quiet(
+        self, batch: DiskBatch, after: Index, upto: Index, skipped: set[GroupId]
+    ) -> tuple[Index, set[GroupId]]:
+        """Archive the first of the entries between two indexes.
 
-        Partitions that have writes there, and no retained feed, are added to `unarchived`.
+        Return the index of the last one, and the partitions whose writes were left out: `skipped` or not retained.
         """
         retained = self._retained
+        left_out: set[GroupId] = set()
 
         def position_of(partition: GroupId, index: Index) -> int | None:
             row = self._rows.get(partition)
             if row is None or row.data == NO_DATA or index < row.adopted_at:
                 return None
-            if partition not in retained:
-                unarchived.add(partition)
-            return None if partition in unarchived else index + row.offset
+            if partition in skipped or partition not in retained:
+                left_out.add(partition)
+                return None
+            return index + row.offset
 
         found, last = _next_piece(self._group, after, upto, position_of)
         for partition, writes in found.items():
             start = self._group.log_start_of(partition) + self._group.offset_of(partition)
             self._group.archive.add(batch, partition, start, writes[-1].position, writes)
-        return last
+        return last, left_out
 
 
 class LogUsage:
