@@ -36,6 +36,7 @@ from kvstore.core.causality import Versions
 from kvstore.core.errors import (
     BackupError,
     ChangeIncomplete,
+    ClientClosed,
     InvalidRequest,
     KeyspaceExists,
     KvError,
@@ -200,7 +201,8 @@ class RestoreRun:
         self._layers: dict[tuple[int, int], list[Layer]] = {}
         self._last_settings: dict[str, dict[str, Setting]] = {}
         self._altering = Lock()
-        self._created: dict[str, None] = {}
+        self._created: dict[str, int | None] = {}
+        """The ids of the keyspaces that it has created, or is replacing; None until a creation is answered."""
         self._lost: set[int] = set()
         """The keyspaces that have to begin again, by their ids in the backup."""
         self._keys, self._done_bytes = Counter[int](), Counter[int]()
@@ -266,10 +268,11 @@ class RestoreRun:
         """Create a keyspace in place of any of that name. A client may create one in between, with other settings."""
         cluster_map, name = self._runtime.cluster_map, request.name
         for _ in range(CREATIONS_MAX):
-            exists = name in cluster_map.names
-            if exists and not (self._options.replace or name in self._created) and await self._has_keys(name):
+            present = cluster_map.id_of(name)
+            exists, is_own = present is not None, present == self._created.get(name)
+            if exists and not (self._options.replace or is_own) and await self._has_keys(name):
                 break
-            is_own, self._created[name] = name in self._created, None
+            self._created[name] = present
             try:
                 if exists:
                     await self._drop(name, self._deadline)
@@ -277,15 +280,25 @@ class RestoreRun:
                 if not is_own and (error.definite or isinstance(error, ChangeIncomplete)):
                     del self._created[name]  # it still has its keys, so the clean-up must not drop it
                 raise
+            self._created[name] = None
             with suppress(KeyspaceExists):
-                cluster_map.add_keyspace(await call_admin(self._runtime, request, self._deadline, repeatable=True))
+                created = await call_admin(self._runtime, request, self._deadline, repeatable=True)
+                self._created[name] = created.id
+                cluster_map.add_keyspace(created)
                 return
             del self._created[name]
             await fetch_ring(self._runtime, self._deadline, latest=True)
-        raise KeyspaceExists(f"another client has created the keyspace {name} meanwhile: stop the clients first")
+        raise _name_taken_error(name)
 
-    async def _has_keys(self, name: str) -> bool:
-        space = AsyncSpace(self._runtime, name, b"", codecs.stored, Options(timeout_s=self._options.patience_s))
+    def _own_route(self, name: str) -> Route:
+        """Return the route of a keyspace that it has created. Raises UnknownKeyspace or KeyspaceExists."""
+        if self._runtime.cluster_map.id_of(name) not in (self._created[name], None):
+            raise _name_taken_error(name)
+        return self._runtime.cluster_map.route(name)
+
+    async def _has_keys(self, name: str, timeout_s: float = 0) -> bool:
+        options = Options(timeout_s=timeout_s or self._options.patience_s)
+        space = AsyncSpace(self._runtime, name, b"", codecs.stored, options)
         return bool([record async for record in space.scan_records(limit=1)])
 
     async def _restore_users(self) -> tuple[str, ...]:
@@ -354,7 +367,8 @@ class RestoreRun:
                 self._last_settings[name]["value_bytes_max"] = limit
 
     async def _drop(self, name: str, deadline: float) -> None:
-        request = pb.DropKeyspaceRequest(name=name)
+        """Drop the keyspace whose id is in `_created`; without an id, the one that has the name now."""
+        request = pb.DropKeyspaceRequest(name=name, id=self._created.get(name))
         with suppress(UnknownKeyspace):
             if not self._runtime.closed:  # it may be closed during this call
                 await pin_drop(self._runtime, request, deadline)
@@ -362,6 +376,8 @@ class RestoreRun:
                 await call_node(self._runtime, "", request, deadline)
             else:
                 await call_admin(self._runtime, request, deadline, repeatable=True)
+        if request.HasField("id") and self._runtime.cluster_map.id_of(name) != request.id:
+            return  # a newer keyspace of that name keeps its route
         route = self._runtime.cluster_map.remove_keyspace(name)
         if route is not None:
             route.is_valid = False
@@ -370,7 +386,10 @@ class RestoreRun:
         """Drop the keyspaces of a failed restore, so that a part is not taken for the whole. Return the outcome."""
         names = format_names(self._created)
         try:
-            for name in self._created:
+            for name, keyspace_id in self._created.items():
+                with suppress(UnknownKeyspace, ClientClosed):
+                    if keyspace_id is None and await self._has_keys(name, CLEANUP_S):
+                        raise _name_taken_error(name)  # the restore has not written them
                 await self._drop(name, self._runtime.clock() + CLEANUP_S)
         except KvError:
             return f"these keyspaces may be incomplete, so replace or drop them: {names}"
@@ -386,7 +405,7 @@ class RestoreRun:
             self._lost.add(keyspace.id)
 
     async def _write_partition(self, keyspace: KeyspaceCopy, number: int) -> None:
-        route, layers = self._runtime.cluster_map.route(self._names[keyspace.id]), self._layers[keyspace.id, number]
+        route, layers = self._own_route(self._names[keyspace.id]), self._layers[keyspace.id, number]
         loader = LOADERS[route.info.mode](self._calls, route, route.groups[number], self._wall_offset_ms)
         chunks = rows_at(self._catalog.target, keyspace, layers, self._selection.instant)
         size, pages = _size_of(layers), next(len(each.copy.pages) for each in layers if each.copy.kind != "log")
@@ -408,6 +427,10 @@ class RestoreRun:
                 self._options.progress(BackupProgress(done_bytes, self._total_bytes, done_bytes))
         if keyspace.id not in self._lost:
             await loader.finish()
+
+
+def _name_taken_error(name: str) -> KvError:
+    return KeyspaceExists(f"another client has created the keyspace {name} meanwhile: stop the clients first")
 
 
 def _fitted_to_clock(rows: list[Row], route: Route, instant: int, stamp_max: int) -> list[Row]:

@@ -444,11 +444,13 @@ async def fetch_ring(runtime: "ClientRuntime", deadline: float, *, latest: bool 
 
 
 async def pin_drop(runtime: "ClientRuntime", request: admin_pb2.DropKeyspaceRequest, deadline: float) -> None:
-    """Limit a drop to the keyspace that has the name now, if any."""
+    """Limit a drop to the keyspace that has the name now, if any, unless it has an id already."""
     try:
         await fetch_ring(runtime, deadline, latest=True)
     except NoLeader as error:
         raise NoLeader("nothing was dropped: the metadata group has no leader right now", **error.facts) from error
+    if request.HasField("id"):
+        return
     if runtime.cluster_map.level >= GROUPS_LEVEL:  # the ring of an older node may be outdated
         request.id = runtime.cluster_map.id_of(request.name) or 0
 

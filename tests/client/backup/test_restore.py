@@ -1,8 +1,11 @@
 """What a restore brings back, in all modes: from simulated clusters into others of another size."""
 
+import asyncio
+
 import pytest
 
 from kvstore import codecs, errors, list_backups
+from kvstore.client.backup import restore
 from kvstore.client.backup.manifest import KeyspaceCopy
 from kvstore.client.backup.restore import RestoreRun, _in_requests, fitted_settings
 from kvstore.core.causality import Sibling, Versions, encode
@@ -277,6 +280,50 @@ def test_a_keyspace_that_another_client_creates_meanwhile_is_replaced_only_if_em
             db.restore(counters)
             info = db.describe_keyspace("default")
             assert (info.mode, info.ttl_ms, rivals) == ("multileader", 0, [])
+
+
+async def take_name(rival):
+    await rival.drop_keyspace("default", if_exists=True)
+    await rival.create_keyspace("default", mode="multileader", conflicts="crdt", partitions=1)
+    await rival.counter("theirs").add(1)
+
+
+@pytest.mark.parametrize("error", [errors.BackupError, errors.Unavailable, None], ids=["fails", "repeats", "continues"])
+def test_a_restore_spares_a_keyspace_that_has_replaced_its_own(counters, monkeypatch, error):
+    write_partition = RestoreRun._write_partition
+
+    async def write_after_rival(*arguments):
+        monkeypatch.setattr(RestoreRun, "_write_partition", write_partition)
+        await take_name(cluster.async_client())
+        await asyncio.sleep(1)  # the new ring arrives
+        if error:
+            raise error("injected")
+        await write_partition(*arguments)
+
+    monkeypatch.setattr(RestoreRun, "_write_partition", write_after_rival)
+    with SimCluster(1, seed=1, partitions=1) as cluster:
+        db = cluster.client()
+        with pytest.raises(error if error is errors.BackupError else errors.KeyspaceExists):
+            db.restore(counters)
+        assert (db.counter("theirs").value(), db.counter("c0").value()) == (1, 0)
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+def test_after_a_creation_without_an_answer_only_an_empty_keyspace_is_dropped(counters, monkeypatch, is_own):
+    call_admin = restore.call_admin
+
+    async def lose_answer(runtime, request, deadline, repeatable):
+        if not isinstance(request, restore.pb.CreateKeyspaceRequest):
+            return await call_admin(runtime, request, deadline, repeatable=repeatable)
+        await (call_admin(runtime, request, deadline, repeatable=True) if is_own else take_name(cluster.async_client()))
+        raise errors.OutcomeUnknown("injected")
+
+    monkeypatch.setattr(restore, "call_admin", lose_answer)
+    with SimCluster(1, seed=1, partitions=1) as cluster:
+        db = cluster.client()
+        with pytest.raises(errors.OutcomeUnknown, match="dropped again" if is_own else "may be incomplete"):
+            db.restore(counters)
+        assert [each.name for each in db.list_keyspaces()] == ([] if is_own else ["default"])
 
 
 @pytest.mark.parametrize("mode", CAUSAL)
