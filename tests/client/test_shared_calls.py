@@ -14,6 +14,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.core.errors import Corruption, KvError, PreconditionFailed, StorageFull, ValueTooLarge
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.node.leader import mvcc_store
+from kvstore.node.open_requests import OpenRequests
 from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.testing import SimCluster
@@ -295,6 +296,23 @@ def test_a_value_beyond_a_lowered_limit_fails_only_its_own_write(cluster, mode):
         assert not isinstance(first, KvError) and not isinstance(last, KvError)
         assert await space.get_many(["a", "large", "b"]) == {"a": b"1", "b": b"2"}
 
+    cluster.run(work(cluster.db))
+
+
+@pytest.mark.parametrize("small", [2, 300])
+def test_the_writes_of_one_key_keep_their_order_if_their_call_is_too_large(cluster, calls, monkeypatch, small):
+    values, admit = [bytes(40_000), bytes(40_000), *(b"%d" % i for i in range(small))], OpenRequests.admit
+
+    def admit_less(self, *arguments, **options):
+        self._limits = replace(self._limits, request_bytes_max=65_536)
+        admit(self, *arguments, **options)
+
+    async def work(db):
+        await asyncio.gather(*(db.put("key", value) for value in values))
+        assert calls[0] == len(values) > calls[1]
+        assert await db.get("key") == values[-1]
+
+    monkeypatch.setattr(OpenRequests, "admit", admit_less)
     cluster.run(work(cluster.db))
 
 

@@ -185,7 +185,7 @@ class RequestBatch:
         return bool(self.futures)
 
     def split(self) -> Sequence["RequestBatch"]:
-        """Split into two batches, because it or its response is too large, or a key lacks history. Empty if
+        """Split into smaller batches, because it or its response is too large, or a key lacks history. Empty if
         impossible.
         """
         return ()
@@ -321,10 +321,13 @@ class KeysBatch(RequestBatch):
         middle = (max(ranks) + 1) // 2
         lower = [position for position, rank in enumerate(ranks) if rank < middle]
         upper = [position for position, rank in enumerate(ranks) if rank >= middle]
-        first, second = self._split_into([(self.group, lower), (self.group, upper)])
-        first.may_span = second.may_span = self.may_span
-        first.callers = second.callers = self.callers
-        return first, second
+        return self._split_for_same_target([lower, upper])
+
+    def _split_for_same_target(self, selections: list[list[int]]) -> Sequence[RequestBatch]:
+        parts = self._split_into([(self.group, positions) for positions in selections])
+        for part in parts:
+            part.may_span, part.callers = self.may_span, self.callers
+        return parts
 
     def _split_into(self, selections: list[tuple[GroupId, list[int]]]) -> list[Self]:
         """Return a batch for each group and positions. They continue the attempts of this one."""
