@@ -8,7 +8,11 @@ import msgspec
 import pytest
 
 from kvstore.core.errors import KvError, MalformedFrame, RequestTooLarge, WrongCluster, WrongTimeline
+from kvstore.node.effects import Effects
+from kvstore.node.environment import execute_effects
+from kvstore.node.requests import AdminResult
 from kvstore.server.sessions import session
+from kvstore.storage.engine import DiskBatch
 from kvstore.v1 import kv_pb2 as pb
 from tests.node.three_nodes import config_of
 from tests.server.real_nodes import (
@@ -54,28 +58,23 @@ async def test_a_hello_is_answered_with_welcome_and_ring(cluster: InProcessClust
     await raw_session.end()
 
 
-async def test_the_reply_to_a_write_leaves_before_its_commit_index(tmp_path, monkeypatch):
-    async with running_cluster(tmp_path, 3) as cluster:
-        leader, order = cluster.leader_of(b"key"), []
-        raw, peers = RawSession(cluster.kv(leader)), cluster.runtimes[leader].peer_connections
-        send, put_reply = peers.send, session.put_reply
-
-        def record_frame(peer, messages):
-            order.extend("index" for _, each in messages if getattr(each, "entries", None) == ())
-            return send(peer, messages)
-
-        await raw.send(pb.SessionHello(client=77), [put(1, cluster.group_of(b"key"), b"key", b"v", 1)])
-        await raw.answers(1)
-        monkeypatch.setattr(peers, "send", record_frame)
-        monkeypatch.setattr(session, "put_reply", lambda *arguments: (order.append("reply"), put_reply(*arguments)))
-        for number in range(2, 20):  # soon after the start, probes look the same
-            order.clear()
-            await raw.send(calls=[put(number, cluster.group_of(b"key"), b"key", bytes(8_000), number)])
-            await raw.answers(number)
-            if order[:2] == ["reply", "index"]:
-                break
-        assert order[:2] == ["reply", "index"]
-        await raw.end()
+@pytest.mark.parametrize(
+    ("others", "expected"),
+    [
+        ({"send": {"n2": []}}, ["reply", "frame"]),
+        ({"rows": DiskBatch()}, ["reply", "rows"]),
+        ({"send": {"n2": []}, "batch": DiskBatch(), "rows": DiskBatch()}, ["frame", "batch", "reply", "rows"]),
+    ],
+)
+async def test_a_reply_waits_only_for_a_batch_and_its_frames(cluster, monkeypatch, others, expected):
+    runtime, order = cluster.one, []
+    runtime._handles[0] = lambda answer: runtime.after_replies.append(lambda: order.append("reply"))  # as a session
+    with monkeypatch.context() as patch:
+        patch.setattr(runtime.peer_connections, "send", lambda *_: order.append("frame"))
+        patch.setattr(runtime, "persist", lambda *_: order.append("batch"))
+        patch.setattr(runtime._writer, "submit_rows", lambda *_: order.append("rows"))
+        execute_effects(Effects(replies=[(0, AdminResult())], **others), runtime)
+    assert order == expected
 
 
 async def test_many_calls_of_all_kinds_in_one_message_are_each_answered_once(
