@@ -13,7 +13,9 @@ def test_ports_are_different_and_can_be_listened_on() -> None:
     assert all(ports.LOWEST <= port < 60_000 and ports.is_free(port) for port in found)
 
 
-def test_a_port_is_not_given_out_twice_while_nothing_listens_on_it():
+def test_a_port_is_not_given_out_twice_while_nothing_listens_on_it(monkeypatch):
+    monkeypatch.setenv("KVSTORE_PORT_RANGE", "10000-10999")
+    monkeypatch.setattr(ports, "is_free", lambda port: True)
     assert len({port for _ in range(100) for port in ports.free_ports(10)}) == 1000
 
 
