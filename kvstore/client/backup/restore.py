@@ -238,6 +238,7 @@ class RestoreRun:
         try:
             await self._create_and_fill(dict(zip(self._names, requests, strict=True)))
             for name, settings in self._last_settings.items():
+                self._own_route(name)  # another client may have replaced it since it was filled
                 if settings:
                     await self._alter(name, settings)
             users = await self._restore_users()

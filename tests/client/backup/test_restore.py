@@ -308,6 +308,26 @@ def test_a_restore_spares_a_keyspace_that_has_replaced_its_own(counters, monkeyp
         assert (db.counter("theirs").value(), db.counter("c0").value()) == (1, 0)
 
 
+@pytest.mark.parametrize("settings", [{}, {"ttl": 500}])
+def test_a_restore_fails_and_alters_nothing_if_its_filled_keyspace_is_replaced(tmp_path, monkeypatch, settings):
+    fill = RestoreRun._create_and_fill
+
+    async def fill_before_rival(*arguments):
+        await fill(*arguments)
+        await (rival := cluster.async_client()).drop_keyspace("copy")
+        await rival.create_keyspace("copy")
+        await asyncio.sleep(1)  # the new ring arrives
+
+    monkeypatch.setattr(RestoreRun, "_create_and_fill", fill_before_rival)
+    with SimCluster(1, seed=1, partitions=1) as cluster:
+        db = cluster.client()
+        db.create_keyspace("copy", partitions=1, **settings)
+        db.backup(tmp_path)
+        with pytest.raises(errors.KeyspaceExists, match="another client"):
+            db.restore(tmp_path)
+        assert db.describe_keyspace("copy").ttl_ms == 0
+
+
 @pytest.mark.parametrize("is_own", [False, True])
 def test_after_a_creation_without_an_answer_only_an_empty_keyspace_is_dropped(counters, monkeypatch, is_own):
     call_admin = restore.call_admin
