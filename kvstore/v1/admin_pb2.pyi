@@ -57,7 +57,7 @@ class CreateKeyspaceRequest(_message.Message):
     def __init__(self, name: _Optional[str] = ..., mode: _Optional[str] = ..., replicas: _Optional[int] = ..., partitions: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., if_absent: _Optional[bool] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ...) -> None: ...
 
 class AlterKeyspaceRequest(_message.Message):
-    __slots__ = ("name", "value_bytes_max", "history_versions", "history_seconds", "acks", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "force", "ttl_ms", "quota_bytes")
+    __slots__ = ("name", "value_bytes_max", "history_versions", "history_seconds", "acks", "read_quorum", "write_quorum", "sloppy", "conflicts", "topology", "hub", "transactions", "force", "ttl_ms", "quota_bytes", "id")
     NAME_FIELD_NUMBER: _ClassVar[int]
     VALUE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     HISTORY_VERSIONS_FIELD_NUMBER: _ClassVar[int]
@@ -73,6 +73,7 @@ class AlterKeyspaceRequest(_message.Message):
     FORCE_FIELD_NUMBER: _ClassVar[int]
     TTL_MS_FIELD_NUMBER: _ClassVar[int]
     QUOTA_BYTES_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
     name: str
     value_bytes_max: int
     history_versions: int
@@ -88,7 +89,8 @@ class AlterKeyspaceRequest(_message.Message):
     force: bool
     ttl_ms: int
     quota_bytes: int
-    def __init__(self, name: _Optional[str] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., force: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ...) -> None: ...
+    id: int
+    def __init__(self, name: _Optional[str] = ..., value_bytes_max: _Optional[int] = ..., history_versions: _Optional[int] = ..., history_seconds: _Optional[int] = ..., acks: _Optional[str] = ..., read_quorum: _Optional[int] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[bool] = ..., conflicts: _Optional[str] = ..., topology: _Optional[str] = ..., hub: _Optional[str] = ..., transactions: _Optional[str] = ..., force: _Optional[bool] = ..., ttl_ms: _Optional[int] = ..., quota_bytes: _Optional[int] = ..., id: _Optional[int] = ...) -> None: ...
 
 class DropKeyspaceRequest(_message.Message):
     __slots__ = ("name", "id")

@@ -357,7 +357,7 @@ class RestoreRun:
                 await self._drop(name, self._deadline)
 
     async def _alter(self, name: str, settings: dict[str, Setting]) -> None:
-        request = pb.AlterKeyspaceRequest(name=name, **settings)  # type: ignore[arg-type]
+        request = pb.AlterKeyspaceRequest(name=name, id=self._created[name], **settings)  # type: ignore[arg-type]
         await call_admin(self._runtime, request, self._deadline, repeatable=True)
 
     async def _lift_value_limit(self, name: str, limit: Setting) -> None:

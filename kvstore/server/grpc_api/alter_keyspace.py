@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.core.errors import ChangeIncomplete, UnknownMergeFunction
+from kvstore.core.errors import ChangeIncomplete, UnknownKeyspace, UnknownMergeFunction
 from kvstore.node.cluster_requests import AlterKeyspaceRequest
 from kvstore.node.requests import AdminResult, Request, RingRequest, StatusRequest
 from kvstore.placement.alteration import (
@@ -49,8 +49,13 @@ class KeyspaceAlteration:
         return sorted(node.id for node in self._ring.nodes.values() if node.is_member)
 
     async def run(self, request: pb.AlterKeyspaceRequest) -> Keyspace:
-        """Return the changed keyspace. Raises InvalidRequest, UnknownMergeFunction or ChangeIncomplete."""
+        """Return the changed keyspace. Raises UnknownKeyspace, InvalidRequest, UnknownMergeFunction or
+        ChangeIncomplete.
+        """
         keyspace = self._ring.keyspace(request.name)
+        if request.HasField("id") and request.id != keyspace.id:
+            message = f"keyspace {request.name!r} was replaced by another of that name, which was not changed"
+            raise UnknownKeyspace(message, keyspace=request.name)
         before, after = keyspace.settings, _requested(keyspace.settings, request)
         check_alteration(keyspace, after, self._members)
         if after.function not in ("", before.function):

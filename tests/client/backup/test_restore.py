@@ -328,6 +328,28 @@ def test_a_restore_fails_and_alters_nothing_if_its_filled_keyspace_is_replaced(t
         assert db.describe_keyspace("copy").ttl_ms == 0
 
 
+@pytest.mark.parametrize("settings", [{"ttl": 500}, {"value_bytes_max": 1_000}], ids=["last", "lifted"])
+def test_a_late_change_of_settings_spares_a_newer_keyspace(tmp_path, monkeypatch, settings):
+    call_admin, theirs = restore.call_admin, []
+
+    async def alter_after_rival(runtime, request, deadline, repeatable):
+        if isinstance(request, restore.pb.AlterKeyspaceRequest):
+            await (rival := cluster.async_client()).drop_keyspace("default")
+            await rival.create_keyspace("default", partitions=1)
+            theirs.append(await rival.describe_keyspace("default"))
+        return await call_admin(runtime, request, deadline, repeatable=repeatable)
+
+    monkeypatch.setattr(restore, "call_admin", alter_after_rival)
+    with SimCluster(1, seed=1, partitions=1) as cluster:
+        db = cluster.client()
+        db.put("key", bytes(2_000))
+        db.alter_keyspace("default", **settings)
+        db.backup(tmp_path)
+        with pytest.raises(errors.UnknownKeyspace):
+            db.restore(tmp_path, replace=True)
+        assert db.list_keyspaces(latest=True) == theirs
+
+
 @pytest.mark.parametrize("is_own", [False, True])
 def test_after_a_creation_without_an_answer_only_an_empty_keyspace_is_dropped(counters, monkeypatch, is_own):
     call_admin = restore.call_admin
