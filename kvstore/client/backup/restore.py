@@ -367,9 +367,11 @@ class RestoreRun:
                 await self._alter(name, {"value_bytes_max": VALUE_BYTES_MAX})
                 self._last_settings[name]["value_bytes_max"] = limit
 
-    async def _drop(self, name: str, deadline: float) -> None:
-        """Drop the keyspace whose id is in `_created`; without an id, the one that has the name now."""
-        request = pb.DropKeyspaceRequest(name=name, id=self._created.get(name))
+    async def _drop(self, name: str, deadline: float) -> bool:
+        """Drop the keyspace whose id is in `_created`; without an id, the one that has the name now. Return whether it
+        still existed.
+        """
+        request, existed = pb.DropKeyspaceRequest(name=name, id=self._created.get(name)), False
         with suppress(UnknownKeyspace):
             if not self._runtime.closed:  # it may be closed during this call
                 await pin_drop(self._runtime, request, deadline)
@@ -377,24 +379,30 @@ class RestoreRun:
                 await call_node(self._runtime, "", request, deadline)
             else:
                 await call_admin(self._runtime, request, deadline, repeatable=True)
+            existed = True
         if request.HasField("id") and self._runtime.cluster_map.id_of(name) != request.id:
-            return  # a newer keyspace of that name keeps its route
+            return existed  # a newer keyspace of that name keeps its route
         route = self._runtime.cluster_map.remove_keyspace(name)
         if route is not None:
             route.is_valid = False
+        return existed
 
     async def _clean_up(self) -> str:
         """Drop the keyspaces of a failed restore, so that a part is not taken for the whole. Return the outcome."""
-        names = format_names(self._created)
-        try:
+        existed: dict[str, bool] = {}
+        with suppress(KvError):
             for name, keyspace_id in self._created.items():
                 with suppress(UnknownKeyspace, ClientClosed):
                     if keyspace_id is None and await self._has_keys(name, CLEANUP_S):
                         raise _name_taken_error(name)  # the restore has not written them
-                await self._drop(name, self._runtime.clock() + CLEANUP_S)
-        except KvError:
-            return f"these keyspaces may be incomplete, so replace or drop them: {names}"
-        return f"its keyspaces were dropped again: {names}" if self._created else "no keyspace was created"
+                existed[name] = await self._drop(name, self._runtime.clock() + CLEANUP_S)
+        outcomes = {
+            "its keyspaces were dropped again": [name for name in existed if existed[name]],
+            "these were gone already (any newer ones stay)": [name for name in existed if not existed[name]],
+            "these keyspaces may be incomplete, so replace or drop them": list(self._created)[len(existed) :],
+        }
+        parts = [f"{outcome}: {format_names(names)}" for outcome, names in outcomes.items() if names]
+        return "; ".join(parts) or "no keyspace was created"
 
     async def _fill(self, partition: tuple[KeyspaceCopy, int]) -> None:
         keyspace, number = partition

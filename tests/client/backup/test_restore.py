@@ -350,6 +350,35 @@ def test_a_late_change_of_settings_spares_a_newer_keyspace(tmp_path, monkeypatch
         assert db.list_keyspaces(latest=True) == theirs
 
 
+@pytest.mark.parametrize("drop_fails", [False, True])
+def test_the_error_of_a_restore_has_the_outcome_of_each_keyspace(tmp_path, monkeypatch, drop_fails):
+    pin_drop = restore.pin_drop
+
+    async def pin_before_rival(runtime, request, deadline):
+        await pin_drop(runtime, request, deadline)
+        if request.name == "b":
+            await (rival := cluster.async_client()).drop_keyspace("b")
+            await rival.create_keyspace("b")
+        if request.name == "c" and drop_fails:
+            raise errors.NoLeader("injected")
+
+    async def fail(*_):
+        monkeypatch.setattr(restore, "pin_drop", pin_before_rival)
+        raise errors.BackupError("injected")
+
+    monkeypatch.setattr(RestoreRun, "_restore_users", fail)
+    with SimCluster(1, seed=1, partitions=1) as cluster:
+        db = cluster.client()
+        for name in "abc":
+            db.create_keyspace(name, partitions=1)
+        db.backup(tmp_path, keyspaces=["a", "b", "c"])
+        with pytest.raises(errors.BackupError) as raised:
+            db.restore(tmp_path)
+        assert db.describe_keyspace("b").name == "b"
+    raised.match("dropped again: a;.*drop them: c$" if drop_fails else "dropped again: a, c;")
+    raised.match("gone already [^;]*: b")
+
+
 @pytest.mark.parametrize("is_own", [False, True])
 def test_after_a_creation_without_an_answer_only_an_empty_keyspace_is_dropped(counters, monkeypatch, is_own):
     call_admin = restore.call_admin
