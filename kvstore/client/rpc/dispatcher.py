@@ -302,8 +302,8 @@ class RequestDispatcher:
                 batch.maybe_applied = batch.is_write
                 self.on_failure(batch, error)
                 return
-            if isinstance(error, RequestTooLarge) and not batch.is_write and (halves := batch.split()):
-                self._replace(batch, halves)
+            if isinstance(error, RequestTooLarge) and not batch.is_write and (parts := batch.split()):
+                self._replace(batch, parts)
                 return
         self.on_failure(
             batch, interrupted_error(batch.is_write, f"the connection to {batch.node} broke: {error}", batch.node)

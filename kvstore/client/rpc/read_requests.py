@@ -177,7 +177,7 @@ class SingleReads(ReadCall):
                 future.set_result(row if receipt is None else (row, receipt))
 
     def split(self) -> Sequence[RequestBatch]:
-        return self._halves()
+        return self._split_by_key()
 
     def error_at(self, position: int, error: KvError) -> KvError:
         if isinstance(error, Corruption) and error.key:  # the message may advise to delete that key

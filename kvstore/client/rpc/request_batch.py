@@ -309,21 +309,22 @@ class KeysBatch(RequestBatch):
             run_of[key].append(position)
         return runs
 
-    def _halves(self) -> Sequence[RequestBatch]:
-        """Split into two batches for the same target. Empty if there is only one operation.
+    def _split_by_key(self) -> Sequence[RequestBatch]:
+        """Split into batches for the same target. Empty if there is only one operation.
 
-        The operations of a key stay together while there are other keys: one half may overtake the other.
+        A part that is split again is overtaken by the others. So each half gets all operations of its keys, and those
+        of a single key get a call each.
         """
         if len(self.keys) < 2:
             return ()
-        numbers = {key: number for number, key in enumerate(dict.fromkeys(self.keys))}
-        ranks = [numbers[key] for key in self.keys] if len(numbers) > 1 else range(len(self.keys))
-        middle = (max(ranks) + 1) // 2
-        lower = [position for position, rank in enumerate(ranks) if rank < middle]
-        upper = [position for position, rank in enumerate(ranks) if rank >= middle]
-        return self._split_for_same_target([lower, upper])
-
-    def _split_for_same_target(self, selections: list[list[int]]) -> Sequence[RequestBatch]:
+        distinct = list(dict.fromkeys(self.keys))
+        if lower := set(distinct[: len(distinct) // 2]):
+            selections = [
+                [position for position, key in enumerate(self.keys) if key in lower],
+                [position for position, key in enumerate(self.keys) if key not in lower],
+            ]
+        else:
+            selections = [[position] for position in range(len(self.keys))]
         parts = self._split_into([(self.group, positions) for positions in selections])
         for part in parts:
             part.may_span, part.callers = self.may_span, self.callers

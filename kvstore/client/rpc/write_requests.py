@@ -250,11 +250,7 @@ class WriteCall(KeysBatch):
         self._encoded = None
 
     def split(self) -> Sequence[RequestBatch]:
-        if self.atomic:
-            return ()
-        if len(self.keys) > 1 and len(set(self.keys)) == 1:  # a half that is refused again would be overtaken
-            return self._split_for_same_target([[position] for position in range(len(self.keys))])
-        return self._halves()
+        return () if self.atomic else self._split_by_key()
 
     def split_off(self, locked: int) -> Sequence[RequestBatch]:
         keys = {key for position, key in enumerate(self.keys) if locked >> position & 1}
