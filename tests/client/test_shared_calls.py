@@ -11,10 +11,11 @@ from kvstore.client.rpc import bulk, scan
 from kvstore.client.rpc.read_requests import ScanPageCall
 from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
 from kvstore.client.rpc.routing import Route
-from kvstore.core.errors import Corruption, KvError, PreconditionFailed, StorageFull, ValueTooLarge
+from kvstore.core.errors import Corruption, KvError, Overloaded, PreconditionFailed, StorageFull, ValueTooLarge
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.node.leader import mvcc_store
 from kvstore.node.open_requests import OpenRequests
+from kvstore.node.requests import WriteRequest
 from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.testing import SimCluster
@@ -313,6 +314,29 @@ def test_the_writes_of_one_key_keep_their_order_if_their_call_is_too_large(clust
         assert await db.get("key") == values[-1]
 
     monkeypatch.setattr(OpenRequests, "admit", admit_less)
+    cluster.run(work(cluster.db))
+
+
+@pytest.mark.parametrize("is_split", [False, True])
+def test_the_versions_show_that_a_retried_write_was_overtaken(cluster, monkeypatch, is_split):
+    refusals, admit = [Overloaded("injected", retry_after_ms=500)], OpenRequests.admit
+
+    def refuse_once(self, handle, request, *arguments, **options):
+        self._limits = replace(self._limits, request_bytes_max=65_536)
+        if isinstance(request, WriteRequest) and len(request.commands) < 65_536 and refusals:
+            raise refusals.pop()
+        admit(self, handle, request, *arguments, **options)
+
+    async def put(value, delay_s):
+        await asyncio.sleep(delay_s)
+        return await cluster.db.put("key", value * 40_000)
+
+    async def work(db):
+        first, second = await asyncio.gather(put(b"1", 0), put(b"2", 0 if is_split else 0.02))
+        record = await db.read("key")
+        assert second < first == record.version and record.value.startswith(b"1")
+
+    monkeypatch.setattr(OpenRequests, "admit", refuse_once)
     cluster.run(work(cluster.db))
 
 
