@@ -528,7 +528,7 @@ def test_a_disk_that_takes_no_new_name_is_opened(
     open_engine().commit(put(a=b"1"))
     (memory := tmp_path / "memory").mkdir()
     with monkeypatch.context() as patch:
-        patch.setattr("kvstore.storage.lmdb_engine.transactions._MEMORY_FOLDER", str(memory))
+        patch.setattr("kvstore.storage.lmdb_engine.environment._MEMORY_FOLDER", str(memory))
         patch.setattr(Path, "symlink_to", link_elsewhere)
         open_engine().commit(put(b=b"2"))
     assert not list(memory.iterdir())

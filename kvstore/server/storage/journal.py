@@ -24,7 +24,7 @@ from kvstore.storage.journal import (
 )
 from kvstore.storage.keys import JOURNAL_POSITION
 from kvstore.storage.lmdb_engine import LmdbEngine
-from kvstore.storage.lmdb_engine.transactions import fsync_folder
+from kvstore.storage.lmdb_engine.environment import fsync_folder
 
 _NOT_RESERVABLE = (EOPNOTSUPP, EINVAL)  # by POSIX the second also means that the file system cannot
 _STAT_BLOCK_BYTES = 512

@@ -1,7 +1,9 @@
 """LmdbEngine: the engine on disk. One LMDB environment, one writer at a time, and an fsync for each commit.
 
     engine.py        LmdbEngine: reads, writes, growth of the map, size limits
-    transactions.py  the LMDB environment, its write transaction and its read views; the room left in its file
+    transactions.py  the write transaction, views for reads, and the translation of errors
+    environment.py   creates and opens the files
+    file_space.py    the room left in the data file, and its reserve for a full disk
     split_rows.py    large rows in pieces, if the free pages of a file that cannot grow are scattered
     readahead.py     lets the kernel read ahead while the file fits into unused memory
 
@@ -20,7 +22,7 @@ Unavailable: take a new one. The same happens to those that `close_old_snapshots
 
 The limit, `map_bytes_max`, applies to live pages. The map itself may exceed it by a reserve, since a transaction needs
 new pages before it frees old ones: so deletes work when the store is full. For a full disk the data file has a reserve
-of allocated blocks, see `transactions.DiskSpace`.
+of allocated blocks, see `file_space.py`.
 
 NB: an unreadable sector below the map ends the process with SIGBUS, as in every program that maps files.
 """
@@ -32,7 +34,8 @@ from kvstore.storage.lmdb_engine.engine import (
     SNAPSHOT_MS_MAX,
     LmdbEngine,
 )
-from kvstore.storage.lmdb_engine.transactions import DATA_FILE, LmdbSnapshot, WriteTransaction, translated
+from kvstore.storage.lmdb_engine.environment import DATA_FILE
+from kvstore.storage.lmdb_engine.transactions import LmdbSnapshot, WriteTransaction, translated
 
 __all__ = [
     "DATA_FILE",

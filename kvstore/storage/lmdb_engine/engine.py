@@ -13,22 +13,18 @@ import lmdb
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown, StorageFull, Unavailable
 from kvstore.core.ids import Millis
 from kvstore.storage.engine import DiskBatch, Row, check_row_key
-from kvstore.storage.lmdb_engine.readahead import Readahead
-from kvstore.storage.lmdb_engine.split_rows import has_dead_pieces, has_split_rows, needs_consecutive_pages
-from kvstore.storage.lmdb_engine.transactions import (
+from kvstore.storage.lmdb_engine.environment import (
     DATA_FILE,
-    DiskSpace,
-    LmdbSnapshot,
-    View,
-    WriteTransaction,
     file_bytes,
     free_pages,
     fsync_folder,
     make_folder,
     open_environment,
-    translated,
-    translating,
 )
+from kvstore.storage.lmdb_engine.file_space import FileSpace
+from kvstore.storage.lmdb_engine.readahead import Readahead
+from kvstore.storage.lmdb_engine.split_rows import has_dead_pieces, has_split_rows, needs_consecutive_pages
+from kvstore.storage.lmdb_engine.transactions import LmdbSnapshot, View, WriteTransaction, translated, translating
 
 MAP_BYTES_START = 1 << 30  # address space, not disk space, so a large start is cheap and postpones growing
 MAP_BYTES_MAX_DEFAULT = 64 << 30
@@ -50,7 +46,7 @@ class LmdbEngine:
         reserve_bytes: int,
         snapshot_ms_max: Millis,
         now_ms: Callable[[], Millis],
-        disk: DiskSpace | None,
+        disk: FileSpace | None,
     ) -> None:
         """`disk` is None for an environment that is only read."""
         self.path = path
@@ -103,7 +99,7 @@ class LmdbEngine:
         """Open the environment in the folder `path`, which is created if absent (its parent must exist).
 
         No other process may have it open; server/storage/data_directory.py ensures that. `reserve_bytes` defaults to a
-        quarter of the limit, at least 64 MiB; `disk_reserve_bytes` are allocated ahead, see `DiskSpace`. Raises
+        quarter of the limit, at least 64 MiB; `disk_reserve_bytes` are allocated ahead, see `FileSpace`. Raises
         Corruption, VersionSkew, StorageFull or Unavailable.
         """
         reserve = max(RESERVE_BYTES_MIN, map_bytes_max // 4) if reserve_bytes is None else reserve_bytes
@@ -114,7 +110,7 @@ class LmdbEngine:
             environment = open_environment(path, start, readonly)
             disk = None
             try:
-                disk = None if readonly else DiskSpace(path / DATA_FILE, disk_reserve_bytes)
+                disk = None if readonly else FileSpace(path / DATA_FILE, disk_reserve_bytes)
                 engine = cls(environment, path, map_bytes_max, reserve, snapshot_ms_max, now_ms, disk)
                 engine._check_complete()
                 with suppress(lmdb.Error), environment.begin() as transaction:  # a damaged page is reported when read

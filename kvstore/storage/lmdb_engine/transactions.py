@@ -1,42 +1,17 @@
-"""The LMDB environment: its transactions, and the disk space of its file.
+"""Transactions of LMDB: the write transaction, and views for reads.
 
 The write transaction lasts from `begin` to the fsync at the end of `commit`. A view is one read transaction, shared by
 all scans and snapshots that begin at the same time.
 
 LMDB's errors are translated here: the engine raises no errors but KvErrors.
-
-`DiskSpace` knows how much the data file may still grow, and allocates blocks for it in advance.
-
-A full disk must not prevent the operations that free space. A delete, a vote and a compaction each write new pages
-before old ones are free. So the file is always longer than its last used page by a reserve, whose blocks are allocated:
-neither this process nor another one can use them for anything else. Ordinary writes stop before the reserve is touched.
-
-`free_pages` reads the list of free pages from an LMDB data file. LMDB does not write a page that a transaction took at
-the end of the file and freed before its commit. The file is then shorter than its meta page says, but complete: the
-missing pages are free. py-lmdb gives no access to the tree of free pages, so it is read here, in the format of LMDB 0.9
-on 64-bit machines:
-
-    page    number u64 · pad u16 · flags u16 · lower u16 · upper u16, then an offset u16 for each node
-    meta    a page whose content is: magic u32 · version u32 · two u64 · the free tree's record, with its root at 40 ·
-            the main tree's record · last page u64 · transaction u64
-    node    low u16 · high u16 · flags u16 · key's length u16 · key · data. Of a leaf `high low` is the data's length,
-            of a branch `flags high low` is the child's page
-    data    the number of pages u64, and their numbers; if the flag BIG is set, the number of the page where that begins
 """
 
-import ctypes
-import fcntl
-import mmap
-import os
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from contextlib import contextmanager
 from errno import ENOSPC
 from functools import partial
-from pathlib import Path
-from struct import Struct, iter_unpack, unpack_from
-from tempfile import TemporaryDirectory
 from threading import get_ident
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import lmdb
 
@@ -63,125 +38,6 @@ from kvstore.storage.lmdb_engine.split_rows import (
 
 if TYPE_CHECKING:
     from kvstore.storage.lmdb_engine.engine import LmdbEngine
-
-DATA_FILE = "data.mdb"
-LOCK_FILE = "lock.mdb"
-_MEMORY_FOLDER = "/dev/shm"
-_FLAGS = Struct("l")
-_MFD_CLOEXEC = 1  # linux/memfd.h
-_READERS_MAX = 510  # largest number of open read transactions: snapshots and scans
-_GET_FLAGS, _SET_FLAGS, _NO_COPY_ON_WRITE = 0x8008_6601, 0x4008_6602, 0x0080_0000  # linux/fs.h
-
-
-def open_environment(path: Path, map_bytes: int, readonly: bool) -> lmdb.Environment:
-    is_new = not readonly and file_bytes(path) == 0
-    with nullcontext(path) if readonly else _lock_file_in_memory(path) as folder:
-        try:
-            return _open(folder, map_bytes, readonly)
-        except lmdb.Error:
-            if is_new:  # a full disk may have taken a part of its first pages, which would count as damage
-                (path / DATA_FILE).unlink(missing_ok=True)
-            raise
-
-
-def _open(path: Path, map_bytes: int, readonly: bool) -> lmdb.Environment:
-    return lmdb.open(
-        str(path),
-        map_size=-(-map_bytes // mmap.PAGESIZE) * mmap.PAGESIZE,
-        lib_version=0,  # LMDB 0.9, file format 1, which every tool reads; an environment variable cannot change it
-        sync=True,  # fdatasync before the meta page is written …
-        metasync=True,  # … and the meta page through O_DSYNC: commit returns when both are on disk
-        writemap=False,  # changed pages are written, not mapped: a stray pointer cannot reach the data
-        map_async=False,  # only used with writemap
-        meminit=False,  # unused parts of pages may contain old memory of this process; saves clearing every new page
-        readahead=False,  # `readahead.py` switches it on while there is memory for it
-        max_readers=_READERS_MAX,
-        max_dbs=0,
-        max_spare_txns=1,  # the read transaction is renewed instead of created again
-        mode=0o600,
-        readonly=readonly,
-        lock=not readonly,  # readers of a directory that is not in use leave no files in it
-    )
-
-
-@contextmanager
-def _lock_file_in_memory(path: Path) -> Iterator[Path]:
-    """Let LMDB find a lock file that has no blocks on this disk; its name is there only while LMDB opens it.
-
-    LMDB maps the file and writes to it with each transaction. If the disk is full, a page may get no block, and the
-    kernel ends the process with SIGBUS: where the file is sparse, and on btrfs at each write, since that needs a new
-    block. Opening without the file (MDB_NOLOCK) is no way out: it has the table of readers, without which the writer
-    uses pages again that an open snapshot reads. No other process needs the table: one at a time opens the folder.
-
-    Yield the folder that LMDB must open. A disk without free inodes, or a full XFS, takes no new name: then that is a
-    folder in memory, with a link to the data file.
-    """
-    with ExitStack() as cleanup:
-        descriptor = _file_in_memory(LOCK_FILE)
-        cleanup.callback(os.close, descriptor)
-        folder, lock = path, f"/proc/self/fd/{descriptor}"
-        (path / LOCK_FILE).unlink(missing_ok=True)
-        cleanup.callback((path / LOCK_FILE).unlink, missing_ok=True)
-        try:
-            (path / LOCK_FILE).symlink_to(lock)
-        except OSError as error:
-            if error.errno != ENOSPC or not os.access(_MEMORY_FOLDER, os.W_OK):
-                raise
-            folder = Path(cleanup.enter_context(TemporaryDirectory(prefix="kvstore-", dir=_MEMORY_FOLDER)))
-            (folder / DATA_FILE).symlink_to(path.absolute() / DATA_FILE)
-            (folder / LOCK_FILE).symlink_to(lock)
-        yield folder
-
-
-def _file_in_memory(name: str) -> int:
-    """Create a file without a path, and return its descriptor.
-
-    `os.memfd_create` is missing if Python was built for a glibc before 2.27, as that of conda-forge is. The libc that
-    runs is usually newer, and has the function.
-    """
-    if hasattr(os, "memfd_create"):
-        return os.memfd_create(name, _MFD_CLOEXEC)
-    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(os.fsencode(name), _MFD_CLOEXEC)
-    if descriptor < 0:
-        error = ctypes.get_errno()
-        raise OSError(error, os.strerror(error))
-    return descriptor
-
-
-def make_folder(path: Path) -> None:
-    """Create the environment's folder if it is absent.
-
-    btrfs writes each changed page to a new place, and needs space for it, unless the folder was marked before the file
-    was created (`chattr +C`, usual for databases). Then blocks that are allocated are of use on a full disk.
-    """
-    if path.exists():
-        return
-    path.mkdir(mode=0o700)
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        with suppress(OSError):  # other file systems write in place, and do not know the flag
-            (flags,) = _FLAGS.unpack(fcntl.ioctl(descriptor, _GET_FLAGS, bytes(_FLAGS.size)))
-            fcntl.ioctl(descriptor, _SET_FLAGS, _FLAGS.pack(flags | _NO_COPY_ON_WRITE))
-    finally:
-        os.close(descriptor)
-
-
-def file_bytes(path: Path) -> int:
-    try:
-        return os.stat(path / DATA_FILE).st_size
-    except FileNotFoundError:
-        return 0
-
-
-def fsync_folder(path: Path) -> None:
-    """Make the names in a folder, and the folder's own name, durable."""
-    for folder in (path, path.parent):
-        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
-
 
 # ── errors ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -222,6 +78,9 @@ def translated(error: lmdb.Error, action: str) -> KvError:
     translation = next((translation for cause, translation in _TRANSLATIONS if isinstance(error, cause)), Unavailable)
     facts = {"map_full": True} if isinstance(error, lmdb.MapFullError) else {}
     return translation(f"{action}: {error}", **facts)
+
+
+# ── writes ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 class WriteTransaction:
@@ -424,132 +283,3 @@ def _backward(cursor: "lmdb.Cursor[bytes]", start: bytes, end: bytes) -> Iterato
             if row[0] < start:
                 return
             yield row
-
-
-# ── disk space ────────────────────────────────────────────────────────────────────────────────────────────────────────
-
-_SHARE_OF_DISK: Final = 16
-"""The reserve is at most this part of the disk …"""
-RESERVE_BYTES_MIN: Final = 512 << 10
-"""… and at most half of the data and this: deletes from a small tree need little space."""
-_STEP_BYTES_MAX: Final = 8 << 20
-"""Largest step in which the file grows; otherwise it grows by a quarter."""
-_SURPLUS_BYTES_MAX: Final = _STEP_BYTES_MAX + (1 << 20)
-"""Unused space behind the reserve that the file may keep. It exceeds a step, or each one would be undone."""
-
-
-class DiskSpace:
-    """Disk space of one data file, which must exist. Raises OSError if the system call fails."""
-
-    def __init__(self, file: Path, reserve_bytes_max: int) -> None:
-        self.reserve_bytes_max = reserve_bytes_max
-        self._descriptor: int | None = os.open(file, os.O_RDWR | os.O_CLOEXEC)
-        self._used_bytes = 0
-        self.refresh()
-
-    def refresh(self) -> None:
-        """Update the sizes of disk and file."""
-        assert self._descriptor is not None, "closed"
-        disk = os.fstatvfs(self._descriptor)
-        self.file_bytes = os.fstat(self._descriptor).st_size
-        self.disk_bytes, self.disk_free_bytes = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
-        self.reserve_bytes = min(
-            self.reserve_bytes_max, self.disk_bytes // _SHARE_OF_DISK, RESERVE_BYTES_MIN + self._used_bytes // 2
-        )
-
-    @property
-    def capacity_bytes(self) -> int:
-        """Largest size of the live pages that leaves the reserve free. Freed pages are used again."""
-        return self.file_bytes + self.disk_free_bytes - self.reserve_bytes
-
-    def is_full(self) -> bool:
-        """Return whether the disk has less left than any write needs."""
-        self.refresh()
-        return self.disk_free_bytes < self.reserve_bytes
-
-    def allocate(self, size_bytes: int) -> int:
-        """Allocate space for live pages of this size and the reserve, or as much as the disk has. Return the size of
-        the live pages for which there is space. Does not raise.
-        """
-        while (missing := size_bytes + self.reserve_bytes - self.file_bytes) > 0:  # the reserve may grow meanwhile
-            before = self.file_bytes
-            self._extend(max(missing, min(_STEP_BYTES_MAX, self.file_bytes // 4)))
-            if self.file_bytes <= before:
-                break
-        return self.file_bytes - self.reserve_bytes
-
-    def allocate_ahead(self, used_bytes: int) -> None:
-        """Keep the reserve behind the last used page, or as much of it as the disk has. Does not raise."""
-        self._used_bytes = used_bytes
-        if not self.reserve_bytes or self.file_bytes >= used_bytes + self.reserve_bytes:
-            return
-        self._extend(used_bytes + self.reserve_bytes * 5 // 4 - self.file_bytes)  # some more, to do this seldom
-
-    def release(self, used_bytes: int) -> None:
-        """Return to the disk what is allocated behind the reserve, if that is much. Does not raise.
-
-        `used_bytes` must include every page that was written, also by a transaction that is not committed.
-        """
-        kept_bytes = used_bytes + self.reserve_bytes
-        if self._descriptor is not None and self.file_bytes > kept_bytes + _SURPLUS_BYTES_MAX:
-            with suppress(OSError):
-                os.ftruncate(self._descriptor, kept_bytes)
-                self.refresh()
-
-    def _extend(self, more_bytes: int) -> None:
-        """Extend the file by allocated blocks, at most by what the disk has."""
-        if self._descriptor is None:
-            return
-        with suppress(OSError):  # the next commit reports a fault of the disk
-            self.refresh()
-            size_bytes = min(more_bytes, self.disk_free_bytes)
-            if size_bytes > 0:
-                os.posix_fallocate(self._descriptor, self.file_bytes, size_bytes)
-                self.refresh()
-
-    def close(self) -> None:
-        if self._descriptor is not None:
-            os.close(self._descriptor)
-            self._descriptor = None
-
-
-# ── free pages ────────────────────────────────────────────────────────────────────────────────────────────────────────
-
-_HEAD: Final = 16
-_BRANCH: Final = 1
-_BIG: Final = 1
-_NO_PAGE: Final = (1 << 64) - 1
-_ROOT_AT: Final = _HEAD + 24 + 40
-_TRANSACTION_AT: Final = _HEAD + 24 + 2 * 48 + 8
-
-
-def free_pages(file: Path, page_bytes: int) -> set[int]:
-    """Return the numbers of all free pages. Raises EOFError if the file ends before the tree of free pages does."""
-    with file.open("rb") as data:
-
-        def read(number: int, size: int = page_bytes) -> bytes:
-            data.seek(number * page_bytes)
-            found = data.read(size)
-            if len(found) < size:
-                raise EOFError(f"{file} ends before page {number} does")
-            return found
-
-        def walk(number: int) -> Iterator[int]:
-            page = read(number)
-            _, _, flags, lower, _ = unpack_from("<QHHHH", page)
-            for (at,) in iter_unpack("<H", page[_HEAD:lower]):
-                low, high, kind, key_bytes = unpack_from("<HHHH", page, at)
-                if flags & _BRANCH:
-                    yield from walk(low | high << 16 | kind << 32)
-                    continue
-                begin, size = at + 8 + key_bytes, low | high << 16
-                content = page[begin : begin + size]
-                if kind & _BIG:
-                    (first,) = unpack_from("<Q", page, begin)
-                    content = read(first, _HEAD + size)[_HEAD:]
-                (count,) = unpack_from("<Q", content)
-                yield from unpack_from(f"<{count}Q", content, 8)
-
-        newest = max((read(0), read(1)), key=lambda meta: int(unpack_from("<Q", meta, _TRANSACTION_AT)[0]))
-        (root,) = unpack_from("<Q", newest, _ROOT_AT)
-        return set() if root == _NO_PAGE else set(walk(root))

@@ -1,4 +1,4 @@
-"""DiskSpace: the reserve, allocation and release of a real file, on a disk whose size the test sets."""
+"""FileSpace: the reserve, allocation and release of a real file, on a disk whose size the test sets."""
 
 import errno
 import os
@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvstore.storage.lmdb_engine.transactions import RESERVE_BYTES_MIN, DiskSpace
+from kvstore.storage.lmdb_engine.file_space import RESERVE_BYTES_MIN, FileSpace
 
 MIB = 1 << 20
 RESERVE_MAX = 4 * MIB
@@ -51,8 +51,8 @@ def disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Disk:
 
 
 @pytest.fixture
-def space(disk: Disk) -> Iterator[DiskSpace]:
-    space = DiskSpace(disk.file, RESERVE_MAX)
+def space(disk: Disk) -> Iterator[FileSpace]:
+    space = FileSpace(disk.file, RESERVE_MAX)
     yield space
     space.close()
 
@@ -67,7 +67,7 @@ def space(disk: Disk) -> Iterator[DiskSpace]:
     ],
 )
 def test_the_reserve_is_limited_by_the_data_the_disk_and_the_setting(
-    disk: Disk, space: DiskSpace, disk_bytes: int, used_bytes: int, expected: int
+    disk: Disk, space: FileSpace, disk_bytes: int, used_bytes: int, expected: int
 ) -> None:
     disk.size_bytes = disk_bytes
     space.allocate_ahead(used_bytes)
@@ -75,7 +75,7 @@ def test_the_reserve_is_limited_by_the_data_the_disk_and_the_setting(
     assert (space.reserve_bytes, space.capacity_bytes) == (expected, disk_bytes - expected)
 
 
-def test_the_reserve_stays_behind_the_last_page_and_the_file_seldom_grows(disk: Disk, space: DiskSpace) -> None:
+def test_the_reserve_stays_behind_the_last_page_and_the_file_seldom_grows(disk: Disk, space: FileSpace) -> None:
     space.allocate_ahead(20 * MIB)
     for used_bytes in range(20 * MIB, 30 * MIB, MIB // 10):
         space.allocate_ahead(used_bytes)
@@ -83,13 +83,13 @@ def test_the_reserve_stays_behind_the_last_page_and_the_file_seldom_grows(disk: 
     assert disk.allocations <= 12
 
 
-def test_an_allocation_covers_the_data_and_the_reserve(disk: Disk, space: DiskSpace) -> None:
+def test_an_allocation_covers_the_data_and_the_reserve(disk: Disk, space: FileSpace) -> None:
     assert space.allocate(3 * MIB) == 3 * MIB == disk.file_bytes - space.reserve_bytes
     assert space.allocate(MIB) == 3 * MIB and disk.allocations == 1
     assert space.allocate(3 * MIB + 1) > 3.5 * MIB, "the file grows by a quarter at least"
 
 
-def test_an_allocation_covers_a_reserve_that_grows_meanwhile(disk: Disk, space: DiskSpace) -> None:
+def test_an_allocation_covers_a_reserve_that_grows_meanwhile(disk: Disk, space: FileSpace) -> None:
     """The data has grown within the allocated space, so the reserve is still that of the smaller data."""
     space.allocate(8 * MIB)
     space.allocate_ahead(6 * MIB)
@@ -98,20 +98,20 @@ def test_an_allocation_covers_a_reserve_that_grows_meanwhile(disk: Disk, space: 
     assert space.reserve_bytes == RESERVE_BYTES_MIN + 3 * MIB and disk.file_bytes >= 20 * MIB + space.reserve_bytes
 
 
-def test_an_allocation_takes_what_a_full_disk_has_left(disk: Disk, space: DiskSpace) -> None:
+def test_an_allocation_takes_what_a_full_disk_has_left(disk: Disk, space: FileSpace) -> None:
     disk.leave(2 * MIB)
     assert not space.is_full()
     assert space.allocate(10 * MIB) == 2 * MIB - RESERVE_BYTES_MIN == space.capacity_bytes
     assert space.is_full()
 
 
-def test_an_allocation_ends_at_an_error_of_the_disk(disk: Disk, space: DiskSpace) -> None:
+def test_an_allocation_ends_at_an_error_of_the_disk(disk: Disk, space: FileSpace) -> None:
     space.allocate(MIB)
     disk.error = OSError(errno.EIO, "injected")
     assert space.allocate(10 * MIB) == MIB and disk.allocations == 2
 
 
-def test_only_a_large_surplus_is_released(disk: Disk, space: DiskSpace) -> None:
+def test_only_a_large_surplus_is_released(disk: Disk, space: FileSpace) -> None:
     space.allocate(40 * MIB)
     space.release(32 * MIB)
     assert disk.file_bytes == 40 * MIB + space.reserve_bytes
@@ -119,7 +119,7 @@ def test_only_a_large_surplus_is_released(disk: Disk, space: DiskSpace) -> None:
     assert disk.file_bytes == space.file_bytes == 10 * MIB + space.reserve_bytes
 
 
-def test_a_closed_file_is_not_changed(disk: Disk, space: DiskSpace) -> None:
+def test_a_closed_file_is_not_changed(disk: Disk, space: FileSpace) -> None:
     space.allocate(40 * MIB)
     space.close()
     space.release(0)
