@@ -5,6 +5,8 @@ The leader's periodic tick sends heartbeats; their replies reveal lost appends.
 
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
@@ -249,7 +251,7 @@ def _merge(replica: "RaftReplica", entries: tuple[Entry, ...], out: Effects) -> 
 
 
 def _acknowledgement(replica: "RaftReplica", now: Millis, request: AppendRequest) -> AppendReply:
-    """It must be sent only when everything up to `verified` is on disk."""
+    """Unless it becomes a rejection, it must be sent only when everything up to `verified` is on disk."""
     return AppendReply(
         replica.hard_state.term,
         replica.follower_state.verified,
@@ -261,17 +263,8 @@ def _acknowledgement(replica: "RaftReplica", now: Millis, request: AppendRequest
 
 
 def _rejection(replica: "RaftReplica", now: Millis, request: AppendRequest) -> AppendReply:
-    log, previous = replica.log, request.previous
-    return AppendReply(
-        replica.hard_state.term,
-        replica.follower_state.verified,
-        request.sent_at,
-        follower.clock_for_leader(replica, now),
-        rejected=previous.index,
-        hint=log.last_possible_match(previous),
-        recovering=replica.voter_status is VoterStatus.RECOVERING,
-        needs_snapshot=snapshot.snapshot_needed(replica),
-    )
+    hint = replica.log.last_possible_match(request.previous)
+    return replace(_acknowledgement(replica, now, request), rejected=request.previous.index, hint=hint)
 
 
 # --- heartbeats -------------------------------------------------------------------------------------------------------
