@@ -3,30 +3,14 @@
 `find_failpoint` returns how many of the recorded effects are carried out before that happens.
 """
 
-from typing import Any, Protocol
+from typing import Any
 
 from kvstore.core.ids import Millis, NodeId
 from kvstore.node.effects import Addressed, ClusterFormation
-from kvstore.node.environment import STEP_POINTS, PendingFailpoints
+from kvstore.node.environment import STEP_POINTS, Environment, PendingFailpoints
 from kvstore.node.requests import Answer
 from kvstore.sim.faults import CrashAt, StallAt
 from kvstore.storage.engine import DiskBatch
-
-
-class _EffectHandler(Protocol):
-    """Carries out effects: a machine. The methods are those of `kvstore.node.environment.Environment`."""
-
-    def record_founding(self, founding: ClusterFormation) -> None: ...
-    def record_level(self, level: int) -> None: ...
-    def send(self, peer: NodeId, messages: list[Addressed]) -> None: ...
-    def persist(self, batch: DiskBatch, ticket: int) -> None: ...
-    def write_rows(self, rows: DiskBatch, ticket: int) -> None: ...
-    def reply(self, handle: int, answer: Answer) -> None: ...
-    def publish_ring(self) -> None: ...
-    def fail(self, reason: str) -> None: ...
-    def end_as_removed(self, reason: str) -> None: ...
-    def restart_as_new_incarnation(self, reason: str) -> None: ...
-    def set_wake_up(self, when: Millis | None) -> None: ...
 
 
 class RecordedEnvironment:
@@ -70,11 +54,11 @@ class RecordedEnvironment:
     def set_wake_up(self, when: Millis | None) -> None:
         self.effects.append(("set_wake_up", (when,)))
 
-    def carry_out(self, handler: _EffectHandler, count: int) -> None:
+    def carry_out(self, environment: Environment, count: int) -> None:
         """Carry out and remove the first `count` effects."""
         now, self.effects = self.effects[:count], self.effects[count:]
         for name, args in now:
-            getattr(handler, name)(*args)
+            getattr(environment, name)(*args)
 
 
 Failpoint = CrashAt | StallAt
