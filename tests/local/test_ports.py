@@ -37,7 +37,7 @@ def test_ports_in_use_are_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server((ports.HOST, 0)) as server:
         used = server.getsockname()[1]
         monkeypatch.setattr(ports, "_allowed", lambda: range(free, used + 1, used - free))
-        assert ports.free_ports(1) == [free]
+        assert ports.free_ports(1) == ports.free_ports(1) == [free]  # the second call begins at the used port
         with pytest.raises(OSError, match="no 2 free ports"):
             ports.free_ports(2)
 
