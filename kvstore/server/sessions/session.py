@@ -1,7 +1,6 @@
 """Session of one client: calls come in, replies go out, many of each per message.
 
-A session begins on a gRPC stream and may move to a framed TCP connection. The replies of a step leave in one message at
-the end of that step.
+A session begins on a gRPC stream and may move to a framed TCP connection. The replies of a step leave in one message.
 
 A client that does not read its replies cannot fill the node's memory. Above one limit of unread replies, no further
 message of that client is read. Above a higher limit (per client, or for all clients together), its reads are answered
