@@ -193,6 +193,8 @@ class ReplicaLifecycle:
         else:
             host = self._factory.create_partition(batch, group, group_metadata, where, now, ring)
             self._replicas.add(host, replicas, where)
+            if isinstance(host, MultileaderPartition):
+                host.replica.has_kept_log = (group | KEPT_BIT) in self._kept
             if isinstance(host, LeaderlessPartition) and not host.replica.configuration.is_current:
                 self._inactive.add(group)
             elif isinstance(host, MultileaderPartition) and not self._is_metadata_current():

@@ -484,7 +484,8 @@ class MultileaderPartition(CausalPartition):
             commits = [commit.data for entry in entries for commit in decode_step(entry.payload).commits]
         except Corruption as error:
             out.damaged.append((self.group, str(error)))
-            return False
+            entries = []
+        self.replica.has_kept_log = bool(entries)
         if entries:
             self._restored_up_to = entries[-1].index
             self.step_replica(out, Received(self._me, Commits(0, commits)))

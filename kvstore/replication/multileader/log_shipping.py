@@ -167,7 +167,9 @@ class Link:
         return self.catching_up and self.offline_relation is None and not any(self.vector.values())
 
     def knows_other_leaders(self, replica: "MultileaderReplica") -> bool:
-        """Return whether it may have given its state to an offline leader that this leader does not know yet."""
+        """Return whether it may have given its state to an offline leader that this leader does not know yet, or
+        has `UNANNOUNCED_WRITES`.
+        """
         return self.offline_relation is None and self._offline_digest not in (0, replica.offline_digest)
 
     def lag(self, replica: "MultileaderReplica") -> int:

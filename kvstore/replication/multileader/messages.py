@@ -3,9 +3,16 @@
 A vector (`change_sets.py`) is encoded by `core.causality.encode_context`.
 """
 
+from typing import Final
+
 import msgspec
 
 from kvstore.replication.multileader.change_sets import Record
+
+UNANNOUNCED_WRITES: Final = 2
+"""In place of `Applied.offline_digest`: the sender's vector may lack writes in the log of its older disk. Digests are
+odd, so the receiver keeps its tombstones as for an offline leader that it does not know.
+"""
 
 
 class Commits(msgspec.Struct, frozen=True, gc=False):

@@ -36,6 +36,7 @@ from kvstore.replication.multileader.log_retention import count_replicated_write
 from kvstore.replication.multileader.log_shipping import Link, LogShipper, OfflineRelation, notify_origins
 from kvstore.replication.multileader.membership import Membership
 from kvstore.replication.multileader.messages import (
+    UNANNOUNCED_WRITES,
     Applied,
     Commits,
     FetchState,
@@ -103,6 +104,8 @@ class MultileaderReplica:
         self._is_refused = False
         """Whether this is an offline leader that its cluster has refused. It can never complete a state transfer."""
         self.state_transfer = StateTransfer() if self.is_recovering else None
+        self.has_kept_log = False
+        """Whether the log of an older disk is still to be applied. Its writes may be older than any tombstone."""
         self.fetched_bytes = 0
         """Bytes of the records that state transfers have brought since the start."""
         self.wake_at: Millis | None = Millis(0)
@@ -245,7 +248,8 @@ class MultileaderReplica:
     def applied(self, number: int = 0, *, wants_reply: bool = False) -> Applied:
         """Return a message with this leader's vector. It must be sent after fsync, never at once."""
         vector = encode_context(self.vector)
-        return Applied(number, vector, wants_reply, self.is_recovering, self.actor, offline_digest=self.offline_digest)
+        digest = UNANNOUNCED_WRITES if self.has_kept_log else self.offline_digest
+        return Applied(number, vector, wants_reply, self.is_recovering, self.actor, offline_digest=digest)
 
     def must_serve_first(self) -> bool:
         """Return whether all leaders are up, all are catching up, and this one must be the first to serve again."""

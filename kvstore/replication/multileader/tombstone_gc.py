@@ -99,6 +99,8 @@ class TombstoneCollector:
 
     def stable_vector(self, replica: "MultileaderReplica") -> Context:
         """Return the vector of writes that no older write can follow any more."""
+        if replica.has_kept_log:
+            return self._stable
         homes = [
             link
             for link in replica.links.values()

@@ -73,3 +73,28 @@ def test_the_status_of_an_empty_node_names_the_recovery_if_a_majority_is_lost():
         machines = cluster._cluster.machines
         assert "kvstore cluster recover" in "".join(problems_of(machines[N2].node))
         assert "kvstore cluster recover" not in "".join(problems_of(machines[N1].node))
+
+
+def test_a_write_to_an_older_disk_does_not_undo_a_later_delete(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kvstore.node.multileader.partition.RESTORED_PER_STEP", 1)  # as if the log were long
+    with SimCluster(nodes=3, seed=1, mode="multileader", conflicts="lww", partitions=1) as cluster:
+        clients = [cluster.client(near=name) for name in (N1, N2, N3)]
+        db = clients[0]
+        for _ in range(50):
+            db.put("k", b"first", write="all")
+        cluster.sleep(6)  # the rows have the keyspace
+        cluster.inject(CopyDisk(N3))
+        db.put("other", b"v")
+        cluster.sleep(1)
+        cluster.partition([N3])
+        cluster.inject(RestoreDisk(N3))
+        cluster.inject(Restart((N3,)))
+        cluster.sleep(5)
+        clients[2].put_many({"k": b"old", "unsent": b"v"})
+        cluster.sleep(1)
+        db.delete("k")
+        cluster.heal()
+        cluster.sleep(20)
+        assert [each.get_many(["k", "unsent"]) for each in clients] == [{"unsent": b"v"}] * 3
+        group = db.partitions()[0].group
+        assert not any(each.node.groups.causal_partition(group).state.record(b"k") for each in cluster._cluster.up())
