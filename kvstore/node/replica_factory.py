@@ -37,7 +37,7 @@ from kvstore.replication.raft.effects import Damaged, VoterStatus
 from kvstore.replication.raft.replica import RaftReplica, RaftSettings
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.feed_archive import FeedArchive, Headers
+from kvstore.storage.feed_archive import FeedArchive, NodeArchives
 from kvstore.storage.group_metadata import NO_DATA, GroupMetadata, load_partitions, put_metadata
 
 RaftHost = MetadataGroup | PartitionGroup
@@ -78,7 +78,7 @@ class ReplicaFactory:
         self.throttle = Throttle(self._exchanges)
         self.hedging = Hedging(config.leaderless.hedged_reads_percent, Millis(config.leaderless.retry_ms))
         self._limits = LogLimits(config.raft.log_entries_max, config.raft.log_bytes_max)
-        self._archive_headers: Headers = {}
+        self._archives = NodeArchives()
         self.move_throttle = MoveThrottle(config.raft.move_bytes_per_s, config.raft.heartbeat_ms)
         self._copy_throttle = MoveThrottle(config.raft.move_bytes_per_s, burst_ms=0)
         self.oldest_cursors: Callable[[GroupId], dict[GroupId, int]] = lambda group: {}
@@ -102,8 +102,12 @@ class ReplicaFactory:
 
     def archive_of(self, group: GroupId) -> FeedArchive:
         """Return the feed archive of a group's partitions."""
-        limits, headers = self._limits, self._archive_headers
-        return FeedArchive(self._engine, group, headers, rows_max=limits.entries_max, bytes_max=limits.bytes_max)
+        limits = self._limits
+        return FeedArchive(self._engine, group, self._archives, rows_max=limits.entries_max, bytes_max=limits.bytes_max)
+
+    def on_group_removed(self, group: GroupId) -> None:
+        """Handle that the rows and the archives of a group are deleted."""
+        self._archives.partitions.pop(group, None)
 
     def create_metadata_group(
         self,
@@ -167,7 +171,7 @@ class ReplicaFactory:
         raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
         if group_metadata.data == NO_DATA:
             raft.step(now.monotonic, Damaged())  # has no effects, since no leader is known yet
-        rows = dict(load_partitions(self._engine, group))
+        rows = self._archives.partitions[group] = dict(load_partitions(self._engine, group))
         return SharedGroup(
             group, raft, group_metadata, self._context, engine=self._engine, rows=rows, sealed_rows=sealed_rows
         )

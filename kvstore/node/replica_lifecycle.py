@@ -456,6 +456,7 @@ class ReplicaLifecycle:
         entry_log.reset(batch, group)
         batch.delete(hard_state_key(group))
         self._factory.archive_of(group).discard(batch, group)
+        self._factory.on_group_removed(group)
         delete_metadata(batch, group)
 
     # ── at the end of a step ─────────────────────────────────────────────────────────────────────────────────────

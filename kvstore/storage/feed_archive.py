@@ -11,9 +11,12 @@ group's log.
 The header states that the archive has every write after the position `after`, up to where the log of `group` begins. So
 a group that cuts its log must `add` the entries or `discard` the archive, in the same batch. A header that is missing,
 damaged or of another group states nothing, which is always safe.
+
+The groups of a node catch up independently, so several may have a partition that was handed over. Its archive belongs
+to the one that got it last. The others write nothing: their replicas will not serve the partition again.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -23,6 +26,7 @@ from kvstore.core.errors import Corruption, FeedCompacted, NotReady
 from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import Share
 from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.group_metadata import PartitionRow
 from kvstore.storage.keys import ARCHIVE, archive_key, table_range
 
 
@@ -44,8 +48,20 @@ class _Header(NamedTuple):
     size_bytes: int = 0
 
 
-Headers = dict[GroupId, _Header | None]
-"""The headers that a node has read or written, shared by its groups. The disk may not have the latter yet."""
+class NodeArchives:
+    """What the archives of all groups on a node share. The disk may not have it yet."""
+
+    def __init__(self) -> None:
+        self.headers: dict[GroupId, _Header | None] = {}
+        """Those that were read or written."""
+        self.partitions: dict[GroupId, Mapping[GroupId, PartitionRow]] = {}
+        """The rows of each shared group, which keeps them up to date."""
+
+    def hand_over_to(self, group: GroupId, partition: GroupId) -> int:
+        """Return the number of the hand-over that brought a partition to a group; 0 if none did."""
+        row = self.partitions.get(group, {}).get(partition)
+        return 0 if row is None else row.hand_over
+
 
 _ENCODER = msgspec.msgpack.Encoder()
 _HEADERS = msgspec.msgpack.Decoder(_Header)
@@ -55,8 +71,8 @@ _ROWS = msgspec.msgpack.Decoder(tuple[int, list[Share]])
 class FeedArchive:
     """The archives of the partitions of one group on a node."""
 
-    def __init__(self, engine: Engine, group: GroupId, headers: Headers, *, rows_max: int, bytes_max: int) -> None:
-        self._engine, self._group, self._headers = engine, group, headers
+    def __init__(self, engine: Engine, group: GroupId, node: NodeArchives, *, rows_max: int, bytes_max: int) -> None:
+        self._engine, self._group, self._node, self._headers = engine, group, node, node.headers
         self._rows_max, self._bytes_max = rows_max, bytes_max
 
     def has(self, partition: GroupId) -> bool:
@@ -73,6 +89,8 @@ class FeedArchive:
         """Add all writes between two positions. If the partition has an archive, it must reach up to the first one."""
         header = self._header(partition)
         if header is None:
+            if self._belongs_to_later_group(partition):
+                return
             if upto:  # not for new partitions, which come in thousands
                 batch.delete_range(*table_range(ARCHIVE, partition))
             header = _Header(self._group, after, after)
@@ -89,12 +107,14 @@ class FeedArchive:
         self._put_header(batch, partition, _Header(self._group, header.after, upto, rows, size_bytes))
 
     def begin(self, batch: DiskBatch, partition: GroupId, position: int) -> None:
-        """Begin an empty archive, unless any group has one: the target of a hand-over may be ahead of its source."""
-        if self._any_header(partition) is None:
+        """Begin an empty archive, unless the partition has one."""
+        if not self.has(partition):
             self.add(batch, partition, position, position)
 
     def take_over(self, batch: DiskBatch, partition: GroupId, source: GroupId, position: int) -> None:
         """Continue the archive of an adopted partition if it reaches up to its seal; otherwise begin a new one."""
+        if self._belongs_to_later_group(partition):
+            return
         header = self._any_header(partition)
         if header is None or header.group != source or header.upto < position:
             batch.delete_range(*table_range(ARCHIVE, partition))
@@ -169,6 +189,10 @@ class FeedArchive:
     def _put_header(self, batch: DiskBatch, partition: GroupId, header: _Header) -> None:
         self._headers[partition] = header
         batch.put(archive_key(partition), seal(_ENCODER.encode(header)))
+
+    def _belongs_to_later_group(self, partition: GroupId) -> bool:
+        header, hand_over_to = self._any_header(partition), self._node.hand_over_to
+        return header is not None and hand_over_to(header.group, partition) > hand_over_to(self._group, partition)
 
     def _header(self, partition: GroupId) -> _Header | None:
         header = self._any_header(partition)

@@ -216,8 +216,6 @@ class SharedLogCompaction(LogCompaction):
             if not self._begin_archives(out.batch, unarchived):
                 self.cut_wanted = cut
                 return
-            # The target of a hand-over may have replaced the archive with that of a snapshot.
-            unarchived |= {each for each in self._group.seals() if not self._group.archive.has(each)}
             if has_quiet:
                 archived, left_out = self._archive_quiet(out.batch, start, cut, unarchived)
                 unarchived |= left_out

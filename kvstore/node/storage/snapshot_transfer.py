@@ -362,13 +362,13 @@ class SharedSnapshotReceiver(SnapshotReceiver):
         for partition, row in self._rows.items():
             self._snapshots.delete_partition(batch, partition, row, self._archive)
         received = self._snapshots.keep_partitions(batch, metadata.staging)
+        self._rows.clear()
+        self._rows.update(received)  # first, because they decide which group has an archive
         for partition, row in received.items():
             put_partition(batch, partition, row)
             if row.data != NO_DATA:
                 start = max(mark.index, row.adopted_at - 1) + row.offset
                 self._history.begin_archive(batch, self._archive, partition, start)
-        self._rows.clear()
-        self._rows.update(received)
         return super().install(batch, metadata, mark)
 
 

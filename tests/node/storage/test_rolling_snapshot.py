@@ -14,7 +14,7 @@ from kvstore.node.storage.rolling_snapshot import ROUND_MS, RollingSnapshot
 from kvstore.node.storage.snapshot_transfer import Part, SharedSnapshotReceiver, SnapshotStore, row_key, row_range
 from kvstore.replication.raft.messages import ROLLING_CURSOR, SnapshotChunk
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.feed_archive import FeedArchive
+from kvstore.storage.feed_archive import FeedArchive, NodeArchives
 from kvstore.storage.group_metadata import (
     NO_DATA,
     GroupMetadata,
@@ -108,7 +108,7 @@ class Receiver:
 
     def restart(self):
         self.store = SnapshotStore(self.engine, 1_024, next_data_id(self.engine))
-        archive = FeedArchive(self.engine, GROUP, {}, rows_max=1, bytes_max=1)
+        archive = FeedArchive(self.engine, GROUP, NodeArchives(), rows_max=1, bytes_max=1)
         self.receiver = SharedSnapshotReceiver(GROUP, self.store, {}, archive)
 
     @property
