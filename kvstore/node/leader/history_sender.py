@@ -38,7 +38,7 @@ class HistorySender:
                 group.group,
                 log,
                 part.mark.index,
-                group.log_spans(),
+                group.history_spans(),
                 group.archive,
                 self._part_bytes,
                 state_bytes=STATE_PER_HISTORY * GROUP_BYTES_MAX if state_bytes is None else state_bytes,

@@ -6,7 +6,7 @@ log needs no archive. So the writes of the busiest keyspaces, which cause the cu
 
 Most keyspaces never have a reader of their past writes. So a shared group retains the feed of a partition only after
 the entry `RetainFeeds`. Its leader proposes that for the first watch or backup of the keyspace, and returns no cursor
-before it is committed. A cut archives no writes of other partitions. Hand-overs and snapshots still do; such an archive
+before it is committed. A cut archives no writes of other partitions. Hand-overs and snapshots may; such an archive
 is discarded when a cut drops later writes. If the group retains no feed at all, its log is short, unless a replica lags
 or is down.
 

@@ -130,6 +130,10 @@ class PartitionGroup(RaftGroup):
         """Return for each partition where the log has its writes."""
         return {each: LogSpan(self.log_start_of(each), self.offset_of(each)) for each in self._stored_partitions()}
 
+    def history_spans(self) -> dict[GroupId, LogSpan]:
+        """Return the same for the partitions whose recent writes follow a snapshot."""
+        return self.log_spans()
+
     def _stored_partitions(self) -> list[GroupId]:
         return [self.group]
 

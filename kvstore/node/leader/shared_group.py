@@ -23,6 +23,7 @@ from kvstore.node.leader.partition_group import GroupContext, PartitionGroup
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.snapshot_parts import LogSpan
 from kvstore.node.storage.snapshot_transfer import SharedSnapshotReceiver
 from kvstore.replication.raft.effects import Damaged
 from kvstore.replication.raft.messages import SnapshotChunk
@@ -104,6 +105,12 @@ class SharedGroup(PartitionGroup):
 
     def log_start_of(self, partition: GroupId) -> Index:
         return Index(max(self.raft.log_start.index, self.rows[partition].adopted_at - 1))
+
+    def history_spans(self) -> dict[GroupId, LogSpan]:
+        """Only retained feeds have cursors. If there are any, they get all the room for the history."""
+        assert self._state is not None, "a snapshot was just read from it"
+        spans, retained = self.log_spans(), self._state.partitions.retained
+        return {each: span for each, span in spans.items() if each in retained} or spans
 
     def _stored_partitions(self) -> list[GroupId]:
         return [each for each, row in self.rows.items() if row.data]

@@ -7,6 +7,7 @@ import pytest
 from kvstore.core.errors import FeedCompacted
 from kvstore.node.leader import log_retention, partition_changes
 from kvstore.node.requests import Failure, FeedFound, FeedRequest
+from kvstore.node.storage import snapshot_parts
 from kvstore.server.metrics import raft_group_metrics
 from kvstore.testing import SimCluster
 from tests.node.test_ageing import MIB, log_bytes, table_bytes
@@ -227,3 +228,28 @@ def test_a_cut_does_not_search_all_partitions_for_each_dropped_keyspace(monkeypa
         fill(cluster, db)
         assert len(searched) == 1
         assert max(kept_bytes(cluster)) < 0.7 * MIB
+
+
+def test_a_snapshot_spends_its_history_on_watched_keyspaces(monkeypatch):
+    monkeypatch.setattr(snapshot_parts, "GROUP_BYTES_MAX", 10_000)
+    with SimCluster(3, settings={**SETTINGS, "raft": {"log_entries_max": 32}}) as cluster:
+        db = cluster.client()
+        for name in "abc":
+            db.create_keyspace(name)
+            db.keyspace(name).put("k", b"v")
+        place = db.where("k")
+        unwatched = next(space for space in map(db.keyspace, "abc") if space.where("k").leader == place.leader)
+        away = next(node for node in cluster.nodes if node != place.leader)
+        cluster.kill(away)
+        cluster.sleep(2)
+        cursor = cursor_of(db)
+        db.put("k", bytes(2_000))
+        for key in KEYS:
+            unwatched.put(key, bytes(1_000))
+        cluster.sleep(1)
+        cluster.start(away)
+        cluster.sleep(3)
+        db.transfer_leader(place.group, away)
+        cluster.sleep(0.2)
+        assert cluster._machine(away).node.groups.raft_group(place.group).raft.is_leader
+        assert keys_after(db, cursor, 1) == [b"k"]
