@@ -7,8 +7,8 @@ from kvstore.sim.faults import NetworkFaults, Weather
 from kvstore.testing import SimCluster
 
 
-@pytest.mark.parametrize("drops", [False, True])
-def test_participants_commit_after_the_anchor_was_dropped(drops):
+@pytest.mark.parametrize("drop", ["none", "patient", "hasty"])
+def test_participants_commit_after_the_anchor_was_dropped(drop):
     with SimCluster(3) as cluster:
         db = cluster.client()
         for name, node in (("scratch", "n2"), ("checking", "n1"), ("savings", "n3")):
@@ -25,7 +25,10 @@ def test_participants_commit_after_the_anchor_was_dropped(drops):
         cluster.kill("n2")
         cluster.sleep(0.1)
         cluster.heal()
-        if drops:
+        if drop == "hasty":  # its time ends during the election
+            with pytest.raises(ChangeIncomplete, match=r"nothing was dropped.*timeout of at least 5 s"):
+                db.drop_keyspace("scratch", if_exists=True, timeout=1)
+        if drop != "none":
             db.drop_keyspace("scratch", if_exists=True)
         cluster.sleep(5)
         assert [db.keyspace(name).get("key") for name in ("checking", "savings")] == [b"value", b"value"]
@@ -54,3 +57,13 @@ def test_a_drop_is_refused_while_a_participant_is_down(tmp_path):
         cluster.start(participant)
         db.drop_keyspace("a", timeout=10)
         assert db.keyspace("b").get("key") == b"value"
+
+
+def test_a_keyspace_without_a_majority_is_dropped_within_the_default_timeout():
+    with SimCluster(3) as cluster:
+        db = cluster.client()
+        db.create_keyspace("lost", partitions=1, replicas=1)
+        cluster.sleep(1)
+        cluster.kill(db.keyspace("lost").partitions()[0].leader)
+        cluster.sleep(3)
+        db.drop_keyspace("lost")

@@ -81,8 +81,6 @@ ELECTION_MS_MAX = 3_000
 """Milliseconds to wait for the leaders of a new keyspace before `create_keyspace` returns."""
 PROPAGATION_MS_MAX = 3_000
 """Milliseconds to wait until all running nodes have the ring with a created or dropped keyspace."""
-DECISIONS_MS_MAX = 5_000
-"""Milliseconds for a keyspace to deliver its decisions of transactions before it is dropped."""
 STATUS_MS_MAX = 1_500
 """Milliseconds for other nodes to report their status."""
 CATCH_UP_MS_MAX = 2_000
@@ -185,7 +183,7 @@ class AdminApi(AccessApi, BackupApi):
         keyspace, began = self._ring().keyspaces.get(request.name), now()
         drop = DropKeyspaceRequest(request.name, id=request.id if request.HasField("id") else None)
         if keyspace is not None and keyspace.settings.mode == "leader" and drop.id in (keyspace.id, None):
-            await wait_for_decisions(self._host, keyspace, min(DECISIONS_MS_MAX, deadline_ms // 2))
+            await wait_for_decisions(self._host, keyspace, deadline_ms)
             deadline_ms -= int((now() - began) * 1000)
         epoch = int(await self._submit(drop, deadline_ms) or 0)  # 0: an older leader
         await self.wait_for_ring(  # the name may be in use again by then

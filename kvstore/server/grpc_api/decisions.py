@@ -5,12 +5,13 @@ would abort its share (`node/leader/transaction_coordinator.py`).
 """
 
 import asyncio
+from math import ceil
 from typing import Final
 
 from msgspec.msgpack import encode
 
 from kvstore.core.commands import Status, decode_results
-from kvstore.core.errors import ChangeIncomplete
+from kvstore.core.errors import ChangeIncomplete, UnknownKeyspace
 from kvstore.core.ids import GroupId
 from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import DecisionForgotten
@@ -18,17 +19,24 @@ from kvstore.node.requests import Acks, Failure, WriteRequest, Written
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.server.grpc_api.maintenance import NodeHandle, now
 
+WAIT_MS_MAX: Final = 5_000
+"""The longest wait, unless elections take longer."""
+SILENT_ELECTIONS: Final = 2
+"""A partition that does not answer for this many election timeouts counts as lost."""
 PARTITIONS_AT_ONCE: Final = 128
 PAUSE_S: Final = 0.05
 _QUERY: Final = encode(DecisionForgotten([]))
 
 
-async def wait_for_decisions(host: NodeHandle, keyspace: Keyspace, wait_ms: int) -> None:
-    """Wait up to `wait_ms` for the transactions that were decided before this call.
+async def wait_for_decisions(host: NodeHandle, keyspace: Keyspace, deadline_ms: int) -> None:
+    """Wait, up to half of `deadline_ms`, for the transactions that were decided before this call.
 
     Raises ChangeIncomplete if some are left, unless a partition did not answer: a keyspace that has lost its majority
-    must be droppable, and that partition may be the missing participant.
+    must be droppable, and that partition may be the missing participant. Also raises it if the time was too short to
+    tell such a loss from an election.
     """
+    silent_ms = SILENT_ELECTIONS * host.config.raft.election_timeout_ms_max
+    wait_ms = min(max(WAIT_MS_MAX, silent_ms), deadline_ms // 2)
     ends_at, partitions = now() + wait_ms / 1000, iter(keyspace.partitions)
     found: set[bool | None] = set()
 
@@ -42,6 +50,11 @@ async def wait_for_decisions(host: NodeHandle, keyspace: Keyspace, wait_ms: int)
             f"nothing was dropped: transactions that {quoted(keyspace.name)} has committed have not reached another "
             "keyspace yet. Try again when that has a leader, or recover or drop it first"
         )
+    if wait_ms < silent_ms and (None in found or next(partitions, None) is not None):
+        raise ChangeIncomplete(
+            f"nothing was dropped: a partition of {quoted(keyspace.name)} has not answered, and other keyspaces may "
+            f"need its transactions. Try again with a timeout of at least {ceil(2 * silent_ms / 1000) + 1} s"
+        )
 
 
 async def _has_delivered(host: NodeHandle, partition: GroupId, ends_at: float) -> bool | None:
@@ -53,6 +66,8 @@ async def _has_delivered(host: NodeHandle, partition: GroupId, ends_at: float) -
             (oldest,), began = decode_results(answer.results), began or answer.receipt.stamp
             if oldest.status == Status.WRITTEN or oldest.stamp > began:
                 return True
+        elif isinstance(answer, Failure) and isinstance(answer.error(), UnknownKeyspace):
+            return True  # another call has dropped it
         elif isinstance(answer, Failure) and not answer.error().retryable:
             break
         await asyncio.sleep(PAUSE_S)
