@@ -18,6 +18,7 @@ from kvstore.core.errors import (
     NotLeader,
     NotReady,
     QuorumUnreachable,
+    TransactionConflict,
     WrongMode,
 )
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, KeyspaceId, Millis, NodeId
@@ -251,8 +252,7 @@ def _on_transaction(
 def _commit_together(node: "Node", out: StepOutput, handle: int, host: LeaderPartition, commit: CommitRequest) -> bool:
     """Let one log entry decide a transaction, if the group of its first partition carries all others, too.
 
-    Return False if that is not so. Raises the errors of `check_write`, ClockTooFarAhead, OperationExpired or
-    TransactionConflict.
+    Return False if that is not so. Raises the errors of `check_write`, ClockTooFarAhead or OperationExpired.
     """
     group = host.carrier
     found = {GroupId(number): node.groups.partition(GroupId(number)) for number, _ in commit.shares}
@@ -267,7 +267,10 @@ def _commit_together(node: "Node", out: StepOutput, handle: int, host: LeaderPar
         place = node.groups.place_of(number)
         node.open_requests.check_transaction(share, place, len(msgspec.msgpack.encode(share)))
         shares[number] = share_with_ttl(share, place.keyspace.settings.ttl_ms)
-    group.joints.add(JointCommit.of_one(out, handle, shares, partitions))
+    try:
+        group.joints.add(JointCommit.of_one(out, handle, shares, partitions))
+    except TransactionConflict:
+        host.abort(out, handle, shares[host.group])
     node.groups.touch(group.group)
     node.groups.gathering.commands += 1
     return True

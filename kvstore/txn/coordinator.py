@@ -18,7 +18,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.commands import Result, Status
-from kvstore.core.errors import InvalidRequest, KvError
+from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict
 from kvstore.core.transaction_messages import (
     CommitRequest,
     Decision,
@@ -157,7 +157,8 @@ class Coordinator:
         """
         if self.phase not in (Phase.PREPARING, Phase.DECIDING):
             return []
-        self.result, self.phase = error, Phase.ABORTING
+        # A conflict gets the anchor's result, which holds for all copies of the request. An error holds for one.
+        self.result, self.phase = None if isinstance(error, TransactionConflict) else error, Phase.ABORTING
         return [LogRequest(self.anchor, encode(DecisionQuery(*self.id)))]
 
     def notify(self, committed: int) -> list[LogRequest]:

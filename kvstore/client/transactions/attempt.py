@@ -573,7 +573,7 @@ def snapshot_gone(key: bytes) -> TransactionConflict:
 def error_of_result(result: Result, shares: list[PrepareRequest]) -> KvError:
     """Return the error for a transaction that was refused."""
     key = result.context
-    if not key and len(shares) == 1:
+    if not key and len(shares) == 1 and result.status != Status.ABORTED:
         key = shares[0].key_at(result.stamp)
     match result.status:
         case Status.WRONG_TYPE:
@@ -583,7 +583,9 @@ def error_of_result(result: Result, shares: list[PrepareRequest]) -> KvError:
         case Status.TOO_LARGE:
             return ValueTooLarge(f"{key!r} would exceed the size limit of its keyspace; nothing was written", key=key)
         case Status.ABORTED if not key:
-            return TransactionConflict("the commit was aborted, by a conflict or a fault; nothing was written")
+            return TransactionConflict(
+                "the commit was aborted, by the locks of another transaction or by a fault; nothing was written"
+            )
     if not key:
         return TransactionConflict(
             "another client changed keys that the transaction reads or writes; nothing was written"

@@ -98,7 +98,7 @@ class JointCommit:
 
     def refuse_as_locked(self, out: StepOutput) -> None:
         """Refuse its one transaction as `_admit` would now."""
-        self._host.fail(out, [self.handle], TransactionConflict(KEY_IS_LOCKED))
+        self._host.abort(out, self.handle, self._transactions[0][self._host.group])
         _release(out, self._transactions[0], self._by_number)
 
     def on_applied(self, out: StepOutput, index: Index, results: Answers | None) -> bool:
@@ -238,7 +238,7 @@ class JointCommitQueue:
 
     def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> bool:
         """Drop blocked commits whose clients have given up. Refuse those that now wait for a running transaction:
-        they reserve no keys, and after a repetition the client could not tell that nothing was written.
+        they reserve no keys, so they could wait without end.
 
         Return whether any was refused.
         """

@@ -11,13 +11,14 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.commands import Command, Kind
-from kvstore.core.errors import Corruption, KvError, OperationExpired, WrongPartition
+from kvstore.core.errors import Corruption, KvError, OperationExpired, TransactionConflict, WrongPartition
 from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, stamp_at, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.ranges import KeySet
 from kvstore.core.transaction_messages import (
     PLAIN_BATCHES,
     Decision,
+    DecisionQuery,
     LockRequest,
     LogBatch,
     PrepareRequest,
@@ -120,7 +121,13 @@ class LeaderPartition(LeaderPartitionReads):
                 self.carrier.on_damage(out, error)
                 return
         if not isinstance(batch, PLAIN_BATCHES):
-            self.admit_transaction(out, batch)
+            try:
+                self.admit_transaction(out, batch)
+            except TransactionConflict:
+                if not (isinstance(batch, PrepareRequest) and batch.is_single_partition):
+                    raise  # its coordinator aborts it
+                self.abort(out, handle, batch, acks)
+                return
         if acks == Acks.LEADER and (self.admission.is_transactional or not _is_unconditional_write(batch)):
             acks = Acks.MAJORITY  # its result is known only when it is applied: stronger than requested, never weaker
         write = QueuedWrite(self, handle, data, batch, len(batch), acks)
@@ -215,6 +222,14 @@ class LeaderPartition(LeaderPartitionReads):
             self._clock.check(out.now.wall, before)
             self.admission.admit(batch)
         self._clock.observe(before)
+
+    def abort(self, out: StepOutput, handle: int, share: PrepareRequest, acks: int = Acks.MAJORITY) -> None:
+        """Refuse a commit because of locks. This partition is its anchor.
+
+        The log answers, because another copy of the request may have committed, or may still arrive.
+        """
+        query = DecisionQuery(share.client, share.sequence)
+        self.write(out, handle, WriteRequest(self.group, encode(query), acks), query)
 
     @property
     def has_locks(self) -> bool:
