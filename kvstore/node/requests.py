@@ -110,6 +110,8 @@ class ReadRequest(msgspec.Struct, frozen=True, gc=False):
     """
     spans: bool = False
     """Leader mode: whether keys may belong to other partitions of the same group (`leader/spanning.py`)."""
+    divisible: bool = False
+    """As in `WriteRequest`."""
     covers_keyspace: bool = False
     """Set by the leader when it chooses `as_of`, for the receipt (`spanning.covers_keyspace`)."""
     covers_partition: bool = False

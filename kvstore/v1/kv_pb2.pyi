@@ -702,7 +702,7 @@ class Write(_message.Message):
     def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ...) -> None: ...
 
 class Read(_message.Message):
-    __slots__ = ("keys", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "lock", "spans")
+    __slots__ = ("keys", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "lock", "spans", "divisible")
     KEYS_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     MAX_STALENESS_MS_FIELD_NUMBER: _ClassVar[int]
@@ -711,6 +711,7 @@ class Read(_message.Message):
     AS_OF_FIELD_NUMBER: _ClassVar[int]
     LOCK_FIELD_NUMBER: _ClassVar[int]
     SPANS_FIELD_NUMBER: _ClassVar[int]
+    DIVISIBLE_FIELD_NUMBER: _ClassVar[int]
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     level: ReadLevel
     max_staleness_ms: int
@@ -719,7 +720,8 @@ class Read(_message.Message):
     as_of: int
     lock: bytes
     spans: bool
-    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., lock: _Optional[bytes] = ..., spans: _Optional[bool] = ...) -> None: ...
+    divisible: bool
+    def __init__(self, keys: _Optional[_Iterable[bytes]] = ..., level: _Optional[_Union[ReadLevel, str]] = ..., max_staleness_ms: _Optional[int] = ..., read_quorum: _Optional[int] = ..., after: _Optional[bytes] = ..., as_of: _Optional[int] = ..., lock: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ...) -> None: ...
 
 class Page(_message.Message):
     __slots__ = ("start", "end", "limit", "bytes_max", "keys_only", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "may_be_empty", "spans")

@@ -59,6 +59,7 @@ def decode_request(call: pb.Call) -> DataRequest:
                 read.as_of,
                 read.lock,
                 read.spans,
+                read.divisible,
             )
         case "page":
             page = call.page
@@ -112,7 +113,7 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.read.level = request.level  # type: ignore[assignment]
             call.read.max_staleness_ms = request.max_staleness_ms
             call.read.read_quorum = request.read_quorum
-            call.read.after = request.after
+            call.read.after, call.read.divisible = request.after, request.divisible
             call.read.as_of, call.read.lock, call.read.spans = request.as_of, request.lock, request.spans
         case PageRequest():
             call.page.SetInParent()

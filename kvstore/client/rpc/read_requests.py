@@ -94,12 +94,15 @@ def reads_may_span(route: Route, mode: ReadMode) -> bool:
 class ReadCall(KeysBatch):
     """State and encoding that all batches of reads share."""
 
-    __slots__ = ("any_replica", "mode", "proves_leader")
+    __slots__ = ("any_replica", "is_part_of_bulk", "mode", "proves_leader")
+
+    is_part_of_bulk: bool
+    """Whether it was split off with keys of one of the `callers`, which reads each partition at one instant."""
 
     def __init__(self, route: Route, group: GroupId, deadline: float, mode: ReadMode, full: bool = False) -> None:
         RequestBatch.__init__(self, route, group, deadline)
         self.keys, self.partitions, self.mode, self.full = [], [], mode, full
-        self.may_span = self.spans = False
+        self.may_span = self.spans = self.is_part_of_bulk = False
         self.callers = ()
         self.any_replica = mode.level == pb.READ_LEVEL_FOLLOWER
         self.proves_leader = mode.level == pb.READ_LEVEL_LINEARIZABLE
@@ -164,6 +167,17 @@ class SingleReads(ReadCall):
     """Batch of single reads. Each future gets a row or None; with `full` it gets the receipt, too."""
 
     __slots__ = ()
+
+    def fill(self, call: pb.Call) -> None:
+        super().fill(call)
+        if len(self.keys) > 1 and not (self.spans or self.callers or self.is_part_of_bulk or self.route.is_causal):
+            call.read.divisible = True
+
+    def _split_into(self, selections: list[tuple[GroupId, list[int]]]) -> list[Self]:
+        parts, callers = super()._split_into(selections), self._caller_numbers()
+        for part, (_, positions) in zip(parts, selections, strict=True):
+            part.is_part_of_bulk = self.is_part_of_bulk or any(callers[position] >= 0 for position in positions)
+        return parts
 
     def keep(self, positions: list[int]) -> None:
         super().keep(positions)

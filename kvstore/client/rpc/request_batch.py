@@ -199,7 +199,7 @@ class RequestBatch:
         return ()
 
     def split_off(self, locked: int) -> Sequence["RequestBatch"]:
-        """Give the writes of locked keys calls of their own. `locked` has a bit for each position."""
+        """Give the operations on locked keys calls of their own. `locked` has a bit for each position."""
         return ()
 
     def split_by_partition(self) -> Sequence["RequestBatch"]:
@@ -291,6 +291,20 @@ class KeysBatch(RequestBatch):
 
     def split_by_caller(self) -> Sequence[RequestBatch]:
         return self.split_by_partition() if len(set(self._caller_numbers())) > 1 else ()
+
+    def split_off(self, locked: int) -> Sequence[RequestBatch]:
+        keys = {key for position, key in enumerate(self.keys) if locked >> position & 1}
+        if not keys or not self.prune():
+            return ()
+        free: list[int] = []
+        waiting: defaultdict[GroupId, list[int]] = defaultdict(list)
+        for position, key in enumerate(self.keys):
+            (waiting[self.route.group_of(key)] if key in keys else free).append(position)
+        if not free:
+            return self._split_into([*waiting.items()])
+        rest, *others = self._split_into([(self.group, free), *waiting.items()])
+        rest.may_span, rest.callers = self.may_span, self.callers
+        return rest, *others
 
     def _by_caller(self, positions: list[int], callers: list[int]) -> list[list[int]]:
         """Divide positions into runs of one caller, in their order. A single operation joins the last run that has its

@@ -6,7 +6,7 @@ are consecutive, whatever else the client writes, and the commands can nearly al
 An operation id is a random client id and such a number. Each batch also has the number below which all are answered.
 """
 
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import repeat
 from operator import attrgetter
@@ -251,20 +251,6 @@ class WriteCall(KeysBatch):
 
     def split(self) -> Sequence[RequestBatch]:
         return () if self.atomic else self._split_by_key()
-
-    def split_off(self, locked: int) -> Sequence[RequestBatch]:
-        keys = {key for position, key in enumerate(self.keys) if locked >> position & 1}
-        if not keys or not self.prune():
-            return ()
-        free: list[int] = []
-        waiting: defaultdict[GroupId, list[int]] = defaultdict(list)
-        for position, key in enumerate(self.keys):
-            (waiting[self.route.group_of(key)] if key in keys else free).append(position)
-        if not free:
-            return self._split_into([*waiting.items()])
-        rest, *others = self._split_into([(self.group, free), *waiting.items()])
-        rest.may_span, rest.callers = self.may_span, self.callers
-        return rest, *others
 
     def _split_into(self, selections: list[tuple[GroupId, list[int]]]) -> list[Self]:
         parts = super()._split_into(selections)

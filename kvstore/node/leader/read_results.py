@@ -68,8 +68,12 @@ def finds_undecided(
     if isinstance(request, PageRequest):
         return holds.writes_in(request.start, request.end, as_of)
     keys = [request.key] if isinstance(request, HistoryRequest) else request.keys
-    writers = [holds.writer_of(key) for key in keys]
-    return any(writer is not None and writer.stamp <= as_of for writer in writers)
+    return any(are_undecided(state, keys, as_of))
+
+
+def are_undecided(state: PartitionState, keys: list[bytes], as_of: int) -> list[bool]:
+    """Return `finds_undecided` for each key."""
+    return [writer is not None and writer.stamp <= as_of for writer in map(state.open.locks.writer_of, keys)]
 
 
 def read_page(

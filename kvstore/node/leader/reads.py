@@ -21,18 +21,26 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, NoLeader, NotLeader, TransactionConflict
-from kvstore.core.hybrid_clock import HybridClock, Stamp, wall_of
+from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.ranges import KeySet
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
 from kvstore.core.transaction_messages import LockRequest, decode_lock_request
-from kvstore.node.leader.read_results import NO_CLOCK, AnyRead, build_answer, finds_undecided, finds_unlogged_expiry
+from kvstore.node.leader.read_results import (
+    NO_CLOCK,
+    AnyRead,
+    are_undecided,
+    build_answer,
+    finds_undecided,
+    finds_unlogged_expiry,
+)
 from kvstore.node.leader.spanning import (
     SpanningRead,
     covers_keyspace,
     covers_partition,
     merged_page,
     read_with_free_locks,
+    refusal_of_locked,
 )
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import Admission
@@ -239,6 +247,8 @@ class LeaderPartitionReads:
                 is_late = self.will_write(lock.range or frozenset(request.keys)) or finds_undecided(state, request)
             else:
                 is_late, wall = finds_undecided(state, request), NO_CLOCK if request.as_of else out.now.wall
+            if is_late:
+                _refuse_partly_free(state, request)
         except KvError as error:
             self.fail(out, [handle], error)
             return
@@ -396,6 +406,16 @@ class LeaderPartitionReads:
             covers_keyspace=type(request) is ReadRequest and request.covers_keyspace,
             covers_partition=type(request) is ReadRequest and request.covers_partition,
         )
+
+
+def _refuse_partly_free(state: PartitionState | None, request: AnyRead) -> None:
+    """Raise WrongPartition if only some keys of a divisible read wait for prepared transactions."""
+    if state is None or not isinstance(request, ReadRequest) or not request.divisible or request.lock:
+        return
+    as_of = request.as_of if request.level == _SNAPSHOT else STAMP_MAX  # 0: all keys wait for a stamp
+    are_locked = are_undecided(state, request.keys, as_of)
+    if any(are_locked) and not all(are_locked):
+        raise refusal_of_locked(are_locked)
 
 
 QueuedRead = tuple["LeaderPartition", int, AnyRead]

@@ -1,0 +1,61 @@
+"""Reads beside a prepared transaction whose anchor is down."""
+
+import asyncio
+
+import pytest
+
+from kvstore.testing import SimCluster
+
+FREE = [f"k{number}" for number in range(16)]
+
+
+async def prepare_without_decision(cluster, db, partitions):
+    """Leave a write of "locked" prepared. Return its keyspace and the anchor's node, which is paused."""
+    await db.create_keyspace("data", partitions=partitions)
+    await db.create_keyspace("anchor", partitions=1, replicas=1)
+    await asyncio.sleep(1)
+    data, anchor = db.keyspace("data"), (await db.keyspace("anchor").partitions())[0].leader
+    for partition in await data.partitions():
+        await db.hand_over(partition.group, next(node for node in cluster.nodes if node != anchor))
+    await data.put_many(dict.fromkeys(["locked", *FREE], b"old"))
+    await db.keyspace("anchor").get("key")
+    transaction = db.keyspace("anchor").transaction()
+    await transaction.put("key", b"new")
+    await transaction.keyspace("data").put("locked", b"new")
+    cluster.slow(anchor, 100)
+    commit = asyncio.ensure_future(transaction.commit())
+    await asyncio.sleep(0.15)
+    cluster.pause(anchor)
+    await asyncio.sleep(0.2)
+    commit.cancel()
+    return data, anchor
+
+
+@pytest.mark.parametrize("partitions", [1, 2])
+def test_a_get_waits_only_for_its_own_key(partitions):
+    async def work(db):
+        data, anchor = await prepare_without_decision(cluster, db, partitions)
+        locked = asyncio.ensure_future(data.get("locked"))
+        assert await asyncio.gather(*(data.get(key, timeout=0.5) for key in FREE)) == [b"old"] * len(FREE)
+        assert not locked.done()
+        cluster.resume(anchor)
+        assert await locked == b"new"
+
+    with SimCluster(seed=1) as cluster:
+        cluster.run(work(cluster.async_client()))
+
+
+@pytest.mark.parametrize("partitions", [1, 2])
+def test_get_many_still_reads_a_partition_at_one_instant(partitions):
+    async def work(db):
+        data, anchor = await prepare_without_decision(cluster, db, partitions)
+        route = db._runtime.cluster_map.route("data")
+        free = next(key for key in FREE if route.group_of(key.encode()) == route.group_of(b"locked"))
+        single, many = asyncio.ensure_future(data.get(free)), asyncio.ensure_future(data.get_many([free, "locked"]))
+        assert await single == b"old"
+        await data.put(free, b"new")
+        cluster.resume(anchor)
+        assert await many == {free: b"new", "locked": b"new"}
+
+    with SimCluster(seed=1) as cluster:
+        cluster.run(work(cluster.async_client()))
