@@ -211,7 +211,7 @@ class WriteCall(KeysBatch):
             self._address(call)
             if self.spans:
                 write.spans = True
-        if len(self.keys) > 1 and not (self.spans or self.route.is_causal):
+        if len(self.keys) > 1 and not self.spans:
             write.divisible = True
         acks, quorum, sloppy, session = self.mode
         if acks:

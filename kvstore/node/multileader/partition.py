@@ -292,7 +292,7 @@ class MultileaderPartition(CausalPartition):
         self.state.check_age(batch)
         commands = batch if isinstance(batch, PutBatch) else batch.commands
         needed = self._required_disks(request)
-        event = WriteRequested(handle, batch.client, commands, needed, deadline, batch.atomic)
+        event = WriteRequested(handle, batch.client, commands, needed, deadline, batch.atomic, request.divisible)
         self._collected_writes.append((event, len(request.commands)))
 
     @property

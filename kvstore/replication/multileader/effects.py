@@ -29,6 +29,7 @@ class WriteRequested(NamedTuple):
     deadline: Millis
     atomic: bool = False
     """Whether nothing is written if one of the commands is refused."""
+    divisible: bool = False
 
     @property
     def rows(self) -> list[Command]:

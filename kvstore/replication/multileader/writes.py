@@ -30,7 +30,7 @@ from kvstore.core.causality import (
 from kvstore.core.commands import Command, Kind, PutBatch, StampRun, Status
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.dropped_values import DroppedValue, Reason, dropped_by_merge
-from kvstore.core.errors import Corruption, InvalidRequest, KvError, NotReady, QuorumNotMet
+from kvstore.core.errors import Corruption, InvalidRequest, KvError, NotReady, QuorumNotMet, WrongPartition
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index, Instant, Millis
 from kvstore.core.merge_functions.merger import Merger
@@ -203,6 +203,7 @@ class OpenWrites:
                 _check_rows(replica, request, contexts)
                 self._execute(replica, now, request, contexts, out)
             else:
+                _check_waits_as_whole(replica, request, contexts)
                 times_out_at = Millis(now.monotonic + replica.settings.context_timeout_ms)
                 self._early.append(DeferredWrite(request, min(times_out_at, request.deadline)))
         except KvError as error:
@@ -306,6 +307,20 @@ def _context_of(replica: "MultileaderReplica", command: Command) -> Context:
     if ours > replica.counter or any(counter <= 0 for counter in context.values()):
         raise InvalidRequest("the context contains writes that never happened; read the key again", key=command.key)
     return context
+
+
+def _check_waits_as_whole(replica: "MultileaderReplica", request: WriteRequested, contexts: list[Context]) -> None:
+    """Raise WrongPartition if some keys need not wait, and the client can send them alone (`Write.divisible`)."""
+    if request.atomic or not request.divisible:
+        return
+    keys = [command.key for command in request.rows]
+    early = {key for key, context in zip(keys, contexts, strict=True) if not includes(replica.vector, context)}
+    if not early.issuperset(keys):
+        bits = sum(1 << position for position, key in enumerate(keys) if key in early)
+        raise WrongPartition(
+            f"{replica.me} lacks the contexts of some keys; nothing was done: send those separately",
+            locked=bits.to_bytes((len(keys) + 7) // 8, "little"),
+        )
 
 
 def _check_rows(replica: "MultileaderReplica", request: WriteRequested, contexts: list[Context]) -> None:
