@@ -412,6 +412,13 @@ class NotLeader(KvError, definite=True, retryable=True, exit_code=5):
 class WrongPartition(KvError, definite=True, retryable=True):
     """The key does not belong to the partition it was sent to: the sender's ring is old."""
 
+    @classmethod
+    def of_waiting_keys(cls, why: str, must_wait: list[bool]) -> Self:
+        """Return the refusal of a call in which some keys must wait (`Write.divisible` in `kv.proto`)."""
+        bits = sum(1 << position for position, waits in enumerate(must_wait) if waits)
+        locked = bits.to_bytes((len(must_wait) + 7) // 8, "little")
+        return cls(f"{why}; nothing was done: send those separately", locked=locked)
+
 
 class ClientClosed(KvError, definite=True):
     """The client was closed; nothing was sent."""

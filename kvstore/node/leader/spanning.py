@@ -54,10 +54,7 @@ def refusal(why: str) -> WrongPartition:
 
 
 def refusal_of_locked(are_locked: list[bool]) -> WrongPartition:
-    """Return the refusal of a write or read, with a bit for each of its keys (`divisible` in `kv.proto`)."""
-    bits = sum(1 << position for position, is_locked in enumerate(are_locked) if is_locked)
-    locked = bits.to_bytes((len(are_locked) + 7) // 8, "little")
-    return WrongPartition("transactions have locked keys; nothing was done: send those separately", locked=locked)
+    return WrongPartition.of_waiting_keys("transactions have locked keys", are_locked)
 
 
 def _states_of(group: "PartitionGroup", partitions: Iterable[GroupId]) -> dict[GroupId, PartitionState]:

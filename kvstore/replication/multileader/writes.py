@@ -316,11 +316,8 @@ def _check_waits_as_whole(replica: "MultileaderReplica", request: WriteRequested
     keys = [command.key for command in request.rows]
     early = {key for key, context in zip(keys, contexts, strict=True) if not includes(replica.vector, context)}
     if not early.issuperset(keys):
-        bits = sum(1 << position for position, key in enumerate(keys) if key in early)
-        raise WrongPartition(
-            f"{replica.me} lacks the contexts of some keys; nothing was done: send those separately",
-            locked=bits.to_bytes((len(keys) + 7) // 8, "little"),
-        )
+        must_wait = [key in early for key in keys]
+        raise WrongPartition.of_waiting_keys(f"{replica.me} lacks the contexts of some keys", must_wait)
 
 
 def _check_rows(replica: "MultileaderReplica", request: WriteRequested, contexts: list[Context]) -> None:
