@@ -81,14 +81,15 @@ def starts_real_nodes(path: str) -> bool:
 def pytest_xdist_make_scheduler(config: pytest.Config, log: "Producer") -> "Scheduling":
     """Keep the files that start real nodes on one worker, so that clusters never compete for two cores.
 
-    All other tests go one by one to any free worker. `--dist loadgroup` would do the same, but pytest-xdist 3.8 writes
-    the group into a private field that pytest 9.2 no longer reads, and spreads the group over all workers.
+    Other files go whole to any free worker: after each test, the scheduler visits all units that the worker ever had.
+    `--dist loadgroup` does not work: pytest-xdist 3.8 writes the group into a field that pytest 9.2 no longer reads.
     """
     from xdist.scheduler import LoadScopeScheduling
 
     class ClustersTogether(LoadScopeScheduling):  # type: ignore[misc]
         def _split_scope(self, nodeid: str) -> str:
-            return "cluster" if starts_real_nodes(nodeid.partition("::")[0]) else nodeid
+            path = nodeid.partition("::")[0]
+            return "cluster" if starts_real_nodes(path) else path
 
     return ClustersTogether(config, log)
 
