@@ -81,10 +81,10 @@ _kvstore_python_works() {
     "$kvstore_bin/python" -c 'import sys, pip._internal.cli.main; sys.exit(sys.version_info < (3, 11))' 2>/dev/null
 }
 
-# The newest Python for which all dependencies have wheels; else any other that can make environments.
+# The first that can make environments: $KVSTORE_PYTHON, the newest for which all dependencies have wheels, any other.
 _kvstore_find_python() {
     local name seen=""
-    for name in python3.14 python3.13 python3.12 python3.11 python3 python3.15 python; do
+    for name in "${KVSTORE_PYTHON:-}" python3.14 python3.13 python3.12 python3.11 python3 python3.15 python; do
         command -v "$name" >/dev/null 2>&1 || continue
         seen="$seen $name"
         if "$name" -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then

@@ -59,7 +59,8 @@ class Checkout:
 
 
 @pytest.fixture
-def checkout(tmp_path: Path) -> Checkout:
+def checkout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Checkout:
+    monkeypatch.delenv("KVSTORE_PYTHON", raising=False)
     return Checkout(tmp_path)
 
 
@@ -72,6 +73,18 @@ def test_scripts_are_valid_and_executable(script: Path) -> None:
 def test_only_the_first_run_installs(checkout: Checkout) -> None:
     assert checkout.ensure("run")[:2] == (0, ["venv", "pip ."])
     assert checkout.ensure("run")[:2] == (0, [])
+
+
+@pytest.mark.parametrize(
+    ("script", "made"),
+    [(FAKE_PYTHON.replace('"venv"', '"own"'), "own"), ("exit 1", "venv")],
+    ids=["usable", "unusable"],
+)
+def test_the_preferred_python_is_tried_first(checkout, script, made):
+    python = checkout.programs / "my python"
+    python.write_text(script)
+    python.chmod(0o755)
+    assert checkout.ensure("run", KVSTORE_PYTHON=str(python))[:2] == (0, [made, "pip ."])
 
 
 def test_a_changed_pyproject_installs_again(checkout: Checkout) -> None:
