@@ -20,8 +20,14 @@ def checkout(revision: str) -> Iterator[Path]:
     archive = _archive(revision)
     with tempfile.TemporaryDirectory(prefix="kvstore-revision-") as folder:
         with tarfile.open(fileobj=io.BytesIO(archive)) as files:
-            files.extractall(folder, filter="data")
+            extract(files, Path(folder))
         yield Path(folder)
+
+
+def extract(files: tarfile.TarFile, folder: Path) -> None:
+    """Extract an archive of this repository. It must be trusted: Python has no filters before 3.11.4."""
+    files.extraction_filter = getattr(tarfile, "data_filter", None)
+    files.extractall(folder)
 
 
 def node_command(tree: Path) -> tuple[str, ...]:

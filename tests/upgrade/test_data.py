@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 import kvstore
+from chaos.mixed_versions.revisions import extract
 from kvstore.core.errors import VersionSkew
 from tests.upgrade.fixtures import FACTS, FEATURES
 from tests.upgrade.make_fixture import DATA, ENDS
@@ -24,7 +25,7 @@ FIXTURES = sorted(DATA.glob("*.tar.xz"))
 def unpacked(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     folder = tmp_path_factory.mktemp("earlier")
     with tarfile.open(request.param) as packed:
-        packed.extractall(folder, filter="data")
+        extract(packed, folder)
     yield folder
     shutil.rmtree(folder)
 
@@ -41,7 +42,7 @@ def test_everything_is_there(unpacked: Path, end: str) -> None:
 def test_what_cannot_be_read_is_refused(tmp_path: Path) -> None:
     """A revision before the oldest one. Its log is read a moment after the database was opened."""
     with tarfile.open(DATA / "refused" / "d4cf7b9.tar.xz") as packed:
-        packed.extractall(tmp_path, filter="data")
+        extract(packed, tmp_path)
     with pytest.raises(VersionSkew, match="start the version"), kvstore.open(tmp_path / "killed" / "db") as db:
         db.get_many(f"row:{i:03}" for i in range(200))
 
