@@ -149,9 +149,9 @@ def _admit(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
     Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
     """
     for number, share in shares.items():
+        partitions[number].admit_transaction(out, share)  # first: the log would abort a commit that it has forgotten
         if partitions[number].admission.is_locked_by_others(share):
             raise TransactionConflict(KEY_IS_LOCKED)
-        partitions[number].admit_transaction(out, share)
 
 
 def _release(out: StepOutput, shares: Shares, partitions: Partitions) -> None:

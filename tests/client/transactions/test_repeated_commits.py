@@ -7,7 +7,9 @@ import pytest
 
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.routing import Route
-from kvstore.core.errors import OutcomeUnknown, TransactionConflict
+from kvstore.core.errors import OperationExpired, OutcomeUnknown, TransactionConflict
+from kvstore.core.limits import OUTCOME_WINDOW_MS
+from kvstore.sim.faults import ClockJump
 from kvstore.testing import SimCluster
 
 KEYS = [f"k{number}" for number in range(8)]
@@ -72,6 +74,26 @@ def test_a_refused_commit_stays_refused_after_the_lock_has_ended(monkeypatch):
         with pytest.raises(TransactionConflict):
             await commit_with_lost_reply(writer, holder.commit())
         assert await db.get("key") is None
+
+    with SimCluster(seed=1) as cluster:
+        cluster.run(work(cluster.async_client()))
+
+
+def test_a_repeated_commit_whose_outcome_is_forgotten_is_not_reported_as_aborted():
+    async def lock_much_later(db):
+        for node in cluster.nodes:  # as if the repetition were delayed on its way
+            cluster.inject(ClockJump(node, 2 * OUTCOME_WINDOW_MS))
+        await asyncio.sleep(1)
+        holder = db.transaction(strategy="pessimistic")
+        for key in KEYS:
+            await holder.get_for_update(key)
+
+    async def work(db):
+        writer = db.transaction()
+        for key in KEYS:
+            await writer.put(key, b"new")
+        with pytest.raises(OperationExpired):
+            await commit_with_lost_reply(writer, lock_much_later(db))
 
     with SimCluster(seed=1) as cluster:
         cluster.run(work(cluster.async_client()))
