@@ -1,8 +1,11 @@
 """A transaction that was acknowledged stays whole in the keyspaces that remain."""
 
+import asyncio
+
 import pytest
 
 from kvstore.core.errors import ChangeIncomplete
+from kvstore.server.grpc_api import decisions
 from kvstore.sim.faults import NetworkFaults, Weather
 from kvstore.testing import SimCluster
 
@@ -67,3 +70,21 @@ def test_a_keyspace_without_a_majority_is_dropped_within_the_default_timeout():
         cluster.kill(db.keyspace("lost").partitions()[0].leader)
         cluster.sleep(3)
         db.drop_keyspace("lost")
+
+
+@pytest.mark.parametrize(("undelivered", "timeout_s"), [(0, 5), (63, 30)])
+def test_partitions_that_are_asked_late_do_not_count_as_lost(monkeypatch, undelivered, timeout_s):
+    async def answer_slowly(host, partition, ends_at):
+        left_s = ends_at - decisions.now()
+        if partition == groups[undelivered]:
+            return await asyncio.sleep(left_s, False)
+        return await asyncio.sleep(min(0.3, left_s), left_s > 0.3 or None)
+
+    with SimCluster(3) as cluster:
+        db = cluster.client()
+        db.create_keyspace("wide", partitions=64)
+        groups = [each.group for each in db.keyspace("wide").partitions()]
+        monkeypatch.setattr(decisions, "PARTITIONS_AT_ONCE", 2)  # as if there were thousands
+        monkeypatch.setattr(decisions, "_has_delivered", answer_slowly)
+        with pytest.raises(ChangeIncomplete, match="have not reached another keyspace"):
+            db.drop_keyspace("wide", timeout=timeout_s)

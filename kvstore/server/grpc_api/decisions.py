@@ -20,7 +20,7 @@ from kvstore.placement.keyspaces import Keyspace
 from kvstore.server.grpc_api.maintenance import NodeHandle, now
 
 WAIT_MS_MAX: Final = 5_000
-"""The longest wait, unless elections take longer."""
+"""The longest wait for one partition, unless elections take longer."""
 SILENT_ELECTIONS: Final = 2
 """A partition that does not answer for this many election timeouts counts as lost."""
 PARTITIONS_AT_ONCE: Final = 128
@@ -36,24 +36,29 @@ async def wait_for_decisions(host: NodeHandle, keyspace: Keyspace, deadline_ms: 
     tell such a loss from an election.
     """
     silent_ms = SILENT_ELECTIONS * host.config.raft.election_timeout_ms_max
-    wait_ms = min(max(WAIT_MS_MAX, silent_ms), deadline_ms // 2)
-    ends_at, partitions = now() + wait_ms / 1000, iter(keyspace.partitions)
+    wait_ms, each_s = deadline_ms // 2, max(WAIT_MS_MAX, silent_ms) / 1000
+    began, partitions = now(), iter(keyspace.partitions)
+    ends_at, is_any_lost = began + wait_ms / 1000, False
     found: set[bool | None] = set()
 
     async def wait_for_each() -> None:
-        while now() < ends_at and (partition := next(partitions, None)) is not None:
-            found.add(await _has_delivered(host, partition.group, ends_at))
+        nonlocal ends_at, is_any_lost
+        while (asked_at := now()) < ends_at and (partition := next(partitions, None)) is not None:
+            has_time = ends_at - asked_at >= silent_ms / 1000
+            found.add(answer := await _has_delivered(host, partition.group, min(ends_at, asked_at + each_s)))
+            if answer is None and has_time:
+                ends_at, is_any_lost = min(ends_at, began + each_s), True
 
     await asyncio.gather(*(wait_for_each() for _ in keyspace.partitions[:PARTITIONS_AT_ONCE]))
-    if False in found and None not in found:
-        raise ChangeIncomplete(
-            f"nothing was dropped: transactions that {quoted(keyspace.name)} has committed have not reached another "
-            "keyspace yet. Try again when that has a leader, or recover or drop it first"
-        )
     if wait_ms < silent_ms and (None in found or next(partitions, None) is not None):
         raise ChangeIncomplete(
             f"nothing was dropped: a partition of {quoted(keyspace.name)} has not answered, and other keyspaces may "
             f"need its transactions. Try again with a timeout of at least {ceil(2 * silent_ms / 1000) + 1} s"
+        )
+    if False in found and not is_any_lost:
+        raise ChangeIncomplete(
+            f"nothing was dropped: transactions that {quoted(keyspace.name)} has committed have not reached another "
+            "keyspace yet. Try again when that has a leader, or recover or drop it first"
         )
 
 
