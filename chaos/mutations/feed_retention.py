@@ -9,6 +9,7 @@ from kvstore.node.backup import service
 from kvstore.node.leader.carried_partitions import CarriedPartitions
 from kvstore.node.leader.log_retention import SharedLogCompaction
 from kvstore.node.leader.state_machine import PartitionState
+from kvstore.storage.feed_archive import FeedArchive
 
 
 def _adopt_without_retention(adopt: Callable[..., None]) -> Callable[..., None]:
@@ -53,5 +54,10 @@ RULES = (
         "unretained-archives-end",
         "A cut that drops writes of a partition without a retained feed discards its archive.",
         wrap_with(SharedLogCompaction, "_archive_quiet", _keep_incomplete_archives),
+    ),
+    Rule(
+        "archives-stay-with-later-group",
+        "A group that lags does not replace the archive of a group that got the partition after it.",
+        replace_with(FeedArchive, "_belongs_to_later_group", return_false),
     ),
 )

@@ -155,6 +155,16 @@ def _take_sender_for_source(on_truncated: Callable[..., None]) -> Callable[..., 
 
 _multileader_rule = partial(Rule, mode="multileader")
 
+
+def _ignore_kept_log(method: Callable[..., Any]) -> Callable[..., Any]:
+    def broken(*arguments: Any, **options: Any) -> Any:
+        leader = next(each for each in arguments if isinstance(each, MultileaderReplica))
+        with replaced(leader, "has_kept_log", False):  # type: ignore[arg-type]  # an instance works, too
+            return method(*arguments, **options)
+
+    return broken
+
+
 RULES = (
     _multileader_rule(
         "causes-first",
@@ -321,5 +331,15 @@ RULES = (
         "overlapping-commits-apply",
         "A commit is applied also if an overlapping one has brought some of its numbers.",
         replace_with(replica, "is_ready", _refuse_overlap),
+    ),
+    _multileader_rule(
+        "tombstones-await-kept-log",
+        "A leader keeps its tombstones until it has applied the log of its older disk.",
+        wrap_with(tombstone_gc.TombstoneCollector, "stable_vector", _ignore_kept_log),
+    ),
+    _multileader_rule(
+        "kept-logs-are-announced",
+        "The other leaders keep their tombstones while one applies the log of its older disk.",
+        wrap_with(MultileaderReplica, "applied", _ignore_kept_log),
     ),
 )

@@ -9,6 +9,7 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, return_fals
 from kvstore.client.transactions import attempt
 from kvstore.client.transactions.requests import SharedCall, TransactionEnd
 from kvstore.core.commands import Result, Status, StoredValue
+from kvstore.core.errors import TransactionConflict
 from kvstore.core.transaction_messages import DecisionQuery, LockRequest, LogBatch, PrepareRequest
 from kvstore.node.leader import joint_commit, partition, reads, spanning, state_machine, transactions
 from kvstore.node.leader.client_table import Answer, ClientTable
@@ -17,6 +18,7 @@ from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.proposals import ClosedTimestamps, Proposals
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import OpenTransactions
+from kvstore.server.grpc_api import decisions
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
 from kvstore.txn.locks import LockTable, PreparedLocks
 from kvstore.txn.range_index import RangeIndex
@@ -115,6 +117,10 @@ def _move_stamp_early(apply_batches: Callable[..., Any]) -> Callable[..., Any]:
         return answers
 
     return broken
+
+
+def _refuse_from_memory(self: LeaderPartition, out: Any, handle: int, *_: Any) -> None:
+    self.fail(out, [handle], TransactionConflict(transactions.KEY_IS_LOCKED))
 
 
 def _rule(name: str, description: str, broken: Any) -> Rule:
@@ -291,5 +297,15 @@ RULES = (
         "transactions-have-one-age",
         "The repeated first request of a transaction gets the age with which it holds its lock.",
         replace_with(LockTable, "age_of", return_false),
+    ),
+    _rule(
+        "refusals-are-logged",
+        "The anchor's log refuses a commit that meets a lock, so all copies of the request get one outcome.",
+        replace_with(LeaderPartition, "abort", _refuse_from_memory),
+    ),
+    _rule(
+        "drops-outwait-elections",
+        "The drop of a keyspace takes a silent partition for lost only after the time of an election.",
+        replace_with(decisions, "SILENT_ELECTIONS", 0),
     ),
 )
