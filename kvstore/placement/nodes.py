@@ -155,8 +155,6 @@ class HomeCluster(msgspec.Struct, frozen=True, array_like=True):
     """Paths of the CA, the certificate and the key, if the connections use TLS."""
     keyspace_id: int = 0
     """The id of the keyspace in the cluster. A folder of an earlier version has 0 until it gets a table."""
-    admitted_ms: int = 0
-    """The wall clock of the node that first welcomed this leader; 0: unknown."""
 
     def with_table(self, table: HomeTable) -> "HomeCluster":
         """Return the record with the nodes and replicas of a table, if that is newer."""

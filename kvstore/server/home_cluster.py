@@ -254,7 +254,7 @@ class HomeClusterClient:
             self._dial_errors.pop((name, address), None)
             if first is grpc.aio.EOF:
                 raise NotConnected(f"{address} closed the stream")
-            await self._change_home(name, partial(_as_accepted, wall_ms=first.wall_ms))
+            await self._change_home(name, _as_accepted)
             yield stream
 
     def _metadata_of(self, name: str) -> CallMetadata:
@@ -449,8 +449,6 @@ class SyncBarrier:
         )
 
 
-def _as_accepted(home: HomeCluster, wall_ms: int) -> HomeCluster:
+def _as_accepted(home: HomeCluster) -> HomeCluster:
     """Record that the cluster has accepted the session: only this one has to be named next time."""
-    if not home.before:
-        home = msgspec.structs.replace(home, admitted_ms=wall_ms)
     return home if home.session in home.before else msgspec.structs.replace(home, before=(home.session,))

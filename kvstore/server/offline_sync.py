@@ -80,7 +80,7 @@ class SyncService(sync_pb2_grpc.SyncServicer):
                 raise MalformedFrame("the first message of an offline leader must be a hello")
             await self._admit(first.hello)
             table = self._table(first.hello)
-            await context.write(pb.SyncMessage(welcome=True, table=encode_table(table), wall_ms=self._runtime.wall()))
+            await context.write(pb.SyncMessage(welcome=True, table=encode_table(table)))
             await self._exchange(first.hello, table, context)
         except KvError as error:
             log.warning("an offline leader is refused: %s", error)

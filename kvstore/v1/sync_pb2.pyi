@@ -9,20 +9,18 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class SyncMessage(_message.Message):
-    __slots__ = ("hello", "welcome", "messages", "refused", "table", "wall_ms")
+    __slots__ = ("hello", "welcome", "messages", "refused", "table")
     HELLO_FIELD_NUMBER: _ClassVar[int]
     WELCOME_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
     TABLE_FIELD_NUMBER: _ClassVar[int]
-    WALL_MS_FIELD_NUMBER: _ClassVar[int]
     hello: SyncHello
     welcome: bool
     messages: _containers.RepeatedCompositeFieldContainer[_peer_pb2.Addressed]
     refused: _kv_pb2.Failure
     table: SyncTable
-    wall_ms: int
-    def __init__(self, hello: _Optional[_Union[SyncHello, _Mapping]] = ..., welcome: _Optional[bool] = ..., messages: _Optional[_Iterable[_Union[_peer_pb2.Addressed, _Mapping]]] = ..., refused: _Optional[_Union[_kv_pb2.Failure, _Mapping]] = ..., table: _Optional[_Union[SyncTable, _Mapping]] = ..., wall_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, hello: _Optional[_Union[SyncHello, _Mapping]] = ..., welcome: _Optional[bool] = ..., messages: _Optional[_Iterable[_Union[_peer_pb2.Addressed, _Mapping]]] = ..., refused: _Optional[_Union[_kv_pb2.Failure, _Mapping]] = ..., table: _Optional[_Union[SyncTable, _Mapping]] = ...) -> None: ...
 
 class SyncTable(_message.Message):
     __slots__ = ("epoch", "addresses", "partitions", "keyspace_id")

@@ -260,24 +260,3 @@ def test_sync_names_a_write_with_a_clock_that_was_far_ahead(cluster, notes, tmp_
         with pytest.raises(ClockTooFarAhead, match="writes are kept"):
             laptop.sync(timeout=TIMEOUT_S)
         assert laptop.get("key") == b"value"
-
-
-@pytest.mark.parametrize("reopens", [False, True])
-def test_a_new_leader_with_a_slow_clock_writes_above_earlier_tombstones(cluster, tmp_path, monkeypatch, reopens):
-    with Client(cluster.url, keyspace="plans", timeout=TIMEOUT_S) as client:
-        client.create_keyspace("plans", mode="multileader", conflicts="lww", partitions=1)
-        client.put("k", b"old")
-        client.delete("k", write="all")
-        wall = Clock.wall
-        monkeypatch.setattr(Clock, "wall", lambda clock: wall(clock) - 3_600_000)
-        with monkeypatch.context() as patch:
-            patch.setattr(offline_sync, "decode_sync", lambda keyspace, message: [])  # it never sees the tombstone
-            for writes in [False, True] if reopens else [True]:
-                with kvstore.open(tmp_path / "laptop", join=cluster.url, keyspace="plans") as laptop:
-                    if writes:
-                        laptop.put("k", b"new")
-        with kvstore.open(tmp_path / "laptop", keyspace="plans") as laptop:
-            laptop.sync(timeout=TIMEOUT_S)
-            value = laptop.get("k")
-        client.drop_keyspace("plans")
-        assert value == b"new"

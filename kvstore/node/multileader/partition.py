@@ -25,7 +25,7 @@ from kvstore.core.errors import (
     OperationExpired,
     OutsidePrefix,
 )
-from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at
+from kvstore.core.hybrid_clock import HybridClock, Stamp
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.core.log_entries import LogPosition
@@ -136,7 +136,6 @@ class MultileaderPartition(CausalPartition):
             self.dirty_since = Millis(0)
         clock.observe(Stamp(self.state.stamp))
         observe_clocks(clock, replica_set.change)
-        self._observe_admission()
         self.replica: MultileaderReplica = MultileaderReplica(
             me=me,
             membership=Membership.of(replica_set),
@@ -178,15 +177,6 @@ class MultileaderPartition(CausalPartition):
         if where.keyspace is not self._partition_place.keyspace:
             self._partition_place = where
             self.replica.set_offline_leaders(offline_relations_of(where))
-            self._observe_admission()
-
-    def _observe_admission(self) -> None:
-        """Advance an offline leader's clock to its admission. Earlier tombstones did not wait for this leader, so a
-        write below one of them would win only where that is removed already.
-        """
-        home = self.keyspace.home
-        if home is not None and self.keyspace.settings.conflicts == "lww":
-            self._clock.observe(stamp_at(Millis(home.admitted_ms)))
 
     def follow_replicas(self, out: StepOutput, replica_set: ReplicaSet) -> None:
         """Handle that the metadata has other replicas for the group, or another step of their change."""
