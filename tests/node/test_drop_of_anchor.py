@@ -72,8 +72,10 @@ def test_a_keyspace_without_a_majority_is_dropped_within_the_default_timeout():
         db.drop_keyspace("lost")
 
 
-@pytest.mark.parametrize(("undelivered", "timeout_s"), [(0, 5), (63, 30)])
-def test_partitions_that_are_asked_late_do_not_count_as_lost(monkeypatch, undelivered, timeout_s):
+@pytest.mark.parametrize(
+    ("undelivered", "timeout_s", "why"), [(0, 5, "not reached"), (63, 30, "not reached"), (63, 5, "at least 11 s")]
+)
+def test_partitions_that_are_asked_late_do_not_count_as_lost(monkeypatch, undelivered, timeout_s, why):
     async def answer_slowly(host, partition, ends_at):
         left_s = ends_at - decisions.now()
         if partition == groups[undelivered]:
@@ -86,5 +88,5 @@ def test_partitions_that_are_asked_late_do_not_count_as_lost(monkeypatch, undeli
         groups = [each.group for each in db.keyspace("wide").partitions()]
         monkeypatch.setattr(decisions, "PARTITIONS_AT_ONCE", 2)  # as if there were thousands
         monkeypatch.setattr(decisions, "_has_delivered", answer_slowly)
-        with pytest.raises(ChangeIncomplete, match="have not reached another keyspace"):
+        with pytest.raises(ChangeIncomplete, match=why):
             db.drop_keyspace("wide", timeout=timeout_s)

@@ -33,12 +33,12 @@ async def wait_for_decisions(host: NodeHandle, keyspace: Keyspace, deadline_ms: 
 
     Raises ChangeIncomplete if some are left, unless a partition did not answer: a keyspace that has lost its majority
     must be droppable, and that partition may be the missing participant. Also raises it if the time was too short to
-    tell such a loss from an election.
+    ask all partitions, or to tell such a loss from an election.
     """
     silent_ms = SILENT_ELECTIONS * host.config.raft.election_timeout_ms_max
-    wait_ms, each_s = deadline_ms // 2, max(WAIT_MS_MAX, silent_ms) / 1000
+    each_s = max(WAIT_MS_MAX, silent_ms) / 1000
     began, partitions = now(), iter(keyspace.partitions)
-    ends_at, is_any_lost = began + wait_ms / 1000, False
+    ends_at, is_any_lost = began + deadline_ms / 2 / 1000, False
     found: set[bool | None] = set()
 
     async def wait_for_each() -> None:
@@ -50,15 +50,18 @@ async def wait_for_decisions(host: NodeHandle, keyspace: Keyspace, deadline_ms: 
                 ends_at, is_any_lost = min(ends_at, began + each_s), True
 
     await asyncio.gather(*(wait_for_each() for _ in keyspace.partitions[:PARTITIONS_AT_ONCE]))
-    if wait_ms < silent_ms and (None in found or next(partitions, None) is not None):
-        raise ChangeIncomplete(
-            f"nothing was dropped: a partition of {quoted(keyspace.name)} has not answered, and other keyspaces may "
-            f"need its transactions. Try again with a timeout of at least {ceil(2 * silent_ms / 1000) + 1} s"
-        )
-    if False in found and not is_any_lost:
+    if is_any_lost:
+        return
+    if False in found:
         raise ChangeIncomplete(
             f"nothing was dropped: transactions that {quoted(keyspace.name)} has committed have not reached another "
             "keyspace yet. Try again when that has a leader, or recover or drop it first"
+        )
+    if None in found or next(partitions, None) is not None:
+        longer_s = ceil(2 * max(silent_ms, deadline_ms) / 1000) + 1
+        raise ChangeIncomplete(
+            f"nothing was dropped: a partition of {quoted(keyspace.name)} has not answered, and other keyspaces may "
+            f"need its transactions. Try again with a timeout of at least {longer_s} s"
         )
 
 
