@@ -5,8 +5,9 @@ from dataclasses import dataclass, fields
 from itertools import count
 
 from chaos.recording import FaultInterval
-from chaos.schedules import NO_NETWORK_FAULTS, ScheduledFault, counterpart
+from chaos.schedules import ScheduledFault
 from kvstore.sim.cluster import name_of
+from kvstore.sim.conditions import NO_NETWORK_FAULTS, counterpart
 from kvstore.sim.faults import ClientWeather, Fault, Heal, Partition, Weather
 
 NETWORK_FAULT_NAMES = {

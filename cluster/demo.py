@@ -22,7 +22,6 @@ from rich.console import Console
 
 from chaos.availability import is_acknowledged_write
 from chaos.checkers.verdict import Answer, verdict_of
-from chaos.nemesis.catalog import parse_choices
 from chaos.nemesis.nemesis import Nemesis
 from chaos.recording import CheckResult, Recording
 from chaos.reporting.formatting import SIGNS, counted, first_finding, verdict_line
@@ -35,7 +34,6 @@ from chaos.runner.parallel_runs import recording_of, run_together
 from chaos.runner.progress_log import ProgressLog
 from chaos.runner.recording_client import RecordingClient
 from chaos.runner.run import Run, RunResult
-from chaos.schedules import counterpart
 from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.crdt import Carts
 from chaos.workloads.register import Registers
@@ -50,6 +48,8 @@ from kvstore.local.embedded import open_database_async
 from kvstore.local.topology import read_topology
 from kvstore.placement.cluster_plan import Member
 from kvstore.placement.nodes import MembershipState
+from kvstore.sim.catalog import parse_choices
+from kvstore.sim.conditions import counterpart
 from kvstore.sim.faults import AddNode, Crash, Fault, Partition, Pause, RemoveNode, Restart, between
 
 TOPOLOGY: Final = Path(__file__).with_name("five.toml")

@@ -15,11 +15,11 @@ from math import inf
 from random import Random
 from typing import Any, Final, Protocol
 
-from chaos.nemesis.catalog import FAULTS, Choice, ClusterState
 from chaos.runner.cluster import Testbed
 from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.sim.catalog import FAULTS, Choice, ClusterState
 from kvstore.sim.faults import ClientWeather, Fault, WipeDisk
 
 Leaders = Callable[[], Awaitable[Mapping[GroupId, NodeId]]]

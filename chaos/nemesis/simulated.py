@@ -12,7 +12,6 @@ from math import inf
 from random import Random
 from typing import Any, Final
 
-from chaos.nemesis.catalog import ClusterState, parse_choices
 from chaos.nemesis.limits import FaultLimits, members_of
 from chaos.nemesis.members import draw_member_fault
 from chaos.nemesis.moves import CANCELLED_SHARE, draw_move
@@ -20,13 +19,14 @@ from chaos.nemesis.nemesis import FaultInjector, Nemesis, Undo
 from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
 from chaos.runner.sim_cluster import SimTestbed
 from chaos.scenarios.raft import ScenarioRunner
-from chaos.schedules import Conditions, counterpart
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.run_config import SIMULATED_FAULTS, RunConfig, clock_rate_bounds
 from chaos.simulation.step_events import StepEvent
 from chaos.simulation.traffic import Traffic, tolerates_repeats
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.sim.catalog import ClusterState, parse_choices
+from kvstore.sim.conditions import Conditions, counterpart
 from kvstore.sim.faults import (
     BitRot,
     CopyDisk,

@@ -10,8 +10,9 @@ from chaos.nemesis.descriptions import describe
 from chaos.reporting.formatting import duration
 from chaos.reporting.progress import ProgressDisplay
 from chaos.runner.run import Run
-from chaos.schedules import ScheduledFault, counterpart
+from chaos.schedules import ScheduledFault
 from chaos.workloads.workload import LEADER
+from kvstore.sim.conditions import counterpart
 from kvstore.sim.faults import Fault, Heal
 
 REPORT_DELAY_S: Final = 1.0

@@ -8,7 +8,6 @@ from typing import Any, Final
 
 from chaos.fault_intervals import intervals_of
 from chaos.mutations.rules import rule_for_nodes
-from chaos.nemesis.catalog import NETWORK_FAULTS, PARTITIONS, Choice, parse_choices
 from chaos.nemesis.nemesis import Nemesis, SequentialFaults, follow_schedule
 from chaos.recording import Recording
 from chaos.runner.background_load import BackgroundLoad
@@ -18,6 +17,7 @@ from chaos.runner.run import Run, RunResult
 from chaos.schedules import Schedule
 from chaos.workloads.registry import kind_for
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
+from kvstore.sim.catalog import NETWORK_FAULTS, PARTITIONS, Choice, parse_choices
 
 SEARCH_TIMEOUT_S: Final = 60.0
 """Limit in real time, for all searches of a run together."""

@@ -1,8 +1,9 @@
 """Faults and their counterparts become intervals."""
 
 from chaos.fault_intervals import intervals_of
-from chaos.schedules import NO_NETWORK_FAULTS, ScheduledFault
+from chaos.schedules import ScheduledFault
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.sim.conditions import NO_NETWORK_FAULTS
 from kvstore.sim.faults import (
     ClientWeather,
     Crash,

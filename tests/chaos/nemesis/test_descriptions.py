@@ -5,11 +5,11 @@ from random import Random
 import pytest
 
 from chaos import schedules
-from chaos.nemesis.catalog import FAULTS, ClusterState
 from chaos.nemesis.descriptions import describe
-from chaos.schedules import counterpart
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.sim import faults
+from kvstore.sim.catalog import FAULTS, ClusterState
+from kvstore.sim.conditions import counterpart
 from kvstore.sim.faults import (
     BitRot,
     ClockDrift,

@@ -14,10 +14,10 @@ from chaos.reporting.progress import ProgressDisplay
 from chaos.runner import progress_log
 from chaos.runner.progress_log import ProgressLog, WriteGap, longest_write_gap
 from chaos.runner.run import Run
-from chaos.schedules import counterpart
 from chaos.workloads.register import Registers
 from chaos.workloads.workload import LEADER, WorkloadConfig
 from kvstore.core.ids import NodeId
+from kvstore.sim.conditions import counterpart
 from kvstore.sim.faults import Heal, Pause
 from tests.chaos.runner.one_node import OneNode
 

@@ -5,9 +5,9 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Final, NamedTuple
 
-from chaos.schedules import HEALTHY, Conditions, counterpart
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.environment import POINTS
+from kvstore.sim.conditions import HEALTHY, Conditions, counterpart
 from kvstore.sim.faults import (
     ClientWeather,
     ClockDrift,

@@ -5,9 +5,9 @@ from random import Random
 import pytest
 
 from chaos import schedules
-from chaos.nemesis.catalog import FAULT_SETS, FAULTS, ClusterState, parse_choices
 from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.sim.catalog import FAULT_SETS, FAULTS, ClusterState, parse_choices
 
 NODES = [NodeId(f"n{number}") for number in range(1, 6)]
 
