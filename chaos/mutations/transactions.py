@@ -18,7 +18,6 @@ from kvstore.node.leader.partition import LeaderPartition
 from kvstore.node.leader.proposals import ClosedTimestamps, Proposals
 from kvstore.node.leader.state_machine import PartitionState
 from kvstore.node.leader.transactions import OpenTransactions
-from kvstore.server.grpc_api import decisions
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
 from kvstore.txn.locks import LockTable, PreparedLocks
 from kvstore.txn.range_index import RangeIndex
@@ -302,10 +301,5 @@ RULES = (
         "refusals-are-logged",
         "The anchor's log refuses a commit that meets a lock, so all copies of the request get one outcome.",
         replace_with(LeaderPartition, "abort", _refuse_from_memory),
-    ),
-    _rule(
-        "drops-outwait-elections",
-        "The drop of a keyspace takes a silent partition for lost only after the time of an election.",
-        replace_with(decisions, "SILENT_ELECTIONS", 0),
     ),
 )

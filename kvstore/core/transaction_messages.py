@@ -4,7 +4,8 @@
                           anchor, [group ...], prepared_at]
     Decision          := [3, client, sequence, committed, [Command ...]]   the result, for a participant
     DecisionQuery     := [4, client, sequence]         to the anchor, which aborts the transaction if it is undecided
-    DecisionForgotten := [5, [[client, sequence] ...]] the anchor may delete the decisions: every participant has them
+    DecisionForgotten := [5, [[client, sequence] ...], revision]
+                                                       the anchor may delete the decisions: every participant has them
     Commit            := [6, client, answered_below, sequence, [[group, PrepareRequest bytes] ...]]
                                                        from the client, never in a log
     Release           := [7, client, sequence]         from the client, never in a log: releases its locks
@@ -186,13 +187,15 @@ class DecisionQuery(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=
         return 1
 
 
-class DecisionForgotten(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=5):
+class DecisionForgotten(msgspec.Struct, array_like=True, frozen=True, gc=False, omit_defaults=True, tag=5):
     """Every participant of these transactions has applied the decision, which can be deleted.
 
     Without any transaction it changes nothing, and its answer shows whether decisions are left.
     """
 
     transactions: list[tuple[int, int]]
+    revision: int = 0
+    """The leader refuses it until the partition has this revision of its keyspace (`node/leader/drop_fence.py`)."""
 
     def __len__(self) -> int:
         return 1

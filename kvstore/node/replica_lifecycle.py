@@ -270,7 +270,7 @@ class ReplicaLifecycle:
                 assert where is not None, "the ring names the partition"
                 known.update_offline_leaders(where)
         for before, after in changes:
-            if before is not None and after is not None and before.settings != after.settings:
+            if before and after and (before.settings != after.settings or before.revision != after.revision):
                 self._replicas.follow_settings(after)
             elif before is not None and after is None:
                 self._usage.discard(before.id)

@@ -204,6 +204,8 @@ class DropKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
     id: int | None = None
     """The id that it must have: the name may be in use again when a late or repeated request arrives."""
+    revision: int | None = None
+    """The revision that it must have: that for which its partitions have confirmed the drop."""
 
 
 class AdmitRequest(msgspec.Struct, frozen=True, gc=False):

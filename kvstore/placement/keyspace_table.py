@@ -53,7 +53,7 @@ class KeyspacePage:
 class KeyspaceTable:
     """Keyspaces in the order of their ids."""
 
-    __slots__ = ("_by_name", "_count", "_places", "pages", "with_own_replicas")
+    __slots__ = ("_by_name", "_count", "_places", "marked", "pages", "with_own_replicas")
 
     def __init__(self, keyspaces: Iterable[Keyspace] = ()) -> None:
         ordered = sorted(keyspaces, key=_ID)
@@ -62,6 +62,7 @@ class KeyspaceTable:
         )
         self.with_own_replicas = tuple(keyspace for keyspace in ordered if keyspace.has_own_replicas)
         """The keyspaces with a partition that no shared group carries. Settings keep their number small."""
+        self.marked = tuple(keyspace for keyspace in ordered if keyspace.is_marked)
         self._count = len(ordered)
         self._places: dict[GroupId, Place] = {}
         """The partitions that were looked up."""
@@ -140,6 +141,7 @@ class KeyspaceTable:
         table.pages = self.pages[:index] + page + self.pages[index + bool(before) :]
         own = tuple(each for each in versions if each.has_own_replicas)
         table.with_own_replicas = _replaced(self.with_own_replicas, keyspace.id, own)
+        table.marked = _replaced(self.marked, keyspace.id, tuple(each for each in versions if each.is_marked))
         table._count, table._places = self._count + len(after) - len(before), {}
         names = dict(self._by_name.get(bucket, ()))
         names.pop(keyspace.name, None)

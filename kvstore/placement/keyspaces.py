@@ -59,6 +59,9 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     keeps the last writer's; with `crdt` values are counters, sets, maps … that are updated, not put, and merge
     (`crdt:counter` allows that type alone); with `merge:json-union@1` readers get what that merge function returns
     (`core/merge_functions`).
+
+    `is_dropping` marks a drop in progress (`server/grpc_api/drop_keyspace.py`). It changes like a setting, so that
+    older nodes can ignore it.
     """
 
     name: str
@@ -78,6 +81,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     transactions: str = STRATEGIES[0]
     ttl_ms: int = 0
     quota_bytes: int = 0
+    is_dropping: bool = False
 
     @property
     def r(self) -> int:
@@ -164,6 +168,11 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
     def has_own_replicas(self) -> bool:
         """Whether it has a partition that no shared group carries."""
         return not all(partition.carrier for partition in self.partitions)
+
+    @property
+    def is_marked(self) -> bool:
+        """Whether a drop of it has begun and not ended."""
+        return self.settings.is_dropping
 
     def partition_of(self, key: bytes) -> PartitionId:
         """Return the number of the partition that holds a key."""

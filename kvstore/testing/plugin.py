@@ -80,4 +80,4 @@ def kv_db(request: pytest.FixtureRequest, kv_cluster: "LocalCluster") -> "Iterat
         db.create_keyspace(name, **settings)
         yield db
         kv_cluster.mend()
-        db.drop_keyspace(name, if_exists=True)
+        db.drop_keyspace(name, if_exists=True, force=True)

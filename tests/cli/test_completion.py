@@ -99,7 +99,7 @@ def test_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         ),
         ("get a -k ", "-k NAME   the keyspace (default: 'default')", "-k NAME"),
         ("keyspace ", "keyspace create | list | describe | spread | drop | alter", None),
-        ("keyspace drop ", "keyspace drop NAME [--if-exists]", "NAME"),
+        ("keyspace drop ", "keyspace drop NAME [--if-exists] [--force]", "NAME"),
         ("\\watch 2 where ", "where KEY...", "KEY..."),
         ("\\demo kill ", "local kill NODE...", "NODE..."),
         ("\\q", "\\q   quit; Ctrl-D does the same", None),

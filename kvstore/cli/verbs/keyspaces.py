@@ -243,7 +243,7 @@ def spread(context: Context, parsed: Parsed) -> CliResult:
 def drop(context: Context, parsed: Parsed) -> CliResult:
     name = str(parsed.word("name"))
     context.confirm(f"Drop keyspace {name} and all its data? This cannot be undone.")
-    context.client.drop_keyspace(name, if_exists=parsed.flag("if_exists"))
+    context.client.drop_keyspace(name, if_exists=parsed.flag("if_exists"), force=parsed.flag("force"))
     return DoneResult(message=f"OK  keyspace {name} is dropped", facts={"name": name, "dropped": True}, raw=name)
 
 
@@ -436,7 +436,14 @@ COMMANDS = (
         section="keyspaces",
         writes=True,
         arguments=(_NAME,),
-        options=(Option("if_exists", kind=ArgumentType.FLAG, help="do nothing if the keyspace does not exist"),),
+        options=(
+            Option("if_exists", kind=ArgumentType.FLAG, help="do nothing if the keyspace does not exist"),
+            Option(
+                "force",
+                kind=ArgumentType.FLAG,
+                help="drop it even without a leader; other keyspaces may lose their part of its last commits",
+            ),
+        ),
     ),
     CliCommand(
         ("explain",),

@@ -343,12 +343,18 @@ class AsyncClient(AsyncSpace[bytes]):
         reports = (await self.status(timeout=timeout)).nodes if info.mode == "leaderless" else ()
         return Explanation.of(info, reports)
 
-    async def drop_keyspace(self, name: str, *, if_exists: bool = False, timeout: float | str | None = None) -> None:
+    async def drop_keyspace(
+        self, name: str, *, if_exists: bool = False, force: bool = False, timeout: float | str | None = None
+    ) -> None:
         """Delete a keyspace with all its data. This cannot be undone. Raises UnknownKeyspace unless `if_exists` is
         set. From format level 2 on, a retry or a delayed request never drops a newer keyspace of that name.
-        Raises ChangeIncomplete, and drops nothing, while its transactions have not reached another keyspace.
+
+        In leader mode it raises ChangeIncomplete, and drops nothing, while a partition has no leader or its
+        transactions have not reached another keyspace. With `force` it is dropped anyway; other keyspaces may then lose
+        their part of its last commits.
         """
-        request, deadline = build_message(admin_pb2.DropKeyspaceRequest, name=name), self._deadline(timeout)
+        request = build_message(admin_pb2.DropKeyspaceRequest, name=name, force=force)
+        deadline = self._deadline(timeout)
         await pin_drop(self._runtime, request, deadline)
         dropped = self._runtime.cluster_map.id_of(name)
         try:

@@ -191,12 +191,17 @@ class BaseClient(Space[bytes]):
         """
         return self._thread.run(self._inner.explain(name, timeout=timeout))
 
-    def drop_keyspace(self, name: str, *, if_exists: bool = False, timeout: float | str | None = None) -> None:
+    def drop_keyspace(
+        self, name: str, *, if_exists: bool = False, force: bool = False, timeout: float | str | None = None
+    ) -> None:
         """Delete a keyspace with all its data. This cannot be undone. Raises UnknownKeyspace unless `if_exists` is
         set. From format level 2 on, a retry or a delayed request never drops a newer keyspace of that name.
-        Raises ChangeIncomplete, and drops nothing, while its transactions have not reached another keyspace.
+
+        In leader mode it raises ChangeIncomplete, and drops nothing, while a partition has no leader or its
+        transactions have not reached another keyspace. With `force` it is dropped anyway; other keyspaces may then lose
+        their part of its last commits.
         """
-        self._thread.run(self._inner.drop_keyspace(name, if_exists=if_exists, timeout=timeout))
+        self._thread.run(self._inner.drop_keyspace(name, if_exists=if_exists, force=force, timeout=timeout))
 
     def backup(
         self,

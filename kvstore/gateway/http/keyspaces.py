@@ -36,6 +36,15 @@ class Settings(Input):
     quota_bytes: Annotated[Integer, Meta(ge=0, le=INTEGER_MAX)] | None = None
 
 
+class DropOptions(Input):
+    """The options of a drop."""
+
+    force: Annotated[
+        bool,
+        Meta(description="Drop it even without a leader. Other keyspaces may lose their part of its last commits."),
+    ] = False
+
+
 class Keyspaces(Output):
     """Keyspaces in the order of their names."""
 
@@ -59,9 +68,9 @@ async def create_keyspace(call: Call, keyspace: KeyspaceName, body: Settings) ->
     return await call.client.create_keyspace(keyspace, **given | counts)
 
 
-async def drop_keyspace(call: Call, keyspace: KeyspaceName) -> None:
+async def drop_keyspace(call: Call, keyspace: KeyspaceName, query: DropOptions) -> None:
     """Delete a keyspace with all its data."""
-    await call.client.drop_keyspace(keyspace)
+    await call.client.drop_keyspace(keyspace, force=query.force)
 
 
 ROUTES: Final = (

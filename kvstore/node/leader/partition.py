@@ -11,7 +11,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.commands import Command, Kind
-from kvstore.core.errors import Corruption, KvError, OperationExpired, TransactionConflict, WrongPartition
+from kvstore.core.errors import Corruption, KvError, NotReady, OperationExpired, TransactionConflict, WrongPartition
 from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, stamp_at, wall_of
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.ranges import KeySet
@@ -27,6 +27,7 @@ from kvstore.core.transaction_messages import (
     latest_earlier_stamp,
 )
 from kvstore.node.leader.client_table import CLIENT_WINDOW_STAMPS, Answers, expired
+from kvstore.node.leader.drop_fence import check_drop_fence
 from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.queued_writes import BlockedWrites, QueuedWrite
 from kvstore.node.leader.read_results import AnyRead
@@ -145,7 +146,7 @@ class LeaderPartition(LeaderPartitionReads):
 
     def take_writes(self, out: StepOutput) -> list[QueuedWrite]:
         """Return the collected writes for a log entry, and refuse those that it must not have: retries that are older
-        than all kept answers, and spanning writes that not all their partitions accept.
+        than all kept answers, spanning writes that not all their partitions accept, and commits during a drop.
 
         Called when everything in the log is applied.
         """
@@ -161,6 +162,7 @@ class LeaderPartition(LeaderPartitionReads):
             batch = write.batch
             try:
                 if not isinstance(batch, PLAIN_BATCHES):
+                    check_drop_fence(batch, self._partition_place.keyspace, 0 if state is None else state.revision)
                     write = write if state is None else _with_writes(write, state, out.now.wall)
                 elif write.runs:
                     check_spanning_write(self.carrier, batch, write.runs, stamp_at(out.now.wall))
@@ -168,7 +170,7 @@ class LeaderPartition(LeaderPartitionReads):
                     pass  # the entry that opens it is not applied yet
                 elif batch.first <= state.client_table.new_after(batch.client):
                     state.client_table.check_retry(batch.client, batch.first, max(stamp_at(out.now.wall), state.stamp))
-            except (OperationExpired, WrongPartition) as error:
+            except (NotReady, OperationExpired, TransactionConflict, WrongPartition) as error:
                 self.fail(out, [write.handle], error)
             else:
                 taken.append(write)

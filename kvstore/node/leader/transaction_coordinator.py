@@ -13,7 +13,7 @@ A burst of commits waits before its first phase (`SHARES_AT_ONCE`). Otherwise al
 decided within that second, and the participants would abort them.
 
 If a keyspace is dropped, its partitions need no decisions any more, and transactions that they had to decide are
-aborted. A drop therefore waits for their earlier decisions (`server/grpc_api/decisions.py`).
+aborted. A drop therefore waits for their earlier decisions (`server/grpc_api/drop_keyspace.py`).
 """
 
 from collections import OrderedDict

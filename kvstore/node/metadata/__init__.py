@@ -12,6 +12,7 @@ What the leader decides:
 
     leader.py             passes requests and reports to the modules below
     keyspace_planning.py  the partitions of a new keyspace
+    abandoned_drops.py    when the mark of an unfinished drop is removed
     level_raise.py        when the format level of the cluster rises
     hand_over.py          when a partition moves to another group
     replica_changes.py    when a change of replicas advances

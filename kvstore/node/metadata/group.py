@@ -387,9 +387,12 @@ class MetadataGroup(RaftGroup):
     def _plan(self, request: ChangeRequest) -> Change:
         now = self._latest
         if isinstance(request, DropKeyspaceRequest):
-            if request.id not in (now.ring().keyspace(request.name).id, None):
+            keyspace = now.ring().keyspace(request.name)
+            if request.id not in (keyspace.id, None):
                 message = f"keyspace {request.name!r} was created after this drop began; it was not dropped"
                 raise UnknownKeyspace(message, keyspace=request.name)
+            if request.revision not in (keyspace.revision, None):
+                raise Unavailable(f"nothing was dropped: keyspace {request.name!r} was changed meanwhile; try again")
             return DropKeyspace(request.name)
         if isinstance(request, AlterKeyspaceRequest):
             return plan_alteration(now, AlterKeyspace(request.keyspace, request.revision, request.settings))

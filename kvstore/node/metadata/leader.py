@@ -12,6 +12,7 @@ from kvstore.node.cluster_requests import (
 from kvstore.node.config import NodeConfig
 from kvstore.node.disaster_recovery import on_recover_request
 from kvstore.node.liveness import Liveness
+from kvstore.node.metadata.abandoned_drops import AbandonedDrops
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.hand_over import HandOverCoordinator
 from kvstore.node.metadata.joining import on_address_report, on_join_request
@@ -35,6 +36,7 @@ class MetadataLeader:
         self.hand_overs = HandOverCoordinator(liveness)
         self.changes = ChangeCoordinator(liveness)
         self.plans = PlanCoordinator(liveness, self.changes, config)
+        self._drops = AbandonedDrops()
 
     def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: LeaderRequest) -> None:
         """Answer a request, or propose its change. If that raises KvError, nothing was done."""
@@ -68,5 +70,5 @@ class MetadataLeader:
 
     def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
         """Let each component propose what is due. Return whether one did."""
-        proposed = [each.on_heartbeat(out, group) for each in (self.changes, self.hand_overs, self.plans)]
+        proposed = [each.on_heartbeat(out, group) for each in (self.changes, self.hand_overs, self.plans, self._drops)]
         return any(proposed)

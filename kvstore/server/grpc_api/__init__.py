@@ -6,7 +6,7 @@ many calls per message. Clients in other languages use the unary and streaming c
 
     admin.py           administration
     maintenance.py     administration requests for which several nodes are queried
-    decisions.py       the wait for open transactions before the drop of a keyspace
+    drop_keyspace.py   the wait for open transactions before the drop of a keyspace
     health.py          health checks
     draining.py        shutdown without failed calls
     unread_replies.py  limits the memory of replies that clients have not read

@@ -57,7 +57,7 @@ from kvstore.server.access.views import restrict_reply, unknown_keyspace_for, vi
 from kvstore.server.grpc_api.access import AccessApi
 from kvstore.server.grpc_api.alter_keyspace import KeyspaceAlteration
 from kvstore.server.grpc_api.backup import BackupApi
-from kvstore.server.grpc_api.decisions import wait_for_decisions
+from kvstore.server.grpc_api.drop_keyspace import DropPreparation
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
 from kvstore.server.grpc_api.maintenance import (
     NodeHandle,
@@ -180,11 +180,15 @@ class AdminApi(AccessApi, BackupApi):
 
     async def drop_keyspace(self, request: pb.DropKeyspaceRequest, deadline_ms: int) -> None:
         check_founded(self._host.node.groups.metadata)
-        keyspace, began = self._ring().keyspaces.get(request.name), now()
-        drop = DropKeyspaceRequest(request.name, id=request.id if request.HasField("id") else None)
-        if keyspace is not None and keyspace.settings.mode == "leader" and drop.id in (keyspace.id, None):
-            await wait_for_decisions(self._host, keyspace, deadline_ms)
-            deadline_ms -= int((now() - began) * 1000)
+        ends_at = now() + deadline_ms / 1000
+        await self._wait_for_latest_ring(deadline_ms)
+        keyspace = self._ring().keyspace(request.name)
+        drop = DropKeyspaceRequest(request.name, id=request.id if request.HasField("id") else keyspace.id)
+        if keyspace.settings.mode == "leader" and drop.id == keyspace.id:
+            preparation = DropPreparation(self._host, keyspace, self._commit, ends_at)
+            revision = await preparation.run(self._ring().level, force=request.force)
+            drop = msgspec.structs.replace(drop, revision=revision)
+        deadline_ms = max(1, int((ends_at - now()) * 1000))
         epoch = int(await self._submit(drop, deadline_ms) or 0)  # 0: an older leader
         await self.wait_for_ring(  # the name may be in use again by then
             lambda ring: ring.epoch >= epoch if epoch else ring.keyspaces.get(request.name) is None, deadline_ms

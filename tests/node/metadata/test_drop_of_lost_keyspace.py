@@ -21,7 +21,7 @@ def test_a_drop_ends_the_move_of_a_lost_group(replicas, is_moving):
         db.cluster.replace(lost, successor)
         db.cluster.commit(force=True)
         cluster.sleep(3)
-        db.drop_keyspace("cache")
+        db.drop_keyspace("cache", force=True)
         db.cluster.wait(timeout=60)
         cluster.sleep(3)
         assert db.status().healthy

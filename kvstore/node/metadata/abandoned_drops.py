@@ -1,0 +1,37 @@
+"""Removes the mark of a drop that has not ended, for example because its node has failed.
+
+That is safe at any time: the drop is then refused, and begins again (`server/grpc_api/drop_keyspace.py`).
+"""
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from kvstore.core.ids import KeyspaceId, Millis
+from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.metadata.state import AlterKeyspace
+from kvstore.node.step_output import StepOutput
+
+DROP_MS_MAX: Final = 30_000
+
+
+class AbandonedDrops:
+    """A component of the leader of group 0."""
+
+    def __init__(self) -> None:
+        self._first_seen: dict[tuple[KeyspaceId, int], Millis] = {}
+        """When this node first saw each marked revision of a keyspace."""
+
+    def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
+        """Propose to remove a mark that is overdue. Return whether that was done."""
+        if not group.can_propose:
+            return False
+        now = out.now.monotonic
+        keyspaces = group.metadata.keyspaces.marked
+        marked = {(each.id, each.revision): each for each in keyspaces if each.settings.is_dropping}
+        self._first_seen = {mark: self._first_seen.get(mark, now) for mark in marked}
+        for mark, keyspace in marked.items():
+            if now - self._first_seen[mark] >= DROP_MS_MAX:
+                group.propose(out, 0, AlterKeyspace(*mark, replace(keyspace.settings, is_dropping=False)))
+                return True
+        return False
