@@ -7,11 +7,13 @@
     commandline.py         the registry as a click program; the shell uses the same parser
     lexer.py               splits a line of the shell into words: quotes, escapes, continuation lines
     global_options.py      the options that every command accepts, and their environment variables
+    option_scope.py        which of them have an effect on which command; reports options without effect
     context.py             what a command receives: settings, terminal, connection, shell
     connection.py          the connection to a cluster
     execute.py             executes one command, prints its result or its error
     results.py             the types of results that commands return
     rendering.py           writes results as a table, raw text, JSON or CSV; formats.py: single cells; tables.py: layout
+    spreadsheets.py        cells of CSV that a spreadsheet would run as formulas
     error_messages.py      error messages and what to do about each error
     help.py                help pages; aliases and hints for commands of Redis and of system shells
     completion.py          completion for the shell and for bash, zsh and fish

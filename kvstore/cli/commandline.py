@@ -18,6 +18,8 @@ from kvstore.cli.registry import Argument, ArgumentType, Availability, CliComman
 
 _NEGATIVE_NUMBER = re.compile(r"-\.?\d")
 """The beginning of a word that is a value, although it begins with a hyphen: `put sensor:1 -3.25`."""
+_GIVEN = "kvstore.given"
+"""The key in `click.Context.meta` of the names of the options after the verb, with repetitions."""
 
 Invoke = Callable[[CliCommand, Parsed, dict[str, Any]], int]
 """Runs a command with its parsed arguments and the given global options; returns the exit code."""
@@ -58,6 +60,8 @@ class ClickCommand(click.Command):
         if not ctx.resilient_parsing:  # completion needs the words in their order
             args = _options_first(self.definition, args, self._registry)
         try:
+            _, _, in_order = self.make_parser(ctx).parse_args(list(args))
+            ctx.meta[_GIVEN] = tuple(each.name for each in in_order if isinstance(each, click.Option))
             return super().parse_args(ctx, args)
         except click.BadOptionUsage as error:
             error.ctx = ctx  # so that the message shows the syntax of this verb
@@ -217,7 +221,7 @@ def parsed_from(command: CliCommand, ctx: click.Context) -> Parsed:
         given = ctx.params[option.name]
         values[option.name] = option.default if given is None else _convert_option(option, given, ctx)
     _check_groups(command, ctx)
-    return Parsed(values)
+    return Parsed(values, ctx.meta.get(_GIVEN, ()))
 
 
 def _word(given: str) -> Word:
@@ -229,7 +233,7 @@ def _check_choice(argument: Argument, word: Word, ctx: click.Context) -> Word:
         raise click.BadParameter(
             f"{str(word)!r} is not one of {', '.join(argument.choices)}", ctx, param_hint=str(argument)
         )
-    return word
+    return Word(word.lower()) if argument.choices else word
 
 
 def _convert_option(option: Option, given: Any, ctx: click.Context) -> Any:

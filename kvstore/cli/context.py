@@ -1,6 +1,6 @@
 """The context of a command: settings, terminal, connection (opened on first use) and, in the shell, the shell."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -12,7 +12,7 @@ from kvstore.cli.lexer import Word
 from kvstore.cli.registry import Registry
 from kvstore.cli.rendering import Renderer
 from kvstore.cli.results import Column, Shape
-from kvstore.cli.terminal import Terminal
+from kvstore.cli.terminal import Terminal, escape_controls
 
 if TYPE_CHECKING:
     from kvstore.cli.shell.interpreter import Shell
@@ -46,6 +46,8 @@ class Context:
     shell: "Shell | None" = None
     creates_database: bool = False
     """Whether the command in progress creates an embedded database if there is none in the folder."""
+    given: Mapping[str, Any] = field(default_factory=dict)
+    """The global options on the line of the command in progress, without the defaults that `settings` also has."""
     deferred_notes: list[str] = field(default_factory=list)
     """Notes to print after the result, collected while it is printed."""
     _connection: Connection | None = field(default=None)
@@ -186,6 +188,8 @@ class Context:
 
     def renderer(self) -> Renderer:
         renderer = Renderer(self.terminal, self.output, self.settings.key_format)
+        renderer.escapes_formulas = self.settings.escape_formulas
+        renderer.warn = self.warn
         if self.shell is not None:
             renderer.expanded, renderer.null = self.shell.expanded, self.shell.preferences.null
         return renderer
@@ -194,6 +198,9 @@ class Context:
         """Print a remark that is not part of the result to standard error, unless --quiet is given."""
         if not self.settings.quiet:
             self.terminal.print_note(text)
+
+    def warn(self, text: str) -> None:
+        self.note(f"warning: {text}")
 
     def defer_note(self, text: str) -> None:
         """Print a remark after the result."""
@@ -213,7 +220,7 @@ class Context:
                 f"{question} This needs a confirmation, but standard input is not a terminal", "add --yes"
             )
         self.terminal.flush()
-        self.terminal.stderr.write(f"{question} [y/N] ".encode())
+        self.terminal.stderr.write(f"{escape_controls(question)} [y/N] ".encode())
         self.terminal.stderr.flush()
         if self.terminal.stdin.readline().strip().lower() not in (b"y", b"yes"):
             raise CommandRefused("cancelled, nothing was changed", exit_code=1)

@@ -140,7 +140,7 @@ def run_program(
         terminal.color = terminal.color and not settings.no_color
         context = Context(settings, terminal, registry, connect)
         try:
-            return execute(context, command, parsed)
+            return execute(context, command, parsed, given)
         finally:
             context.close()
 

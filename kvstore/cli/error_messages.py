@@ -147,7 +147,7 @@ def report(context: Context, error: KvError | CommandRefused, command: CliComman
 def print_error(terminal: Terminal, lines: Sequence[str], exit_code: int, in_shell: bool = False) -> int:
     """Print the lines of an error. In the shell, commands in them are shown without the program's name."""
     is_red = terminal.stderr_is_terminal and terminal.color
-    terminal.print_note(f"{terminal.paint('error:', 'bad') if is_red else 'error:'} {lines[0]}")
+    terminal.print_note(f" {lines[0]}", label=terminal.paint("error:", "bad") if is_red else "error:")
     for line in lines[1:]:
         terminal.print_note(line.replace(f"{PROGRAM} ", "") if in_shell else line)
     return exit_code

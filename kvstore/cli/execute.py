@@ -1,11 +1,13 @@
 """Executes one command: runs it, prints its result or its error, and returns the exit code."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from typing import Any
 
 from kvstore.cli import error_messages
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import millis
+from kvstore.cli.option_scope import check_global_options, report_own_options
 from kvstore.cli.registry import CliCommand, Parsed
 from kvstore.cli.results import BytesResult, CliResult, DoneResult, ResponseInfo
 from kvstore.core.errors import KvError
@@ -15,18 +17,21 @@ TIMED = ("data", "inspection and repair", "keyspaces")
 """Sections whose commands send requests to the cluster, so that their duration is worth showing."""
 
 
-def execute(context: Context, command: CliCommand, parsed: Parsed) -> int:
+def execute(context: Context, command: CliCommand, parsed: Parsed, given: Mapping[str, Any]) -> int:
     """Run the command and return its exit code. An OSError is raised to the caller, unless it concerns only the
-    output.
+    output. `given` are the global options on its line.
     """
     began, result = time.perf_counter(), None
     context.creates_database = command.creates_database
+    context.given = given
     try:
+        check_global_options(context, command, parsed)
         result = command.run(context, parsed)
         for note in result.notes:
             context.note(note)
         context.renderer().show(result, _footer(context, command, result, began))
         context.print_deferred_notes()
+        report_own_options(context, command, parsed)
         _print_receipt(context, result)
         return result.exit_code
     except (KvError, CommandRefused) as error:

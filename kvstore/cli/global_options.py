@@ -46,6 +46,8 @@ GLOBAL_OPTIONS = (
     _global("timeout", kind=ArgumentType.DURATION, help="time limit of one request, such as 500ms or 5s"),
     _global("key_format", kind=ArgumentType.CHOICE, choices=KEY_FORMATS, metavar="FORMAT",
             help="notation of keys in arguments and output: text, hex or base64"),
+    _global("escape_formulas", kind=ArgumentType.FLAG,
+            help="CSV: put ' before cells that a spreadsheet would run as formulas"),
     _global("no_color", kind=ArgumentType.FLAG, help="do not use colours (like NO_COLOR)"),
     _global("quiet", short="-q", kind=ArgumentType.FLAG, help="print only results and errors, no notes"),
     _global("verbose", short="-v", kind=ArgumentType.FLAG, help="also print receipts and the details of errors"),
@@ -72,6 +74,7 @@ class GlobalOptions:
     sloppy: str | None = None
     timeout: float | None = None
     key_format: str = "text"
+    escape_formulas: bool = False
     no_color: bool = False
     quiet: bool = False
     verbose: bool = False
@@ -122,6 +125,7 @@ class GlobalOptions:
 
 def convert(option: Option, text: str) -> Any:
     """Convert the text of an option to its value. Raises ValueError that describes the expected form."""
+    text = option.choice_aliases.get(text, text)
     match option.kind:
         case ArgumentType.FLAG:
             return flag_from(text)

@@ -36,6 +36,9 @@ Global options
 Every verb accepts the global options, before or after it. Each has an environment variable; an option takes precedence.
 The cluster to connect to is the first of these that is set: -c, KVSTORE_CLUSTER, KVSTORE_URL, the configuration file
 ~/.config/kvstore/config.toml, a running local cluster, kv://127.0.0.1:7401. See: kvstore --help
+
+An option on the command line that has no effect on its verb is reported by a warning, which --quiet omits. It is
+refused if writes would be less durable than it asks for.
 """,
     "levels": """
 Consistency of reads and durability of writes (in the shell also: \\cl)
@@ -73,6 +76,10 @@ Output formats (-o)
 get --raw writes only the bytes of one value. Export writes jsonl or csv as above, so keys and values are preserved
 exactly. In jsonl, a key with several values has "siblings": [{"value": "milk"}, {"value": "tea"}]. Import reads these
 and other files: see help import.
+
+A spreadsheet runs a cell of CSV that begins with = + - or @ as a formula. A warning counts such cells, and
+--escape-formulas puts an apostrophe before them, which import keeps. On a terminal, control characters are shown as
+escapes, except in a single raw value.
 """,
     "exit-codes": """
 Exit codes
@@ -160,7 +167,7 @@ def reflow(text: str, width: int = TEXT_COLUMNS) -> list[str]:
 
 
 def _describe_option(option: Option) -> tuple[str, str]:
-    flags = ", ".join(option.flags) if option.short else f"    {option.long}"
+    flags = ", ".join(option.flags) if option.short else f"    {', '.join(option.flags)}"
     shown = f"{flags} {option.shown_value}".rstrip()
     default = f" (default {option.default})" if option.default not in (None, False) else ""
     return shown, option.help + default
@@ -262,7 +269,16 @@ def help_about(words: tuple[str, ...], registry: Registry, where: Availability, 
     return None
 
 
-ALIASES = {"rm": "del", "mget": "get"}
+ALIASES = {
+    "rm": "del",
+    "mget": "get",
+    "backup create": "cluster backup",
+    "backup restore": "cluster restore",
+    "cluster list": "cluster members",
+    "cluster ls": "cluster members",
+    "cluster status": "status",
+    "local create": "local up",  # not its synonym `local add`, which adds a node
+}
 """Other names of commands, with the same arguments."""
 
 _QUEUE = ("KEY VALUE", "put KEY:1 VALUE", "a key for each element; watch --group hands them to workers")

@@ -86,6 +86,10 @@ class Option:
     help: str = ""
     variables: tuple[str, ...] = ()
     """Environment variables that set the option; the first one that is set counts. Only global options have them."""
+    aliases: tuple[str, ...] = ()
+    """Other flags with the same meaning."""
+    choice_aliases: Mapping[str, str] = field(default_factory=dict, hash=False)
+    """Other words for some of the choices."""
 
     @property
     def long(self) -> str:
@@ -93,7 +97,7 @@ class Option:
 
     @property
     def flags(self) -> tuple[str, ...]:
-        return (self.short, self.long) if self.short else (self.long,)
+        return (self.short, self.long, *self.aliases) if self.short else (self.long, *self.aliases)
 
     @property
     def takes_value(self) -> bool:
@@ -127,41 +131,49 @@ class Example:
 class Parsed:
     """The arguments and options of one call, by the names of the definition. An undefined name raises KeyError."""
 
-    def __init__(self, values: dict[str, Any]) -> None:
+    def __init__(self, values: dict[str, Any], given: tuple[str, ...] = ()) -> None:
         self._values = values
+        self.given = given
+        """The names of the options on the command line, each as often as it stands there."""
+        self.unread = set(given)
+        """Those that the command has not read, so that they cannot have had an effect."""
+
+    def _read(self, name: str) -> Any:
+        self.unread.discard(name)
+        return self._values[name]
 
     def __contains__(self, name: str) -> bool:
         """Return whether the argument was given, or the flag is on."""
-        value = self._values[name]
+        value = self._read(name)
         return value is not None and value is not False and value != ()
 
     def words(self, name: str) -> tuple[Word, ...]:
         """Return the words of an argument: none, one or several."""
-        value = self._values[name]
+        value = self._read(name)
         return (value,) if isinstance(value, Word) else tuple(value or ())
 
     def word(self, name: str) -> Word:
-        word = self._values[name]
+        word = self._read(name)
         assert isinstance(word, Word), f"{name} is not a required word"
         return word
 
     def text(self, name: str) -> str | None:
-        value = self._values[name]
+        value = self._read(name)
         return None if value is None else str(value)
 
     def flag(self, name: str) -> bool:
-        return bool(self._values[name])
+        return bool(self._read(name))
 
     def number(self, name: str) -> int | None:
-        value = self._values[name]
+        value = self._read(name)
         return None if value is None else int(value)
 
     def seconds(self, name: str) -> float | None:
-        value = self._values[name]
+        value = self._read(name)
         return None if value is None else float(value)
 
     def items(self) -> Iterator[tuple[str, Any]]:
-        yield from self._values.items()
+        return ((name, self._read(name)) for name in self._values)
 
 
 Run = Callable[["Context", Parsed], "CliResult"]
@@ -220,6 +232,10 @@ class CliCommand:
         return next((option for option in self.options if flag in option.flags), None)
 
 
+SYNONYMS = (("list", "ls"), ("create", "add"), ("delete", "drop", "rm", "remove", "del"))
+"""Verbs that mean the same in every group of commands."""
+
+
 @dataclass(slots=True)
 class Registry:
     """All commands, in the order in which help lists them, and the global options."""
@@ -243,7 +259,12 @@ class Registry:
                 assert len(several) == len(set(several)), f"two parts of {command.name} have the same name"
 
     def get(self, *path: str) -> CliCommand | None:
-        return self._by_path.get(path) or self._by_path.get(tuple(self.aliases.get(name, name) for name in path))
+        """Return the command with this name, with this alias, or with a synonym of this verb in the same group."""
+        paths = [path, tuple(self.aliases.get(" ".join(path), "").split())]
+        if len(path) == 2:
+            group, verb = path
+            paths += [(group, other) for verbs in SYNONYMS if verb in verbs for other in verbs]
+        return next((self._by_path[each] for each in paths if each in self._by_path), None)
 
     def at(self, where: Availability) -> Iterator[CliCommand]:
         return (command for command in self.commands if command.where & where and not command.hidden)

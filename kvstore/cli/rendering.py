@@ -23,7 +23,8 @@ from kvstore.cli.results import (
     TextResult,
     ValueResult,
 )
-from kvstore.cli.terminal import Terminal, visible_length
+from kvstore.cli.spreadsheets import CsvWriter
+from kvstore.cli.terminal import Terminal, escape_controls, escape_output, visible_length
 
 TABLE_ROWS_MAX = 1_000
 """Rows drawn together. A longer table has several parts, each with its own column widths, so that streams need no
@@ -44,6 +45,8 @@ class Renderer:
         self.key_format = key_format
         self.expanded = expanded
         self.null = "-"
+        self.escapes_formulas = False
+        self.warn: Callable[[str], None] = terminal.print_note
 
     def show(self, result: CliResult, footer: Footer = str) -> None:
         """Write the result. `footer` is called after all else is written; the table format shows its text faintly at
@@ -54,23 +57,29 @@ class Renderer:
         if self.output == "table":
             self._render_for_display(result, footer)
         elif isinstance(result, BytesResult):
-            self.terminal.write_all(result.chunks)
+            self._write(result.chunks)
         elif isinstance(result, TextResult):
             self.terminal.print_line(result.text)
-        elif self.output == "raw":
+        elif self.output == "raw" and isinstance(result, ValueResult):
             self.terminal.write_all(self._lines(result))
+        elif self.output == "raw":
+            self._write(self._lines(result))
         elif self.output == "csv":
-            self.terminal.write_all(self._csv(result))
+            self._write(self._csv(result))
         else:
-            self.terminal.write_all(self._json(result))
+            self._write(self._json(result))
         self.terminal.flush()
+
+    def _write(self, chunks: Iterable[bytes]) -> None:
+        """Write output exactly to a file or a pipe, and with escaped control characters to a terminal."""
+        self.terminal.write_all(map(escape_output, chunks) if self.terminal.stdout_is_terminal else chunks)
 
     # ── for people ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _render_for_display(self, result: CliResult, footer: Footer) -> None:
         match result:
             case DoneResult(message=message):
-                self._print_with_footer(message, footer())
+                self._print_with_footer(escape_controls(message), footer())
             case ValueResult():
                 self._value(result, footer())
             case TableResult():
@@ -83,7 +92,7 @@ class Renderer:
             case TextResult(text=text):
                 self.terminal.print_line(text)
             case BytesResult(chunks=chunks):
-                self.terminal.write_all(chunks)
+                self._write(chunks)
             case _:
                 raise TypeError(f"{type(result).__name__} cannot be shown")
 
@@ -110,7 +119,7 @@ class Renderer:
 
     def _block(self, block: StyledLine | TableResult) -> None:
         if isinstance(block, StyledLine):
-            for line in self.terminal.fold(block.text).split("\n"):
+            for line in self.terminal.fold(escape_controls(block.text)).split("\n"):
                 self.terminal.print_line(self.terminal.paint(line, block.style))
         else:
             self.draw_table(block)
@@ -132,7 +141,7 @@ class Renderer:
         return f"({formats.format_count(count, table.one, table.many)})"
 
     def _table_cell(self, column: Column, cell: Any) -> str:
-        return self.null if cell is None else formats.format_for_display(column, cell, self.key_format)
+        return self.null if cell is None else escape_controls(formats.format_for_display(column, cell, self.key_format))
 
     # ── for programs ──────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -164,11 +173,12 @@ class Renderer:
 
     def _csv(self, result: CliResult) -> Iterator[bytes]:
         columns, rows = self._as_rows(result)
-        yield formats.csv_row([column.name for column in columns])
+        writer = CsvWriter(self.escapes_formulas)
+        yield writer.row([column.name for column in columns])
         for row in rows:
-            yield formats.csv_row(
-                [formats.for_csv(c, cell, self.key_format) for c, cell in zip(columns, row, strict=True)]
-            )
+            yield writer.row(formats.for_csv(c, cell, self.key_format) for c, cell in zip(columns, row, strict=True))
+        for warning in writer.warnings():
+            self.warn(warning)
 
     def _json(self, result: CliResult) -> Iterator[bytes]:
         if isinstance(result, TableResult):

@@ -21,6 +21,8 @@ STYLES = {
 _CODES = re.compile(r"\x1b\[[0-9;]*m")
 _COLUMN = re.compile(r" *\S.*?\S? {2,}(?=\S)")
 """Matches the first column of a line that has two."""
+_CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
+"""Matches control characters other than tab and newline, and those that change the direction of text."""
 
 
 @dataclass(slots=True)
@@ -81,13 +83,14 @@ class Terminal:
         """Write one line to standard output."""
         self.write(text.encode("utf-8", "backslashreplace") + b"\n")
 
-    def print_note(self, text: str) -> None:
-        """Write one line to standard error, after all output so far.
+    def print_note(self, text: str, label: str = "") -> None:
+        """Write one line to standard error, after all output so far. Only the `label` before it can have a colour.
 
         A failure (`2>&1 | head`) is ignored: the command may be in the middle of its writes and must continue.
         """
         with suppress(OSError):  # the next output raises the error again
             self.flush()
+        text = label + escape_controls(text)
         if self.stderr_is_terminal:
             text = "\n".join(part for line in text.split("\n") for part in fold_line(line, self.width))
         try:
@@ -129,6 +132,20 @@ class Terminal:
     def paint(self, text: str, style: str) -> str:
         """Return the text in the colour of a style, or unchanged if colours are off."""
         return f"\x1b[{STYLES[style]}m{text}\x1b[0m" if self.color and style and text else text
+
+
+def escape_controls(text: str) -> str:
+    r"""Return text that a terminal shows and does not obey. JSON stays valid: it has no raw character below a space.
+
+    >>> print(escape_controls("\x1b[2J \x9b2J"))
+    \x1b[2J \u009b2J
+    """
+    return _CONTROLS.sub(lambda found: ("\\x%02x" if found[0] < " " else "\\u%04x") % ord(found[0]), text)
+
+
+def escape_output(data: bytes) -> bytes:
+    """Return output that is meant for programs in a form that is safe for a terminal."""
+    return escape_controls(data.decode("utf-8", "backslashreplace")).encode()
 
 
 def _redirect_to_devnull(stream: BinaryIO) -> None:

@@ -3,6 +3,7 @@
 ids.py                    ids, terms, indexes and instants, each of its own type
 errors.py                 all errors, and whether the write may have happened
 limits.py                 limits that nodes and clients share
+mode_names.py             other names of the replication modes
 hybrid_clock.py           stamps: timestamps of the hybrid logical clock
 causality.py              dots, contexts and siblings of a key
 dropped_values.py         values that lost against a concurrent write, or were refused

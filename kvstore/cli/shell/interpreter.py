@@ -30,6 +30,7 @@ from kvstore.cli.lexer import (
     split,
 )
 from kvstore.cli.registry import ArgumentType, Availability, CliCommand, Parsed
+from kvstore.cli.terminal import escape_output
 from kvstore.cli.verbs.transactions import CONTINUE_CODES, as_transaction_verb
 from kvstore.core.errors import InvalidRequest
 
@@ -76,6 +77,8 @@ class Shell:
     """The last pasted line if it had no newline: it is edited at the next prompt."""
     transaction: "Transaction[bytes] | None" = None
     """The open transaction, between begin and commit. Verbs are executed as part of it."""
+    transaction_acks: str | None = None
+    """The level of --acks with which the open transaction began."""
     is_single_transaction: bool = False
     """Whether all commands of the session are one transaction, which `txn` commits at the end."""
 
@@ -199,7 +202,7 @@ class Shell:
             names = [c.name for c in self.context.registry.at(Availability.SHELL) if c.name.startswith("\\")]
             raise CommandRefused(unknown_command_message(name, names), "\\? lists all commands")
         if any(argument.kind is ArgumentType.LINE for argument in command.arguments):
-            return execute(self.context, command, Parsed({command.arguments[0].name: Word(rest.strip())}))
+            return execute(self.context, command, Parsed({command.arguments[0].name: Word(rest.strip())}), {})
         parsed, given = parse_words(command, split(rest).words, self.context.registry)
         return self._execute(command, parsed, given)
 
@@ -210,7 +213,7 @@ class Shell:
         if self.preferences.pager and self.context.terminal.stdout_is_terminal and self._may_need_pager(command):
             return self._paged(command, parsed, given)
         with self._with_options(given):
-            return execute(self.context, command, parsed)
+            return execute(self.context, command, parsed, given)
 
     @contextmanager
     def _with_options(self, given: dict[str, Any]) -> Iterator[None]:
@@ -238,7 +241,7 @@ class Shell:
         )
         try:
             with self._with_options({"output": output, **given}):
-                code = execute(self.context, command, parsed)
+                code = execute(self.context, command, parsed, given)
         finally:
             self.context.terminal = terminal
         return code, caught.getvalue()
@@ -265,7 +268,10 @@ class Shell:
         return 1 if code else 0
 
     def _paged(self, command: CliCommand, parsed: Parsed, given: dict[str, Any]) -> int:
-        code, shown = self._captured(command, parsed, given, given.get("output") or self.context.output)
+        output = given.get("output") or self.context.output
+        code, shown = self._captured(command, parsed, given, output)
+        if output != "table":  # it was rendered as for a pipe
+            shown = escape_output(shown)
         if shown.count(b"\n") < self.context.terminal.height:
             self.context.terminal.write(shown)
             self.context.terminal.flush()

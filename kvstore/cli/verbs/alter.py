@@ -8,6 +8,7 @@ from kvstore.cli.formats import format_count, size, span
 from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import CliResult, DoneResult
 from kvstore.cli.verbs import keyspaces, members
+from kvstore.cli.verbs.keyspace_levels import given_levels
 
 if TYPE_CHECKING:
     from kvstore.client.records import KeyspaceInfo
@@ -34,7 +35,9 @@ HELP = {
 def alter(context: Context, parsed: Parsed) -> CliResult:
     from kvstore.placement import alteration
 
-    name, settings = str(parsed.word("name")), _settings(context, parsed)
+    name = str(parsed.word("name"))
+    levels = given_levels(context, parsed, lambda: context.client.describe_keyspace(name).replicas)
+    settings = _settings(context, parsed) | levels
     for fixed in FIXED:
         if fixed in parsed:
             raise CommandRefused(f"the {fixed} of a keyspace cannot change: {alteration.FIXED[fixed]}")
@@ -55,16 +58,13 @@ def alter(context: Context, parsed: Parsed) -> CliResult:
 
 
 def _settings(context: Context, parsed: Parsed) -> dict[str, Any]:
-    """Return the given settings, as arguments of `alter_keyspace`."""
+    """Return the given settings other than levels, as arguments of `alter_keyspace`."""
     settings = {
         "value_bytes_max": parsed.number("value_bytes_max"),
         "history_versions": parsed.number("history_versions"),
         "history_seconds": keyspaces.whole_seconds(context, parsed.seconds("history")),
         "ttl": parsed.seconds("ttl"),
         "quota_bytes": parsed.number("quota"),
-        "acks": parsed.text("wait_for"),
-        "sloppy": True if parsed.flag("hints_count") else False if parsed.flag("strict") else None,
-        **{name: keyspaces.quorum_of(parsed, name) or None for name in ("read_quorum", "write_quorum")},
         **{name: parsed.text(name) for name in ("conflicts", "topology", "hub", "transactions")},
     }
     return {name: value for name, value in settings.items() if value is not None}

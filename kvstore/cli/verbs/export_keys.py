@@ -22,7 +22,6 @@ from kvstore.cli.execute import INTERRUPTED
 from kvstore.cli.formats import (
     csv_base64,
     csv_bytes,
-    csv_row,
     format_count,
     iso_time,
     json_base64,
@@ -32,6 +31,7 @@ from kvstore.cli.formats import (
 )
 from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import BytesResult, CliResult, DoneResult
+from kvstore.cli.spreadsheets import CsvWriter
 from kvstore.cli.verbs.data import UNRESOLVED
 from kvstore.cli.verbs.history import AS_OF, read_view
 from kvstore.core.errors import KvError
@@ -52,13 +52,15 @@ def write_rows(
     *,
     has_header: bool = True,
     has_text_keys: bool = True,
+    csv: CsvWriter | None = None,
 ) -> Iterator[bytes]:
     """Return rows in the format of the file, in chunks. With a keyspace, each row names it.
 
     Without text keys, every key is {"b64": "…"}, which import reads with any key format.
     """
     if form == "csv":
-        return _chunked(_csv_rows(rows, keyspace, has_header, csv_bytes if has_text_keys else csv_base64))
+        key_of = csv_bytes if has_text_keys else csv_base64
+        return _chunked(_csv_rows(rows, keyspace, has_header, key_of, csv or CsvWriter()))
     return _chunked(_json_lines(rows, keyspace, json_bytes if has_text_keys else json_base64))
 
 
@@ -77,15 +79,15 @@ def _value_document(value: bytes, expires: datetime | None) -> dict[str, Any]:
 
 
 def _csv_rows(
-    rows: Iterable[Row], keyspace: str | None, has_header: bool, key_of: Callable[[bytes], str]
+    rows: Iterable[Row], keyspace: str | None, has_header: bool, key_of: Callable[[bytes], str], csv: CsvWriter
 ) -> Iterator[bytes]:
     """Return the rows as CSV. Keys with siblings are left out: the format cannot represent them."""
     first = () if keyspace is None else (keyspace,)
     if has_header:
-        yield csv_row(("keyspace", "key", "value") if first else ("key", "value"))
+        yield csv.row(("keyspace", "key", "value") if first else ("key", "value"))
     for key, values in rows:
         if len(values) == 1:
-            yield csv_row((*first, key_of(key), csv_bytes(values[0][0])))
+            yield csv.row((*first, key_of(key), csv_bytes(values[0][0])))
 
 
 def _chunked(lines: Iterator[bytes]) -> Iterator[bytes]:
@@ -126,6 +128,8 @@ def export(context: Context, parsed: Parsed) -> CliResult:
     form = parsed.text("format") or (named[1].lower() if named else "jsonl")
     if form == "parquet" and to is None and context.terminal.stdout_is_terminal:
         raise CommandRefused("Parquet is no text for a terminal", "write it to a file: export --to FILE.parquet")
+    if form != "csv" and "escape_formulas" in context.given:
+        context.warn(f"--escape-formulas has no effect on {form}")
     result = BytesResult(chunks=(), progress=done.__str__)
     result.chunks = _export(context, parsed, form, done, result)
     if to is None:
@@ -157,9 +161,12 @@ def _export(context: Context, parsed: Parsed, form: str, done: ExportProgress, r
         named = ((name, *row) for name in names for row in _rows(records[name], form, done))
         yield from write_parquet(named, parsed.flag("all_keyspaces"))
     else:
+        csv = CsvWriter(context.settings.escape_formulas)
         for number, (name, space) in enumerate(spaces.items()):
             rows = _rows(space.scan_records(*prefix), form, done)
-            yield from write_rows(rows, form, name, has_header=not number, has_text_keys=has_text_keys)
+            yield from write_rows(rows, form, name, has_header=not number, has_text_keys=has_text_keys, csv=csv)
+        for warning in csv.warnings():
+            context.warn(warning)
     if not done.keys and prefix and _FILE_NAME.search(word := str(parsed.word("prefix"))):
         raise CommandRefused(
             f"no key begins with {word}", f"to write to a file of this name: kvstore export --to {word}"

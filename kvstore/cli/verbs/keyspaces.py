@@ -25,6 +25,8 @@ from kvstore.cli.results import (
     StyledLine,
     TableResult,
 )
+from kvstore.cli.verbs.keyspace_levels import given_levels
+from kvstore.core.mode_names import MODE_ALIASES
 
 if TYPE_CHECKING:
     from kvstore.client.records import KeyspaceInfo
@@ -56,42 +58,40 @@ COLUMNS = (
 
 
 def create(context: Context, parsed: Parsed) -> CliResult:
-    history_s = whole_seconds(context, parsed.seconds("history"))
-    made = context.client.create_keyspace(
-        str(parsed.word("name")),
-        mode=parsed.text("mode") or "leader",
-        replicas=parsed.number("n") or 0,
-        partitions=parsed.number("partitions") or 0,
-        value_bytes_max=parsed.number("value_bytes_max") or 0,
-        history_versions=parsed.number("history_versions"),
-        history_seconds=history_s,
-        acks=parsed.text("wait_for") or "",
-        read_quorum=quorum_of(parsed, "read_quorum"),
-        write_quorum=quorum_of(parsed, "write_quorum"),
-        sloppy=parsed.flag("hints_count"),
-        conflicts=parsed.text("conflicts") or "",
-        topology=parsed.text("topology") or "",
-        hub=parsed.text("hub") or "",
-        transactions=parsed.text("transactions") or "",
-        ttl=parsed.seconds("ttl") or None,
-        quota_bytes=parsed.number("quota") or 0,
-        if_absent=parsed.flag("if_absent"),
-    )
+    from kvstore.client.ignored_options import reported_to
+
+    name = str(parsed.word("name"))
+    mode = parsed.text("mode") or "leader"
+    replicas = parsed.number("n") or 0
+    chosen = given_levels(context, parsed, lambda: replicas or _default_replicas(context, name, mode))
+    with reported_to(context.warn):
+        made = context.client.create_keyspace(
+            name,
+            mode=mode,
+            replicas=replicas,
+            partitions=parsed.number("partitions") or 0,
+            value_bytes_max=parsed.number("value_bytes_max") or 0,
+            history_versions=parsed.number("history_versions"),
+            history_seconds=whole_seconds(context, parsed.seconds("history")),
+            conflicts=parsed.text("conflicts") or "",
+            topology=parsed.text("topology") or "",
+            hub=parsed.text("hub") or "",
+            transactions=parsed.text("transactions") or "",
+            ttl=parsed.seconds("ttl") or None,
+            quota_bytes=parsed.number("quota") or 0,
+            if_absent=parsed.flag("if_absent"),
+            **chosen,
+        )
     levels = f" r={made.read_quorum} w={made.write_quorum}" if made.is_leaderless else ""
     message = f"OK  keyspace {made.name}: {made.mode} mode, n={made.replicas}{levels}, {made.partitions} partitions"
     return DoneResult(message=message, facts=facts_of(made), raw=made.name, notes=warnings_of(made))
 
 
-def quorum_of(parsed: Parsed, name: str) -> int:
-    """Return a quorum; 0 if it was not given, which means the default of the mode."""
-    quorum = parsed.number(name)
-    if quorum == 0:
-        what = name.removesuffix("_quorum")
-        raise CommandRefused(
-            f"the {what} quorum must be at least 1",
-            "omit the option for the default",
-        )
-    return quorum or 0
+def _default_replicas(context: Context, name: str, mode: str) -> int:
+    from kvstore.node.metadata.keyspace_planning import with_defaults
+    from kvstore.placement.keyspaces import Settings
+
+    return with_defaults(Settings(name, mode, replicas=0), context.client.nodes()).replicas
 
 
 def warnings_of(info: "KeyspaceInfo") -> list[str]:
@@ -334,10 +334,17 @@ COMMANDS = (
         creates_database=True,
         arguments=(Argument("name", help="a letter or digit, then up to 63 of A-Z a-z 0-9 _ . -"),),
         options=(
-            Option("mode", kind=ArgumentType.CHOICE, choices=MODES, help="replication mode (default leader)"),
+            Option(
+                "mode",
+                kind=ArgumentType.CHOICE,
+                choices=MODES,
+                choice_aliases=MODE_ALIASES,
+                help="replication mode (default leader); leader-follower and multi-leader are accepted, too",
+            ),
             Option(
                 "n",
                 "-n",
+                aliases=("--replicas",),
                 kind=ArgumentType.NUMBER,
                 help="replicas of each partition (default 3; multileader: one in each zone)",
             ),
@@ -402,6 +409,8 @@ COMMANDS = (
             Example("keyspace create notes --mode multileader"),
             Example("keyspace create logs --mode multileader --topology star --hub n2"),
         ),
+        about="On this command line --acks, --read, --write and --sloppy set the defaults of the keyspace, like\n"
+        "--wait-for, --read-quorum, --write-quorum and --hints-count. Their environment variables do not.",
     ),
     CliCommand(("keyspace", "list"), "list all keyspaces", list_all, section="keyspaces"),
     CliCommand(

@@ -39,7 +39,10 @@ PAIR_COLUMNS = (
 def repair(context: Context, parsed: Parsed) -> CliResult:
     check = parsed.flag("check")
     pairs = context.client.repair(
-        parsed.text("name") or "", partition=parsed.number("partition"), check=check, **_timeout_option(context)
+        parsed.text("name") or context.given.get("keyspace", ""),
+        partition=parsed.number("partition"),
+        check=check,
+        **_timeout_option(context),
     )
     rows = [_pair_row(pair, check) for pair in pairs]
     table = TableResult(columns=PAIR_COLUMNS, rows=rows, one="pair", many="pairs")

@@ -14,7 +14,7 @@ from kvstore.cli.results import CliResult, DoneResult, TableResult, ValueResult
 from kvstore.cli.verbs import edits
 from kvstore.cli.verbs.crdt import number_in, value_report
 from kvstore.cli.verbs.data import KEY, VALUE, scan_of
-from kvstore.core.errors import NotFound
+from kvstore.core.errors import NotFound, WrongMode
 
 if TYPE_CHECKING:
     from kvstore.cli.shell.interpreter import Shell
@@ -45,7 +45,12 @@ def begin(context: Context, parsed: Parsed) -> CliResult:
     shell = _shell(context)
     if shell.transaction is not None:
         raise CommandRefused("a transaction is already open", "end it with commit or rollback")
+    if (info := context.db.info()).is_leaderless:
+        raise WrongMode(
+            f"keyspace {info.name} is {info.mode}: its writes have no single order, which transactions need"
+        )
     shell.transaction = _begin_transaction(context, parsed)
+    shell.transaction_acks = context.settings.acks
     return CliResult()
 
 
@@ -91,6 +96,7 @@ def txn(context: Context, parsed: Parsed) -> CliResult:
         raise CommandRefused("interrupted: nothing was written", exit_code=INTERRUPTED) from None
     tx = _begin_transaction(context, parsed)
     shell = Shell(context, timing=False, reads_stdin=file == "-", transaction=tx, is_single_transaction=True)
+    shell.transaction_acks = context.settings.acks
     try:
         for command in complete_commands(shell, lines_of(text)):
             code = shell.run(command)
@@ -227,6 +233,7 @@ COMMANDS = (
         arguments=(_HOW,),
         examples=(Example("begin"), Example("begin snapshot pessimistic")),
         about=_ABOUT,
+        advice={"WrongMode": "keyspace list shows those in mode leader; use NAME selects one"},
     ),
     CliCommand(
         ("commit",), "commit the transaction: write all its changes, or none", commit, section="data",

@@ -18,6 +18,7 @@ from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
 from kvstore.client.config import Target, configured_target, parse_url
 from kvstore.client.deadlines import seconds_of
+from kvstore.client.ignored_options import check_acks_apply, report_unmet_settings
 from kvstore.client.options import (
     AcksLevel,
     AsOf,
@@ -40,6 +41,7 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import NetworkTransport, Transport
 from kvstore.core.errors import InvalidRequest, KvError, NotYetAvailable, UnknownKeyspace
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.mode_names import MODE_ALIASES
 from kvstore.placement.keyspaces import LIMITS_NEED_LEVEL
 from kvstore.placement.nodes import NodeInfo
 from kvstore.tls.certificates import ClientCertificates, FilePath
@@ -226,7 +228,7 @@ class AsyncClient(AsyncSpace[bytes]):
         request = build_message(
             admin_pb2.CreateKeyspaceRequest,
             name=name,
-            mode=mode,
+            mode=MODE_ALIASES.get(str(mode), mode),
             replicas=check_count("replicas", replicas),
             partitions=check_count("partitions", partitions),
             value_bytes_max=check_count("value_bytes_max", value_bytes_max),
@@ -242,6 +244,8 @@ class AsyncClient(AsyncSpace[bytes]):
             ttl_ms=ttl_ms_of(ttl),
             quota_bytes=check_count("quota_bytes", quota_bytes, 64),
         )
+        if acks and not write_quorum:
+            check_acks_apply(request.mode)
         has_limits = request.ttl_ms or request.quota_bytes  # an older node would ignore them
         if has_limits and self._runtime.cluster_map.level < GROUPS_LEVEL:
             await fetch_ring(self._runtime, self._deadline(timeout))
@@ -253,7 +257,9 @@ class AsyncClient(AsyncSpace[bytes]):
             request.history_seconds = check_count("history_seconds", history_seconds)
         made = await self._request(request, timeout, repeatable=if_absent)
         self._runtime.cluster_map.add_keyspace(made)
-        return KeyspaceInfo.of(made)
+        info = KeyspaceInfo.of(made)
+        report_unmet_settings(request, info)
+        return info
 
     async def alter_keyspace(
         self,
@@ -314,6 +320,8 @@ class AsyncClient(AsyncSpace[bytes]):
             if count is not None:
                 setattr(request, field, check_count(field, count))
         deadline = self._deadline(timeout)
+        if acks and not write_quorum:
+            check_acks_apply((await self.describe_keyspace(name, timeout=timeout)).mode)
         changed = await call_admin(self._runtime, request, deadline, repeatable=True)
         await fetch_ring(self._runtime, deadline, latest=True)
         return KeyspaceInfo.of(changed)
