@@ -54,6 +54,7 @@ COMMAND_MODULES = (
     "verbs.nodes",
     "verbs.cert",
     "verbs.local",
+    "verbs.local_network",
     "shell.backslash",
     "verbs.meta",
 )

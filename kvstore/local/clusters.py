@@ -12,6 +12,7 @@ from kvstore.core.errors import InvalidRequest, KvError, NotConnected
 from kvstore.local import cluster_files
 from kvstore.local.cluster import NODE_COMMAND, ProcessCluster, check_ports, state_of
 from kvstore.local.cluster_files import NodeRecord, write_node_files
+from kvstore.local.fault_store import FaultsInForce, faults_in_force
 from kvstore.local.ports import HOST, is_free
 from kvstore.local.process import PROBE_S_MAX, is_ready, status_of
 from kvstore.local.topology import BasePorts, Topology, read_topology
@@ -217,7 +218,9 @@ class LocalNodeStatus:
     id: str
     zone: str
     state: str
-    """up, starting, mute (running, but not answering), paused, killed, stopped, ended (by itself), removed."""
+    """up, starting, cut off (from the majority), not ready (under other network faults), mute (running, but not
+    answering), paused, killed, stopped, ended (by itself), removed.
+    """
     since: float
     """When it was last started, ended, paused or resumed; seconds since 1970."""
     client: str
@@ -257,6 +260,8 @@ class LocalClusterStatus:
     url: str
     folder: str
     nodes: tuple[LocalNodeStatus, ...]
+    faults: tuple[str, ...] = ()
+    """The injected network faults that are in force."""
 
     @property
     def is_healthy(self) -> bool:
@@ -270,7 +275,14 @@ class LocalClusterStatus:
     def as_json(self) -> dict[str, Any]:
         """Return the status for `kvstore local status -o json`."""
         nodes = [node.as_json() for node in self.nodes]
-        return {"name": self.name, "url": self.url, "dir": self.folder, "healthy": self.is_healthy, "nodes": nodes}
+        return {
+            "name": self.name,
+            "url": self.url,
+            "dir": self.folder,
+            "healthy": self.is_healthy,
+            "nodes": nodes,
+            "faults": list(self.faults),
+        }
 
     def table(self) -> tuple[tuple[str, ...], list[tuple[str, ...]]]:
         """Return the status as a table: the header, and one row per node."""
@@ -299,17 +311,20 @@ def _leaderships(node: LocalNodeStatus) -> str:
 def status(cluster: ProcessCluster, timeout_s: float = PROBE_S_MAX) -> LocalClusterStatus:
     """Query every node at once. Nodes that do not answer within the timeout are included."""
     record = cluster.record
+    faults = faults_in_force(cluster.folder)
     with ThreadPoolExecutor(max_workers=len(record.nodes)) as pool:
-        nodes = tuple(pool.map(lambda node: _status_of_node(node, timeout_s), record.nodes))
-    return LocalClusterStatus(record.name, record.url, str(cluster.folder), nodes)
+        nodes = tuple(pool.map(lambda node: _status_of_node(node, faults, timeout_s), record.nodes))
+    return LocalClusterStatus(record.name, record.url, str(cluster.folder), nodes, faults.lines)
 
 
-def _status_of_node(node: NodeRecord, timeout_s: float) -> LocalNodeStatus:
+def _status_of_node(node: NodeRecord, faults: FaultsInForce, timeout_s: float) -> LocalNodeStatus:
     state = state_of(node)
     document = status_of(node.http, timeout_s, node.ca, node.login()) if state == "up" else None
     if state == "up" and document is None:
         state = "mute"
+    elif state == "up" and node.id in faults.cut_off:
+        state = "cut off"
     elif state == "up" and not is_ready(node.http, timeout_s, node.ca):
-        state = "starting"
+        state = "not ready" if faults.lines else "starting"
     pid = node.process.pid if node.process is not None and node.process.is_alive else 0
     return LocalNodeStatus(node.id, node.zone, state, node.since, node.client, node.http, pid, document, node.redis)

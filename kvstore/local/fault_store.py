@@ -7,14 +7,36 @@ they take long to load and every command of `kvstore local` imports this module.
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.ids import NodeId
+from kvstore.local import cluster_files
 from kvstore.local.cluster_files import FAULTS, ClusterRecord
 
 if TYPE_CHECKING:
     from kvstore.local.injected_faults import InjectedFaults
+
+
+class FaultsInForce(NamedTuple):
+    """The network faults of a cluster, for its status."""
+
+    lines: tuple[str, ...] = ()
+    """A description of each fault."""
+    cut_off: frozenset[str] = frozenset()
+    """The nodes that a network partition separates from the majority."""
+
+
+def faults_in_force(folder: Path) -> FaultsInForce:
+    if not (folder / FAULTS).exists():
+        return FaultsInForce()
+    from kvstore.local.injected_faults import load
+    from kvstore.local.network_report import cut_off_nodes, network_faults
+
+    with cluster_files.locked(folder):
+        faults = load(folder / FAULTS, ())
+        members = [NodeId(node.id) for node in cluster_files.load(folder).nodes if not node.is_removed]
+    return FaultsInForce(tuple(network_faults(faults, members)), frozenset(cut_off_nodes(faults, members)))
 
 
 def change_faults(folder: Path, record: ClusterRecord, update: "Callable[[InjectedFaults], None]") -> None:

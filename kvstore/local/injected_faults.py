@@ -4,7 +4,8 @@ Any process can change them, and a restarted node gets them again. This module o
 of each node; `fault_store.py` stores and sends them.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Collection, Iterable
+from itertools import permutations
 from pathlib import Path
 from typing import assert_never
 
@@ -145,6 +146,18 @@ class InjectedFaults(msgspec.Struct):
         links = tuple((a, b) for a in self.nodes for b in self.nodes if side_of.get(a) != side_of.get(b))
         self.partitions = [Partition("sides", links)] if links else []
 
+    def conditions_of(self, link: Link) -> NetworkFaults:
+        return dict(self.links).get(link, self.weather)
+
+    def change_links(self, nodes: Collection[str], change: Callable[[NetworkFaults], NetworkFaults]) -> None:
+        """Change the conditions of the links from and to these nodes, or of all links if no node is named."""
+        if not nodes:
+            self.weather = change(self.weather)
+            self.links = [(link, change(conditions)) for link, conditions in self.links]
+        for link in permutations(self.nodes, 2):
+            if any(end in nodes for end in link):
+                self.change(Weather(change(self.conditions_of(link)), (link,)))
+
     def heal_network(self) -> None:
         """Remove all partitions and network conditions, also between clients and nodes."""
         self.partitions, self.links, self.weather = [], [], NetworkFaults()
@@ -207,7 +220,7 @@ class InjectedFaults(msgspec.Struct):
             holds=bool(out) and all(partition.holds for partition in out),
             is_deaf=any(not partition.holds for partition in back),
         )
-        conditions = _encode_conditions(dict(self.links).get((here, peer), self.weather))
+        conditions = _encode_conditions(self.conditions_of((here, peer)))
         if conditions.ByteSize():
             faults.weather.CopyFrom(conditions)
         if faults.ByteSize():

@@ -18,6 +18,8 @@ version.
     step_lines.py            a step as lines of the trace
     offline_machine.py       a machine with an offline leader
     faults.py                the vocabulary of faults, shared with clusters of real processes
+    conditions.py            the usual conditions of a cluster, and the fault that undoes each fault
+    catalog.py               the faults that can be selected by name
 
 Random numbers come in streams, one per concern ("network", "disk n1", "node n2 start 3"), each seeded by the text of
 seed and name: one more draw in a node does not change the network.

@@ -4,9 +4,10 @@ Schedule files name them by their class names, which therefore do not change. A 
 counterpart (Crash by Restart, Pause by Resume, …) or, together with all others, by Heal.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, fields, replace
 from itertools import pairwise
 from random import Random
+from typing import Self
 
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.environment import POINTS as POINTS
@@ -37,6 +38,20 @@ class NetworkFaults:
     """Whether the frames of one link keep their order, as in one TCP connection."""
     bytes_per_s: int = 0
     """Bandwidth of each link; 0: no limit. Messages that would queue for long are lost."""
+
+    def combined_with(self, other: Self) -> Self:
+        """Return these conditions with the faults of `other` added."""
+        added = {each.name: value for each in fields(other) if (value := getattr(other, each.name)) != each.default}
+        return replace(self, **(added | {"delay_us_max": max(self.delay_us_max, other.delay_us_max)}))
+
+    def with_delay(self, delay_us: Micros) -> Self:
+        """Return these conditions with another shortest delay, and the same jitter."""
+        jitter_us = self.delay_us_max - self.delay_us_min
+        return replace(self, delay_us_min=delay_us, delay_us_max=delay_us + jitter_us)
+
+    def with_reordering(self, window_us: Micros) -> Self:
+        """Return these conditions with messages that overtake each other within this time; in order for 0."""
+        return replace(self, delay_us_max=self.delay_us_min + window_us, in_order=not window_us)
 
 
 @dataclass(frozen=True, slots=True)

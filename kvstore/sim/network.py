@@ -213,6 +213,11 @@ class ClientNetwork:
         self._bandwidth = Bandwidth()
         self._latest: dict[tuple[str, str], Micros] = {}
 
+    @property
+    def faults(self) -> NetworkFaults:
+        """The conditions of the nodes that have none of their own."""
+        return self._default or NetworkFaults()
+
     def set_conditions(self, fault: ClientWeather) -> None:
         """Apply network faults to some nodes, or to all. Default values mean no faults."""
         network = fault.network if fault.network != NetworkFaults() else None

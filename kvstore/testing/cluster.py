@@ -2,13 +2,16 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Iterable
+from dataclasses import replace
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import KEYSPACE_DEFAULT
 from kvstore.client.sync.client import Client
+from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
+from kvstore.sim.catalog import FAULTS, NETWORK_FAULTS, PARTITIONS, ClusterState, parse_choices
 from kvstore.sim.faults import ClientWeather, Fault, Heal, NetworkFaults, Weather, between
 from kvstore.sim.scheduler import MILLI
 
@@ -95,9 +98,45 @@ class Cluster(ABC):
 
     # ── faults ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
+    def inject(self, fault: Fault | str) -> Fault:
+        """Inject a fault now, and return it: an object of `kvstore.sim.faults`, or a name of the fault table.
+
+            cluster.inject("loss")
+            killed = cluster.inject("kill").nodes
+
+        For a name the nodes and parameters are drawn, in a `SimCluster` from its seed. Named faults of messages add
+        up. `heal` ends the faults of the network, `mend` all faults.
+        """
+        if isinstance(fault, str):
+            fault = self._draw_fault(fault)
+        if not isinstance(fault, Fault):
+            raise InvalidRequest(f"{fault!r} is no fault: pass a name such as 'loss', or one of kvstore.sim.faults")
+        self._inject(fault)
+        return fault
+
+    def _draw_fault(self, name: str) -> Fault:
+        try:
+            (choice,) = parse_choices([name])
+        except ValueError as error:
+            raise InvalidRequest(str(error)) from None
+        state = self._observe()
+        kind = state.rng.choice(choice)
+        if len(state.nodes) == 1 and kind in PARTITIONS | NETWORK_FAULTS:
+            raise InvalidRequest(f"the fault {kind} needs a cluster of two or more nodes")
+        fault = FAULTS[kind].draw(state)
+        if isinstance(fault, Weather):
+            return replace(fault, network=state.usual.network.combined_with(fault.network))
+        if isinstance(fault, ClientWeather):
+            return replace(fault, network=state.usual.clients.combined_with(fault.network))
+        return fault
+
     @abstractmethod
-    def inject(self, fault: Fault) -> None:
-        """Inject any fault of `kvstore.sim.faults` now."""
+    def _observe(self) -> ClusterState:
+        """Return the members, the leaders of the default keyspace, and the present conditions of the network."""
+
+    @abstractmethod
+    def _inject(self, fault: Fault) -> None:
+        """Apply a fault to the nodes."""
 
     @abstractmethod
     def partition(self, *sides: Iterable[Node]) -> None:

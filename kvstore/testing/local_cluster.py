@@ -9,17 +9,23 @@ from asyncio import TimerHandle, get_running_loop
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from functools import partial
+from random import Random
 from typing import Any, TypeVar
 
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.config import KEYSPACE_DEFAULT
 from kvstore.client.deadlines import seconds_of
 from kvstore.client.options import ReplicationMode
 from kvstore.client.rpc.grpc_transport import WELCOME_TIMEOUT_S, GrpcTransport
 from kvstore.client.rpc.transport import Listener
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import KvError, NotConnected
-from kvstore.local import cluster
+from kvstore.core.ids import GroupId, NodeId
+from kvstore.local import cluster, clusters, injected_faults
+from kvstore.local.cluster_files import FAULTS
 from kvstore.local.topology import Topology
+from kvstore.sim.catalog import ClusterState
+from kvstore.sim.conditions import Conditions
 from kvstore.sim.faults import Fault
 from kvstore.testing.cluster import RUN_TIMEOUT_S, Cluster, Node, Stuck
 from kvstore.v1 import kv_pb2 as pb
@@ -161,7 +167,19 @@ class LocalCluster(Cluster):
 
     # ── faults ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def inject(self, fault: Fault) -> None:
+    def _observe(self) -> ClusterState:
+        members = clusters.status(self.processes).members
+        names = [NodeId(node.id) for node in members]
+        leaders = {
+            GroupId(replica["group"]): NodeId(node.id)
+            for node in members
+            for replica in (node.document or {}).get("groups", ())
+            if replica["keyspace"] == KEYSPACE_DEFAULT and replica["role"] == "leader"
+        }
+        faults = injected_faults.load(self.processes.folder / FAULTS, names)
+        return ClusterState(names, leaders, Random(), Conditions(faults.weather, faults.nodes[names[0]].clients))
+
+    def _inject(self, fault: Fault) -> None:
         self.processes.inject(fault)
 
     def partition(self, *sides: Iterable[Node]) -> None:

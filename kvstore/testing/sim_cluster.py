@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Any, Final, Self, TypeVar, get_type_hints
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.client.config import Target, parse_url
+from kvstore.client.config import KEYSPACE_DEFAULT, Target, parse_url
 from kvstore.client.deadlines import clocks, seconds_of
 from kvstore.client.options import ReplicationMode
 from kvstore.client.rpc.runtime import ClientRuntime
@@ -30,7 +30,9 @@ from kvstore.node.liveness import Identity
 from kvstore.node.node import Node as RunningNode
 from kvstore.node.replica_factory import description_of
 from kvstore.sim import cluster as simulator
+from kvstore.sim.catalog import ClusterState
 from kvstore.sim.cluster import Simulator
+from kvstore.sim.conditions import Conditions
 from kvstore.sim.faults import (
     ClientWeather,
     Crash,
@@ -143,6 +145,7 @@ class SimCluster(Cluster):
         self._loop = VirtualLoop(self._cluster.scheduler)
         self._clients: list[SimClient | AsyncSimClient] = []
         self._partition: Partition | None = None
+        self._fault_rng = self._cluster.streams.stream("named faults")
         self._end_states: dict[NodeId, str] = {}
         """For nodes that were ended by this object: killed or stopped."""
         make_node = _with_functions((*BUILT_IN, *merge_functions))
@@ -252,7 +255,16 @@ class SimCluster(Cluster):
 
     # ── faults ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def inject(self, fault: Fault) -> None:
+    def _observe(self) -> ClusterState:
+        cluster = self._cluster
+        members = [name for name in cluster.names if not cluster.machines[name].is_removed]
+        keyspaces = cluster.ring.keyspaces if cluster.ring else ()
+        groups = [each.group for space in keyspaces if space.name == KEYSPACE_DEFAULT for each in space.partitions]
+        leaders = {group: leader for group in groups if (leader := cluster.leader_of(group))}
+        conditions = Conditions(cluster.network.faults, cluster.client_network.faults)
+        return ClusterState(members, leaders, self._fault_rng, conditions)
+
+    def _inject(self, fault: Fault) -> None:
         self._cluster.inject(fault)
 
     def partition(self, *sides: Iterable[Node]) -> None:
@@ -274,6 +286,7 @@ class SimCluster(Cluster):
 
     def heal(self) -> None:
         self._remove_partition()
+        self._cluster.network.heal_all()
         self.inject(Weather(NetworkFaults()))
         self.inject(ClientWeather(NetworkFaults()))
 

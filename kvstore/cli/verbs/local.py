@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 FOLLOW_S = 0.2
 LINES_DEFAULT = 40
 NOT_HEALTHY = 5
-ALIVE = ("up", "starting", "paused")
+ALIVE = ("up", "starting", "cut off", "not ready", "paused")
 ADVICE = {
     "ConfigError": "correct the cluster file",
     "InvalidRequest": "kvstore local ls lists the clusters, kvstore local status the nodes of one",
@@ -175,8 +175,14 @@ def status(context: Context, parsed: Parsed) -> CliResult:
         Column("redis"),
     )
     up = sum(node.is_up for node in found.nodes)
-    headline = StyledLine(f"{found.name}: {up} of {len(found.members)} nodes up", "good" if found.is_healthy else "bad")
+    summary = f"{found.name}: {up} of {len(found.members)} nodes up"
+    if cut_off := [node.id for node in found.nodes if node.state == "cut off"]:
+        summary += f", {' '.join(cut_off)} cut off"
+    headline = StyledLine(summary, "good" if found.is_healthy else "bad")
     blocks: list[StyledLine | TableResult] = [headline, StyledLine(), TableResult(columns=columns, rows=rows)]
+    if found.faults:
+        blocks += [StyledLine(), StyledLine("faults in force (`kvstore local heal` ends them):")]
+        blocks += [StyledLine(f"  {fault}", "warn") for fault in found.faults]
     return ReportResult(blocks=blocks, document=found.as_json(), exit_code=0 if found.is_healthy else NOT_HEALTHY)
 
 
@@ -302,23 +308,6 @@ def _status_line(cluster: "ProcessCluster") -> str:
     return f"{message}: no majority, so reads and writes fail until more are up (except with --read or --write one)"
 
 
-def partition(context: Context, parsed: Parsed) -> CliResult:
-    cluster = cluster_of(context)
-    text = " ".join(map(str, parsed.words("sides")))
-    sides = [side.replace(",", " ").split() for side in text.replace("/", "|").split("|")]
-    cluster.partition(*sides)
-    named = [[cluster.node(word).id for word in side] for side in sides]
-    rest = [node for node in cluster.nodes if not any(node in side for side in named)]
-    parts = [side for side in (*named, rest) if side]
-    message = " | ".join(" ".join(side) for side in parts)
-    return DoneResult(message=f"the network is partitioned: {message}", facts={"sides": parts})
-
-
-def heal(context: Context, parsed: Parsed) -> CliResult:
-    cluster_of(context).heal()
-    return DoneResult(message="all network partitions were removed", facts={"sides": []})
-
-
 def logs(context: Context, parsed: Parsed) -> CliResult:
     cluster = cluster_of(context)
     node = cluster.node(str(parsed.word("node"))).id
@@ -384,12 +373,12 @@ _NAME = Argument(
 )
 
 
-def _verb(name: str, summary: str, run: Callable[[Context, Parsed], CliResult], **more: Any) -> CliCommand:
+def local_command(name: str, summary: str, run: Callable[[Context, Parsed], CliResult], **more: Any) -> CliCommand:
     return CliCommand(("local", name), summary, run, section="nodes", **{"advice": ADVICE, **more})
 
 
 COMMANDS = (
-    _verb(
+    local_command(
         "up",
         "start a cluster on this machine",
         up,
@@ -411,11 +400,12 @@ COMMANDS = (
         ),
         about="The cluster runs in the background. Clients on this machine find it automatically.",
     ),
-    _verb("down", "stop a cluster; deletes its data unless started with --keep or --dir", down, arguments=(_NAME,)),
-    _verb("ls", "list the clusters of this user", ls),
-    _verb("status", "show the nodes of a cluster: state, process, addresses", status, arguments=(_NAME,),
-          about="Exit code 5: a node is not up."),
-    _verb(
+    local_command("down", "stop a cluster; deletes its data unless started with --keep or --dir", down,
+                  arguments=(_NAME,)),
+    local_command("ls", "list the clusters of this user", ls),
+    local_command("status", "show the nodes of a cluster and the faults in force", status, arguments=(_NAME,),
+                  about="Exit code 5: a node is not up."),
+    local_command(
         "add",
         "start a new node that joins the cluster",
         add,
@@ -425,24 +415,17 @@ COMMANDS = (
         examples=(Example("local add"), Example("local add n9 --zone z2")),
         about="Returns when the node serves requests. Its share of the data moves to it afterwards.",
     ),
-    _verb("kill", "kill nodes (SIGKILL)", _node_verb("killed", lambda c, n: c.kill(n)), arguments=(_NODES,)),
-    _verb("stop", "stop nodes; they transfer their leaderships first", _node_verb("stopped", lambda c, n: c.stop(n)),
-          arguments=(_NODES,)),
-    _verb("start", "start nodes that are down", start, arguments=(_DOWN,)),
-    _verb("restart", "stop and start nodes, one after the other", restart, arguments=(_NODES,)),
-    _verb("pause", "pause nodes (SIGSTOP)", _node_verb("paused", lambda c, n: c.pause(n)), arguments=(_NODES,)),
-    _verb("resume", "resume paused nodes", _node_verb("resumed", lambda c, n: c.resume(n)), arguments=(_NODES,)),
-    _verb(
-        "partition",
-        "partition the network: nodes reach only the nodes on their own side",
-        partition,
-        arguments=(Argument("sides", ArgumentType.TEXT, metavar="NODES [/ NODES]", many=True,
-                            help="ids or numbers; / (or a quoted |) separates sides; other nodes form another side"),),
-        examples=(Example("local partition 1,2 / 3,4,5", "two sides"), Example("local partition 1", "n1 alone")),
-        about="Clients can still reach every node. The partition lasts until `local heal`, or until a node restarts.",
-    ),
-    _verb("heal", "remove all network partitions", heal),
-    _verb(
+    local_command("kill", "kill nodes (SIGKILL)", _node_verb("killed", lambda c, n: c.kill(n)),
+                  arguments=(_NODES,)),
+    local_command("stop", "stop nodes; they transfer their leaderships first",
+                  _node_verb("stopped", lambda c, n: c.stop(n)), arguments=(_NODES,)),
+    local_command("start", "start nodes that are down", start, arguments=(_DOWN,)),
+    local_command("restart", "stop and start nodes, one after the other", restart, arguments=(_NODES,)),
+    local_command("pause", "pause nodes (SIGSTOP)", _node_verb("paused", lambda c, n: c.pause(n)),
+                  arguments=(_NODES,)),
+    local_command("resume", "resume paused nodes", _node_verb("resumed", lambda c, n: c.resume(n)),
+                  arguments=(_NODES,)),
+    local_command(
         "logs",
         "print the log of a node",
         logs,
@@ -453,8 +436,9 @@ COMMANDS = (
                    help="number of lines from the end, 0 for all"),
         ),
     ),
-    _verb("rm", "stop a cluster and delete its data", remove, arguments=(Argument("name", ArgumentType.CLUSTER),)),
-    _verb("env", "print the environment variables for connecting to a cluster", env, arguments=(_NAME,),
+    local_command("rm", "stop a cluster and delete its data", remove,
+                  arguments=(Argument("name", ArgumentType.CLUSTER),)),
+    local_command("env", "print the environment variables for connecting to a cluster", env, arguments=(_NAME,),
           where=Availability.CLI,
           examples=(Example('local env', 'eval "$(kvstore local env)" sets them'),),
           about=(

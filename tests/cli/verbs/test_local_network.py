@@ -1,0 +1,79 @@
+"""Network faults by hand, on one cluster of real nodes."""
+
+import json
+
+import pytest
+from kvstore.errors import KvError
+
+from kvstore.local import clusters
+from kvstore.sim.faults import Partition
+from kvstore.testing import LocalCluster
+from tests.cli.fake_client import CommandLine
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(3) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def local(cluster, monkeypatch):
+    monkeypatch.setattr(clusters, "attach", lambda name: cluster.processes)
+    yield lambda line: CommandLine()("local", *line.split())
+    cluster.mend()
+
+
+def status(local):
+    return json.loads(local("status -o json").out)
+
+
+def test_faults_add_up_until_heal(local, cluster):
+    for line in ("delay 80ms 3", "loss 10%", "reorder", "duplicate n1"):
+        assert local(line).code == 0
+    assert sorted(status(local)["faults"]) == [
+        "delay 80 ms on the links of n3",
+        "duplicate 20% on the links of n1",
+        "loss 10% on all links",
+        "reorder within 30 ms on all links",
+    ]
+    cluster.client().put("key", b"value", timeout=60)
+    local("heal")
+    assert status(local)["faults"] == []
+
+
+def test_zero_ends_a_fault(local):
+    for line in ("delay 80ms", "reorder", "loss 0.5%", "delay 0", "reorder --within 0", "loss 0% n1"):
+        assert local(line).code == 0
+    assert status(local)["faults"] == ["loss 0.5% on n2 ↔ n3"]
+
+
+def test_the_nodes_lose_their_messages(local, cluster):
+    db = cluster.client()
+    local("loss 100%")
+    with pytest.raises(KvError):
+        db.put("key", b"value", timeout=0.5)
+
+
+def test_a_node_without_the_majority_is_cut_off(local):
+    local("partition 1")
+    assert [node["id"] for node in status(local)["nodes"] if node["state"] == "cut off"] == ["n1"]
+    shown = local("status")
+    assert shown.code == 5
+    assert "partition n1 | n2 n3" in shown.text and "starting" not in shown.text
+
+
+def test_faults_of_tests_are_shown(local, cluster):
+    cluster.inject("loss")
+    cluster.inject(Partition("one-way", (("n1", "n2"),)))
+    assert status(local)["faults"] == ["cut n1 → n2", "loss 20% on all links"]
+
+
+@pytest.mark.parametrize(
+    "line", ["loss 10", "loss 101%", "loss 0.01%", "loss 5% n9", "delay 80", "delay n1", "delay 2h"]
+)
+def test_bad_input_changes_nothing(local, line):
+    assert local(line).code == 2
+    assert status(local)["faults"] == []
