@@ -10,6 +10,7 @@ COMMANDS = {
     "backup": ("chaos.simulation.backup_command", "backup", "Check backups taken under faults in the simulator."),
     "campaign": ("chaos.campaigns.command", "campaign", "Search for failures, simulated and on real nodes."),
     "check": ("chaos.checkers.command", "check", "Check a recorded history."),
+    "demo": ("chaos.demo.command", "demo", "Show faults on five real nodes, in all three modes."),
     "export": ("chaos.writers.command", "export", "Convert a history for other checkers."),
     "corpus": ("chaos.campaigns.corpus", "corpus", "Run every seed that has ever failed."),
     "live": ("chaos.runner.command", "live", "Inject faults into real nodes under load."),
@@ -46,4 +47,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main(prog_name="python -m chaos")
+    main(prog_name="kvstore chaos")

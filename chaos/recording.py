@@ -59,6 +59,8 @@ class Recording:
     check_results: tuple[CheckResult, ...]
     notes: tuple[str, ...] = ()
     """Further remarks for a reader: faults that could not be injected, the last messages of failed nodes."""
+    injected: tuple[tuple[str, int], ...] = ()
+    """Each kind of fault that `--nemesis` named, and how often it was injected."""
 
     @property
     def answer(self) -> Answer:

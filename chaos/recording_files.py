@@ -1,6 +1,6 @@
 """Recording files: JSON lines with the facts of a run, then its faults, its check results and its operations.
 
-The operations have the format of every history (`chaos.history`), so that `python -m chaos check` reads these files
+The operations have the format of every history (`chaos.history`), so that `kvstore chaos check` reads these files
 too:
 
     ``{"recording": 1, "world": "live", "mode": "leader", "workload": "register", "seed": 7, …}``
@@ -47,6 +47,7 @@ def is_recording(line: str) -> bool:
 def lines_of(recording: Recording) -> Iterator[str]:
     """Yield the lines of the file, without newlines."""
     facts = {name: getattr(recording, name) for name in _FACTS}
+    facts["injected"] = dict(recording.injected)
     yield json.dumps({"recording": FORMAT, **facts, "nodes": recording.nodes, "notes": recording.notes})
     for interval in recording.faults:
         fields = {"fault": interval.what, "nodes": interval.nodes, "began": interval.began, "ended": interval.ended}
@@ -86,6 +87,7 @@ def _facts(fields: Fields) -> Fields:
     if fields.get("recording") != FORMAT:
         raise ValueError(f"a recording begins with its facts, in format {FORMAT}")
     names = {name: fields[name] for name in _FACTS}
+    names["injected"] = tuple(dict(fields.get("injected", {})).items())
     return names | {"nodes": tuple(fields["nodes"]), "notes": tuple(fields["notes"])}
 
 

@@ -68,7 +68,7 @@ class Seed:
         figures = CampaignTotals()
         if self.is_new:
             figures = CampaignTotals(seeds={self.mode: 1}, virtual_seconds=report.seconds, faults=faults)
-        command = f"python -m chaos sim --mode {self.mode} --seed {self.seed} --seconds {self.seconds} --trace"
+        command = f"kvstore chaos sim --mode {self.mode} --seed {self.seed} --seconds {self.seconds} --trace"
         return JobResult(what=str(self), figures=figures, violation=report.message, command=command)
 
 
@@ -88,7 +88,7 @@ class ShrinkJob:
     def apply(self) -> JobResult:
         shrinker = Shrinker(Case(mode=self.mode, seed=self.seed, seconds=self.seconds), self.runs)
         case = shrinker.shrink()
-        command = f"python -m chaos sim --play {self.file} --trace"
+        command = f"kvstore chaos sim --play {self.file} --trace"
         self.file.parent.mkdir(parents=True, exist_ok=True)
         self.file.write_text(to_toml(case, (command,)), "utf-8")
         summary = "\n".join(f"    {line}" for line in summarize(case))
@@ -113,7 +113,7 @@ class Live:
     def apply(self) -> JobResult:
         options = {"mode": self.mode, "workload": self.workload, "nemesis": self.nemesis, "seconds": self.seconds}
         arguments = [word for name, value in options.items() for word in (f"--{name}", str(value))]
-        command = " ".join(("python -m chaos live", *arguments, f"--seed {self.seed}"))
+        command = " ".join(("kvstore chaos live", *arguments, f"--seed {self.seed}"))
         began = time.monotonic()
         with tempfile.TemporaryDirectory(prefix="kvstore-campaign-") as folder:
             file = Path(folder, "recording.jsonl")

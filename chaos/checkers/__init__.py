@@ -20,7 +20,7 @@ Leaderless keys are checked by what each write's client had read (`chaos.models.
 
 `linearizable` uses `model` (the specification of an object), `timeline` (a history cut at its returns),
 `reachable_states`, `pruning` and `zones` (contradictions found without a search), and `search`. `verdict` has the
-result of all checkers; `command` is `python -m chaos check`.
+result of all checkers; `command` is `kvstore chaos check`.
 
 A verdict is `valid`, `invalid` or `unknown`. A checker that cannot finish within its budget returns unknown with the
 reason. It never guesses; above all, it never calls a correct history invalid.

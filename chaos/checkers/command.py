@@ -1,4 +1,4 @@
-"""`python -m chaos check`: check a recorded history from a file. Only this module of the checkers reads a clock.
+"""`kvstore chaos check`: check a recorded history from a file. Only this module of the checkers reads a clock.
 
 Exit status: 0 valid, 1 invalid, 3 unknown (out of time, or no operation to check), 2 the file is not a history or the
 arguments are wrong. The last line on standard output begins with `valid`, `invalid` or `unknown`.

@@ -8,6 +8,7 @@ They are loaded from a file (`load`), in a format that several projects share:
 `expected` states for each isolation level whether the anomaly is `prevented`, `allowed` or `unspecified`.
 """
 
+from codecs import BOM_UTF8
 from collections.abc import Iterator, Mapping, Set
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -154,4 +155,4 @@ class _File(msgspec.Struct):
 
 def load(path: Path) -> list[Scenario]:
     """Load the scenarios of a file. Raises OSError, or msgspec.ValidationError for unknown fields."""
-    return msgspec.json.decode(path.read_bytes(), type=_File).scenarios
+    return msgspec.json.decode(path.read_bytes().removeprefix(BOM_UTF8), type=_File).scenarios

@@ -1,6 +1,5 @@
 """The nemesis: injects faults into a cluster, real or simulated, and undoes them.
 
-    catalog.py        every fault that can be selected by name
     descriptions.py   faults in words
     nemesis.py        draws faults from the catalog, or follows a schedule
     moves.py          draws changes of replicas, which run beside the other faults
@@ -9,5 +8,6 @@
     recorder.py       records what it did to a simulated cluster, and replays it
     limits.py         how much damage to disks replication must cover
 
-The faults themselves are in `kvstore/sim/faults.py`, sequences of them in `chaos/scenarios`.
+The faults themselves are in `kvstore/sim/faults.py`, their names in `kvstore/sim/catalog.py`, sequences of them in
+`chaos/scenarios`.
 """

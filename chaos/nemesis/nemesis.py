@@ -8,6 +8,7 @@ covers, and the loss would be no bug. Clients pause while this is checked.
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field, replace
@@ -20,7 +21,7 @@ from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.sim.catalog import FAULTS, Choice, ClusterState
-from kvstore.sim.faults import ClientWeather, Fault, WipeDisk
+from kvstore.sim.faults import ClientWeather, Fault, NetworkFaults, WipeDisk
 
 Leaders = Callable[[], Awaitable[Mapping[GroupId, NodeId]]]
 PauseClients = Callable[[], AbstractAsyncContextManager[bool]]
@@ -41,6 +42,8 @@ class FaultInjector:
     on_fault: Callable[[Fault], None] = lambda fault: None
     repeats_requests: bool = True
     """False: messages of clients are never repeated, see `Workload.tolerates_repeats`."""
+    kinds: Counter[str] = field(default_factory=Counter)
+    """How often each kind of the catalog has taken effect."""
 
     async def inject(self, *faults: Fault) -> list[Fault]:
         """Inject faults one after the other. Unsupported faults are recorded and skipped. Return those that did not
@@ -66,6 +69,11 @@ class FaultInjector:
         if isinstance(fault, ClientWeather) and not self.repeats_requests:
             return replace(fault, network=replace(fault.network, repeat_per_mille=0))
         return fault
+
+    def took_effect(self, fault: Fault) -> bool:
+        """Return whether the cluster has accepted the last injection of a fault, and `permitted` left a part of it."""
+        permitted = self.permitted(fault)
+        return permitted not in self.refused.values() and permitted != ClientWeather(NetworkFaults())
 
     async def undo(self, *faults: Fault) -> None:
         """Inject the faults that undo others. If a node was just starting, repeat them when it is up; otherwise it
@@ -134,6 +142,7 @@ class Nemesis:
         self.injector, self.choices, self.rng, self._leaders = injector, choices, rng, leaders
         self._timing, self._pause_clients = timing, pause_clients
         self._active = 0
+        self._untried = list(choices)
 
     async def run(self, seconds: float) -> None:
         """Inject faults repeatedly, and undo all of them before the time is over."""
@@ -150,13 +159,19 @@ class Nemesis:
             if self._active >= timing.at_once or not self.may_inject():
                 continue
             count = timing.at_once if timing.takes_turns else 1
-            names = sorted({self.rng.choice(self.rng.choice(self.choices)) for _ in range(count)})
+            names = sorted({self.rng.choice(self._draw_choice(timing)) for _ in range(count)})
             faults = [self.start(self._run_fault(name, min(timing.draw_duration_s(self.rng), left))) for name in names]
             if timing.takes_turns:
                 await asyncio.gather(*faults)
                 with suppress(NotReady):  # the healing at the end of the run reports it
                     # on a slow machine restarts take time: the pause begins when all nodes are up
                     await testbed.wait_ready()
+
+    def _draw_choice(self, timing: FaultTiming) -> Choice:
+        """Draw the next choice. Faults that take turns are few, so none is repeated before all were tried."""
+        if timing.takes_turns and self._untried:
+            return self._untried.pop(self.rng.randrange(len(self._untried)))
+        return self.rng.choice(self.choices)
 
     def start(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         return asyncio.get_running_loop().create_task(work)
@@ -182,6 +197,8 @@ class Nemesis:
                 return None
         else:
             await self.injector.inject(*action.faults)
+        if all(map(self.injector.took_effect, action.faults)):
+            self.injector.kinds[name] += 1
         return (lambda: self.undo(*action.undo)) if action.undo else None
 
     async def observe(self) -> ClusterState:

@@ -2,7 +2,7 @@
 
     layout.py           addresses and links between the namespaces
     traffic_control.py  translates faults to rules of `ip` and queues of `tc`
-    network.py          the namespaces of one run, and the cluster of `python -m chaos live --below-tcp`
+    network.py          the namespaces of one run, and the cluster of `kvstore chaos live --below-tcp`
 
 A node whose messages are dropped by fault injection (`kvstore/server/fault_injection`) detects the cut at once, and its
 connections stay intact. Below TCP packets vanish: connections hang, and neither end is notified.

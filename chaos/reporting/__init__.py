@@ -10,7 +10,7 @@ Everything is computed from a `Recording` by pure functions:
 `html`             the self-contained page
 
 `terminal` prints the same facts on a console, and `progress` shows the state of a run that is under way. `formatting`
-has the texts that both share; `command` is `python -m chaos report`. Style and script of the page are in `page.css` and
+has the texts that both share; `command` is `kvstore chaos report`. Style and script of the page are in `page.css` and
 `page.js`.
 
 Long histories are summed up in intervals: single operations are drawn only around a violation. Names, keys and values

@@ -1,4 +1,4 @@
-"""`python -m chaos report`: creates the page and the summary of a run from its file.
+"""`kvstore chaos report`: creates the page and the summary of a run from its file.
 
 Exit status: 0 if the report was written, whatever the verdict; 2 if the file is not a history or the arguments are
 wrong.
@@ -76,7 +76,7 @@ def _from_history(file: Path, reading: ParsedHistory, model: str | None, unit: s
         mode="",
         workload=model or "",
         seed=0,
-        again=f"python -m chaos report {file}" + (f" --model {model}" if model else ""),
+        again=f"kvstore chaos report {file}" + (f" --model {model}" if model else ""),
         began_at=file.stat().st_mtime,
         seconds=max(operation.returned_at or operation.invoked_at for operation in timed),
         nodes=(),

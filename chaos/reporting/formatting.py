@@ -168,6 +168,15 @@ def violation_title(condition: str) -> str:
 
 def verdict_line(recording: Recording, figures: Figures) -> str:
     """Summarize the run in one line, which begins with `valid`, `INVALID` or `unknown`."""
+    parts = [_answer_text(recording, figures)]
+    if injected := [f"{name} ×{count}" for name, count in recording.injected if count]:
+        parts.append(f"injected: {', '.join(injected)}")
+    if missed := [name for name, count in recording.injected if not count]:
+        parts.append(f"NOT injected: {', '.join(missed)}")
+    return "; ".join(parts)
+
+
+def _answer_text(recording: Recording, figures: Figures) -> str:
     relevant = [result for result in recording.check_results if result.verdict.answer is recording.answer]
     checks = ", ".join(dict.fromkeys(result.check for result in relevant))
     match recording.answer:

@@ -1,6 +1,6 @@
 """Test runs: clients work on a cluster, real or simulated, while faults are injected.
 
-    command.py             `python -m chaos live`
+    command.py             `kvstore chaos live`
     cli_options.py         the options that `live` and `sim` share
     run_config.py          the parameters of a run, and its verdict
     live_run.py            a run on real processes

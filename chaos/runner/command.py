@@ -1,4 +1,4 @@
-"""`python -m chaos live`: runs clients on real nodes under faults, and prints whether every guarantee held.
+"""`kvstore chaos live`: runs clients on real nodes under faults, and prints whether every guarantee held.
 
 Exit status: 0 valid, 1 invalid, 2 wrong arguments, 3 unknown: the search took too long, or the run failed. The last
 line begins with the verdict.

@@ -17,7 +17,8 @@ from chaos.runner.run import Run, RunResult
 from chaos.schedules import Schedule
 from chaos.workloads.registry import kind_for
 from chaos.workloads.workload import LEADER, Workload, WorkloadConfig
-from kvstore.sim.catalog import NETWORK_FAULTS, PARTITIONS, Choice, parse_choices
+from kvstore.sim.catalog import FAULTS, NETWORK_FAULTS, PARTITIONS, Choice, parse_choices
+from kvstore.sim.faults import MemberFault, MoveReplicas
 
 SEARCH_TIMEOUT_S: Final = 60.0
 """Limit in real time, for all searches of a run together."""
@@ -88,8 +89,12 @@ class RunPlan:
     @property
     def choices(self) -> tuple[Choice, ...]:
         """The faults from which the nemesis draws. Raises ValueError."""
+        return parse_choices(self._drawn_names)
+
+    @property
+    def _drawn_names(self) -> list[str]:
         names = [name for name in self.faults.split(",") if name not in ("", "none", *MODIFIERS)]
-        return parse_choices(names or (["all"] if self.injects_pairs else []))
+        return names or (["all"] if self.injects_pairs else [])
 
     def _has(self, name: str) -> bool:
         return name in self.faults.split(",")
@@ -122,7 +127,7 @@ class RunPlan:
         cluster_options += f" --broken {self.broken}" if self.broken else ""
         cluster_options += " --below-tcp" if self.below_tcp else ""
         load = "" if self.load is None else f" --rate {self.load.rate:g} --mix {self.load.mix}"
-        return f"python -m chaos {self.command} {cluster_options} {fault_options}{load} --seed {self.seed}"
+        return f"kvstore chaos {self.command} {cluster_options} {fault_options}{load} --seed {self.seed}"
 
     def workload_on(self, testbed: Testbed) -> Workload:
         replicas = min(REPLICAS_MAX, len(testbed.nodes))
@@ -155,6 +160,17 @@ class RunPlan:
                 tasks.create_task(run.member_changes.change_members(self.seconds))
             await nemesis.run(self.seconds)
 
+    def _count_faults(self, run: Run) -> dict[str, int]:
+        """Return how often each named kind of fault was injected. `all` is counted kind by kind."""
+        if self.schedule is not None:
+            return {}
+        names = [kind for name in self._drawn_names for kind in (FAULTS if name == "all" else [name])]
+        counts = {name: sum(run.injector.kinds[kind] for kind in parse_choices([name])[0]) for name in names}
+        changes = [each.fault for each in run.injector.injected if isinstance(each.fault, MemberFault)]
+        moves = sum(isinstance(change, MoveReplicas) for change in changes)
+        beside = {"hand-over": run.hand_overs, "move": moves, "members": len(changes) - moves}
+        return counts | {name: count for name, count in beside.items() if self._has(name)}
+
     def to_recording(self, run: Run, result: RunResult, began_at: float) -> Recording:
         """Check the history, and return the recording of the run."""
         until = time.monotonic() + SEARCH_TIMEOUT_S
@@ -173,4 +189,5 @@ class RunPlan:
             faults=intervals_of(result.faults),
             check_results=(*results, *result.checks),
             notes=(*broken, *result.notes),
+            injected=tuple(self._count_faults(run).items()),
         )

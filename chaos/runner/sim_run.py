@@ -1,4 +1,4 @@
-"""A run in the simulator: `python -m chaos sim --workload …`. Everything except time is as in `live`.
+"""A run in the simulator: `kvstore chaos sim --workload …`. Everything except time is as in `live`.
 
 The seed alone determines the run, which takes only as long as its computation.
 """

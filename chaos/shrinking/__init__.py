@@ -7,5 +7,5 @@ and simpler clients, as long as the same check fails.
     case.py             a run that can be repeated exactly, and its file
     shrink.py           the reductions, and their order
     summary.py          the summary of the result
-    command.py          python -m chaos shrink
+    command.py          kvstore chaos shrink
 """

@@ -1,6 +1,6 @@
-"""`python -m chaos shrink`: finds the smallest run that still fails the same check, and summarizes it.
+"""`kvstore chaos shrink`: finds the smallest run that still fails the same check, and summarizes it.
 
-Exit status: 0 if there was nothing to shrink, 1 if a check fails, as in `python -m chaos sim`.
+Exit status: 0 if there was nothing to shrink, 1 if a check fails, as in `kvstore chaos sim`.
 """
 
 import sys
@@ -41,7 +41,7 @@ def shrink(mode: str, seed: int, seconds: float, runs: int, save: Path | None, b
     for line in summarize(case):
         click.echo(line)
     path = save or _temporary(f"kvstore-{mode}-{seed}-")
-    command = f"python -m chaos sim --play {path} --trace"
+    command = f"kvstore chaos sim --play {path} --trace"
     path.write_text(to_toml(case, (command,)), "utf-8")
     click.echo(f"\nagain: {command}")
     click.echo(f"invalid: {case.check}, with {len(case.actions or ())} of {shrinker.actions_before} actions")

@@ -29,8 +29,8 @@ at every step       oracle.py                   the committed log of each group,
 after the faults    final_checks.py             progress, convergence, a power cut, no lost write
                     leaderless_final_checks.py  the same for the other modes
 
-commands            command.py                  python -m chaos sim
+commands            command.py                  kvstore chaos sim
                     anomalies.py                runs isolation scenarios
-                    anomaly_command.py          python -m chaos scenarios
+                    anomaly_command.py          kvstore chaos scenarios
                     process_pool.py             distributes seeds over several processes
 """

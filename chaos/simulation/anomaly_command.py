@@ -1,4 +1,4 @@
-"""`python -m chaos scenarios`: runs known isolation anomalies of transactions repeatedly, under faults.
+"""`kvstore chaos scenarios`: runs known isolation anomalies of transactions repeatedly, under faults.
 
 Exit status: 0 if no anomaly happened that the isolation level prevents; 1 if one did, or if no anomaly that the level
 allows ever happened: then the scenarios would not show the others either. The last line begins with `valid` or
@@ -13,17 +13,18 @@ from pathlib import Path
 from typing import NamedTuple
 
 import click
+import msgspec
 
 from chaos.models.scenarios import Scenario, load
 from chaos.simulation.anomalies import AnomalyResult, run_scenarios
 from chaos.simulation.determinism_guard import forbid_nondeterminism
+from chaos.simulation.known_anomalies import SCENARIOS
 from chaos.simulation.oracle import Violation
 from chaos.simulation.process_pool import map_in_processes
 
 LEVELS = {"serializable": "strict-serializable", "snapshot": "snapshot-isolation"}
 """Isolation levels of kvstore, and their names in the scenario file."""
 STRATEGIES = ("optimistic", "pessimistic")
-FILE = Path("../shared/data/isolation_scenarios.json")
 RUNS_PER_SEED = 5
 
 
@@ -72,20 +73,25 @@ def run_all(
 
 @click.command()
 @click.option(
-    "--file", type=click.Path(exists=True, dir_okay=False, path_type=Path), default=FILE, show_default=True,
-    help="File with the scenarios."
+    "--file", type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="JSON file with scenarios to run instead of the built-in ones."
 )  # fmt: skip
 @click.option("--level", type=click.Choice(list(LEVELS)), help="Isolation level; default: all.")
 @click.option("--strategy", type=click.Choice(STRATEGIES), help="Locking strategy; default: all.")
-@click.option("--runs", type=click.IntRange(1), default=200, show_default=True, help="Runs of each scenario.")
+@click.option("--runs", type=click.IntRange(1), help="Runs of each scenario; default: 10, or 200 with --file.")
 @click.option("--first", type=int, default=0, show_default=True, help="The first seed.")
 @click.option("--processes", type=click.IntRange(1), default=1, show_default=True, help="Number of processes.")
-def scenarios(file: Path, level: str | None, strategy: str | None, runs: int, first: int, processes: int) -> None:
+def scenarios(
+    file: Path | None, level: str | None, strategy: str | None, runs: int | None, first: int, processes: int
+) -> None:
     """Run isolation scenarios under faults, and count the anomalies."""
-    chosen = load(file)
+    try:
+        chosen = list(SCENARIOS) if file is None else load(file)
+    except msgspec.DecodeError as error:
+        raise click.BadParameter(f"{file} is not a file of scenarios: {error}", param_hint="--file") from error
     ways = [TransactionStyle(*way) for way in ((a, b) for a in LEVELS for b in STRATEGIES) if level in (None, way[0])]
     ways = [way for way in ways if strategy in (None, way.strategy)]
-    configs = configs_of(ways, runs, first)
+    configs = configs_of(ways, runs or (10 if file is None else 200), first)
     tally, broken = AnomalyCounts(chosen, ways), 0
     for config, results in zip(configs, run_all(configs, chosen, processes), strict=True):
         if isinstance(results, str):

@@ -1,4 +1,4 @@
-"""`python -m chaos sim`: runs seeds in the simulator, and prints each failure and the totals of faults and calls.
+"""`kvstore chaos sim`: runs seeds in the simulator, and prints each failure and the totals of faults and calls.
 
 Exit status: 0 if all checks passed, 1 if one failed, 2 for wrong arguments. The last line begins with `valid` or
 `invalid`. Only this module reads the real clock, outside the determinism guard, to measure the speed.
@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
 from chaos.runner.cli_options import parse_plan, show_menu, show_workloads
 from chaos.shrinking.case import read as read_case
@@ -22,6 +23,9 @@ from kvstore.core.errors import ConfigError
 
 HOUR = 3_600.0
 SECONDS_DEFAULT = 20
+WORKLOAD_OPTIONS = ("--workload", "--nemesis", "--schedule", "--save-schedule", "--previous", "--broken", "--nodes")
+"""With any of these the simulator runs a workload of `live`; otherwise each seed draws its own configuration."""
+DRAWN_OPTIONS = ("--processes", "--only-moves", "--only-members", "--trace", "--verbose")
 
 
 def seeds_of(text: str) -> list[int]:
@@ -100,9 +104,11 @@ def sim(
         seeds = [seed] if seed is not None else seeds_of(seeds_text)
     except ValueError as error:
         raise click.BadParameter("seeds are numbers, ranges and lists of these: 1,5,10-12") from error
-    if workload is not None or previous or broken:
+    if _given(WORKLOAD_OPTIONS):
         from chaos.runner.sim_run import run_all  # it imports the real client
 
+        if unused := _given(DRAWN_OPTIONS):
+            click.echo(f"warning: {', '.join(unused)}: no effect beside {_given(WORKLOAD_OPTIONS)[0]}", err=True)
         what = workload or "register"
         plans = [
             parse_plan("sim", mode, what, faults, seconds, each, nodes, schedule, None, previous, broken)
@@ -124,8 +130,20 @@ def sim(
         if verbose:
             click.echo(f"{config_of(report.seed, mode)}\n  trace {report.digest}")
         total.add(report)
+        if sys.stderr.isatty():
+            click.echo(f"{total.seeds} of {len(seeds)} seeds\r", nl=False, err=True)
     total.print_summary(time.perf_counter() - begun, (time.process_time() - used) if processes == 1 else None)
     sys.exit(1 if total.broken else 0)
+
+
+def _given(flags: tuple[str, ...]) -> list[str]:
+    """Return those of the flags that are on the command line."""
+    context = click.get_current_context()
+    return [
+        option.opts[0]
+        for option in context.command.params
+        if option.opts[0] in flags and context.get_parameter_source(option.name or "") is ParameterSource.COMMANDLINE
+    ]
 
 
 def _trace_seed(seed: int, seconds: int, mode: str) -> int:
@@ -181,7 +199,7 @@ class Total:
 
     def replay_line(self, seed: int) -> str:
         seconds = "" if self.seconds == SECONDS_DEFAULT else f" --seconds {self.seconds}"
-        return f"python -m chaos sim --mode {self.mode} --seed {seed}{seconds} --trace"
+        return f"kvstore chaos sim --mode {self.mode} --seed {seed}{seconds} --trace"
 
     def print_summary(self, wall: float, cpu: float | None) -> None:
         speed = f", {self.virtual / cpu:.0f} virtual seconds a CPU second" if cpu else ""

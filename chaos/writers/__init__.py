@@ -5,5 +5,5 @@
 `elle`       EDN events of transactions
 
 `events` puts invocations and completions into one order for all of them, converts values to numbers and writes
-EDN; `command` is `python -m chaos export`. `chaos.readers` can read the result.
+EDN; `command` is `kvstore chaos export`. `chaos.readers` can read the result.
 """

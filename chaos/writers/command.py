@@ -1,4 +1,4 @@
-"""`python -m chaos export`: writes a recorded history in the format of another checker.
+"""`kvstore chaos export`: writes a recorded history in the format of another checker.
 
 Exit status: 0 if it was written, 2 if the file is not a history or the format cannot express it.
 """

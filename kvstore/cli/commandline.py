@@ -57,6 +57,10 @@ class ClickCommand(click.Command):
         return help_module.command_help(self.definition, self._registry, self._where, paint)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if self.definition.passes_options and args[:1] not in (["--help"], ["-h"]):
+            if given_options(self._registry, ctx) and not ctx.resilient_parsing:
+                raise click.UsageError(f"{self.name} has its own options, which follow its command", ctx)
+            args = ["--", *args]
         if not ctx.resilient_parsing:  # completion needs the words in their order
             args = _options_first(self.definition, args, self._registry)
         try:

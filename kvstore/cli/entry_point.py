@@ -55,6 +55,7 @@ COMMAND_MODULES = (
     "verbs.cert",
     "verbs.local",
     "verbs.local_network",
+    "verbs.chaos",
     "shell.backslash",
     "verbs.meta",
 )

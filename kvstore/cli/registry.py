@@ -201,6 +201,8 @@ class CliCommand:
     """Whether the command writes, so that an error must say whether the write may have happened."""
     creates_database: bool = False
     """Whether it creates an embedded database if the folder named by -c has none."""
+    passes_options: bool = False
+    """Whether the options after its name are arguments, because it passes them to another program."""
     advice: Mapping[str, str] = field(default_factory=dict)
     """What to do about an error, by its name. Takes precedence over `error_messages.REMEDIES`."""
 

@@ -25,7 +25,7 @@ def recording(*history: Operation, **changes: Any) -> Recording:
         "mode": "leader",
         "workload": "register",
         "seed": 7,
-        "again": "python -m chaos live --seed 7",
+        "again": "kvstore chaos live --seed 7",
         "began_at": 1.5e9,
         "seconds": 10.0,
         "nodes": ("n1", "n2", "n3"),

@@ -33,7 +33,7 @@ def recording(**changes: object) -> Recording:
         "mode": "leader",
         "workload": "register",
         "seed": 7,
-        "again": "python -m chaos live --seed 7",
+        "again": "kvstore chaos live --seed 7",
         "began_at": 1.5e9,
         "seconds": 12.5,
         "nodes": ("n1", "n2"),

@@ -16,7 +16,7 @@ def test_a_live_run_is_counted(tmp_path: Path) -> None:
     assert outcome.figures.live_runs == {"leader": 1}
     assert outcome.figures.operations > 0
     assert outcome.figures.live_seconds > outcome.figures.live_client_seconds["leader"] > 2
-    assert outcome.command.startswith("python -m chaos live --mode leader --workload register --nemesis kill")
+    assert outcome.command.startswith("kvstore chaos live --mode leader --workload register --nemesis kill")
     assert not list(tmp_path.iterdir())
 
 

@@ -13,7 +13,7 @@ OTHER = CampaignTotals(
     seeds={"leader": 1, "crdt": 4},
     live_runs={"leader": 1},
     live_seconds=60.0,
-    bugs=[Bug("2026-12-17", "leader seed 7: lost", "python -m chaos sim --seed 7")],
+    bugs=[Bug("2026-12-17", "leader seed 7: lost", "kvstore chaos sim --seed 7")],
 )
 
 

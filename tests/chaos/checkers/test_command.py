@@ -1,4 +1,4 @@
-"""`python -m chaos check`: last line, exit status, and clear words about bad files."""
+"""`kvstore chaos check`: last line, exit status, and clear words about bad files."""
 
 import json
 import subprocess

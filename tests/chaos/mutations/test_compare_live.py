@@ -49,7 +49,7 @@ def test_different_live_and_simulated_results_are_reported(monkeypatch: pytest.M
         ["invalid", "invalid", "valid", "valid"],
         ["invalid", "valid", "valid", "valid"],
     ]
-    assert "python -m chaos live" in lines[3] and "--broken reads-ask" in lines[3]
+    assert "kvstore chaos live" in lines[3] and "--broken reads-ask" in lines[3]
     assert CliRunner().invoke(agree, ["lease-ends"]).output.splitlines()[-1].startswith("valid: ")
 
 

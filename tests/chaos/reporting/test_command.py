@@ -1,4 +1,4 @@
-"""`python -m chaos report`: of recordings, and of histories of others."""
+"""`kvstore chaos report`: of recordings, and of histories of others."""
 
 from pathlib import Path
 

@@ -68,7 +68,7 @@ def test_the_verdict_comes_first(tmp_path: Path) -> None:
     found = Page((tmp_path / "report.html").read_text(encoding="utf-8"))
     body = found.text.partition("✗")[2]
     assert body.lstrip().startswith("INVALID: not linearizable")
-    assert "python -m chaos live --seed 7" in body
+    assert "kvstore chaos live --seed 7" in body
 
 
 def test_the_impossible_operation_is_marked() -> None:

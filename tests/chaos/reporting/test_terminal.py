@@ -21,7 +21,7 @@ def histories_of(made: Recording, *, terminal: bool = False) -> str:
 def test_the_last_line_is_the_verdict() -> None:
     lines = histories_of(recording(operation(1.0, 1.25), operation(5.0, 5.25))).splitlines()
     assert lines[-1] == "valid: 2 acknowledged writes, 0 lost"
-    assert lines[-2] == "again: python -m chaos live --seed 7"
+    assert lines[-2] == "again: kvstore chaos live --seed 7"
     assert histories_of(stale_read()).splitlines()[-1] == "INVALID: not linearizable"
 
 

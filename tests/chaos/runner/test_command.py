@@ -1,4 +1,4 @@
-"""`python -m chaos live`: a short run on real processes, and invalid arguments."""
+"""`kvstore chaos live`: a short run on real processes, and invalid arguments."""
 
 from pathlib import Path
 

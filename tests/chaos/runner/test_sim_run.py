@@ -69,9 +69,9 @@ def test_a_broken_rule_is_broken_for_that_run_only() -> None:
     words = ["--mode", "leaderless", "--nodes", "3", "--nemesis", "none", "--seconds", "1", "--seed", "1"]
     broken = CliRunner().invoke(sim, [*words, "--broken", "writes-merge"])
     assert broken.exit_code == 1 and "note: broken on purpose: writes-merge: " in broken.output, broken.output
-    (again,) = (line for line in broken.output.splitlines() if line.startswith("again: python -m chaos sim "))
+    (again,) = (line for line in broken.output.splitlines() if line.startswith("again: kvstore chaos sim "))
     assert "--broken writes-merge" in again
-    assert CliRunner().invoke(sim, again.split()[5:]).output.splitlines()[-1] == broken.output.splitlines()[-1]
+    assert CliRunner().invoke(sim, again.split()[4:]).output.splitlines()[-1] == broken.output.splitlines()[-1]
     assert CliRunner().invoke(sim, [*words, "--workload", "register"]).exit_code == 0
 
 

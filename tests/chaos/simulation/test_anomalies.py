@@ -1,5 +1,6 @@
 """Isolation scenarios under faults: a level prevents the anomalies that it forbids, and shows the others."""
 
+import re
 from pathlib import Path
 
 import pytest
@@ -50,3 +51,16 @@ def test_the_command_runs_a_file() -> None:
     assert result.exit_code == 0, result.output
     assert result.output.splitlines()[-1].startswith("valid")
     assert "G2-item" in result.output
+
+
+def test_the_command_has_its_own_scenarios(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    result = CliRunner().invoke(main, ["scenarios", "--runs", "2", "--first", "2", "--strategy", "optimistic"])
+    assert result.exit_code == 0, result.output
+    assert re.search(r"write skew +prevented +0 / .* allowed +[12] /", result.output), result.output
+
+
+def test_a_file_without_scenarios_is_refused(tmp_path):
+    (tmp_path / "notes.json").write_text("[1, 2]")
+    result = CliRunner().invoke(main, ["scenarios", "--file", str(tmp_path / "notes.json")])
+    assert result.exit_code == 2 and "is not a file of scenarios" in result.output

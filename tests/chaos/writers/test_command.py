@@ -1,4 +1,4 @@
-"""`python -m chaos export`: to a file, one file of each key, or a refusal that says what can be done."""
+"""`kvstore chaos export`: to a file, one file of each key, or a refusal that says what can be done."""
 
 from pathlib import Path
 

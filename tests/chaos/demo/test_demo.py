@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from chaos.demo import command, script
 from chaos.runner import run
-from cluster import demo
 from kvstore.core.errors import NotReady
 
 NEEDS_MINUTES = 600  # for a machine that is busy; alone it takes less than one
@@ -23,10 +23,10 @@ def test_nothing_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     for name, folder in (("XDG_RUNTIME_DIR", tmp_path / "run"), ("XDG_STATE_HOME", tmp_path)):
         monkeypatch.setenv(name, str(folder))
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    monkeypatch.setattr(demo, "PAUSE_S", 0.5)
-    monkeypatch.setattr(demo, "FAULT_DURATION_S", 1.5)
+    monkeypatch.setattr(script, "PAUSE_S", 0.5)
+    monkeypatch.setattr(script, "FAULT_DURATION_S", 1.5)
     monkeypatch.setattr(run, "QUIET_PHASE_S", 0.5)
-    done = CliRunner().invoke(demo.main, ["--drawn", "0"])
+    done = CliRunner().invoke(command.demo, ["--drawn", "0"])
     *calls, reported, last = done.output.splitlines()
     assert re.fullmatch(r"OK: [0-9,]+ acknowledged writes, 0 lost", last) and done.exit_code == 0, done.output
     for word in ("kill -9 n", "kill -STOP n", "the network is cut: n1 n4 | n2 n3 n5", "the laptop is back", "✓ carts"):
@@ -46,6 +46,6 @@ def test_a_demo_that_cannot_run_fails(monkeypatch: pytest.MonkeyPatch) -> None:
             "tasks", [ExceptionGroup("more", [NotReady("n1 is slow\nits log")]), NotReady("n1 is slow")]
         )
 
-    monkeypatch.setattr(demo, "run_demo", run)
-    done = CliRunner().invoke(demo.main, ["--report", "nowhere"])
+    monkeypatch.setattr(command, "run_demo", run)
+    done = CliRunner().invoke(command.demo, ["--report", "nowhere"])
     assert (done.exit_code, done.output) == (1, "FAILED: NotReady: n1 is slow\n")

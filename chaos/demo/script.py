@@ -1,33 +1,26 @@
 """Demo: injects faults into five real nodes while clients are at work, and reports whether any write was lost.
 
-It uses the harness of `python -m chaos live` with a fixed script and workloads in all three modes at once. In mode
+It uses the harness of `kvstore chaos live` with a fixed script and workloads in all three modes at once. In mode
 leader, names of characters are imported and registers are compared and set. In mode leaderless, replicas keep siblings.
 In mode multileader, carts are filled in three zones and on a laptop that is offline. One node joins, another leaves.
 """
 
 import asyncio
-import subprocess
-import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack, ExitStack
+from collections.abc import Callable
+from contextlib import AsyncExitStack
 from dataclasses import replace
-from pathlib import Path
 from random import Random
 from typing import Final
 
-import click
-from rich.console import Console
-
 from chaos.availability import is_acknowledged_write
 from chaos.checkers.verdict import Answer, verdict_of
+from chaos.demo.names import WELL_KNOWN, Names
 from chaos.nemesis.nemesis import Nemesis
 from chaos.recording import CheckResult, Recording
-from chaos.reporting.formatting import SIGNS, counted, first_finding, verdict_line
-from chaos.reporting.html import write_report
+from chaos.reporting.formatting import SIGNS, counted, first_finding
 from chaos.reporting.progress import ProgressDisplay
-from chaos.reporting.statistics import statistics_of
 from chaos.runner.cluster_state import leaders
 from chaos.runner.live_cluster import LiveTestbed
 from chaos.runner.parallel_runs import recording_of, run_together
@@ -38,21 +31,17 @@ from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.crdt import Carts
 from chaos.workloads.register import Registers
 from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, Workload, WorkloadConfig, final_reads
-from cluster.names import WELL_KNOWN, Names
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError
 from kvstore.core.ids import NodeId
 from kvstore.local.cluster import ProcessCluster
-from kvstore.local.clusters import unused_name
 from kvstore.local.embedded import open_database_async
-from kvstore.local.topology import read_topology
 from kvstore.placement.cluster_plan import Member
 from kvstore.placement.nodes import MembershipState
 from kvstore.sim.catalog import parse_choices
 from kvstore.sim.conditions import counterpart
 from kvstore.sim.faults import AddNode, Crash, Fault, Partition, Pause, RemoveNode, Restart, between
 
-TOPOLOGY: Final = Path(__file__).with_name("five.toml")
 REPLICAS: Final = 3
 PAUSE_S: Final = 2.0
 FAULT_DURATION_S: Final = 4.0
@@ -64,8 +53,6 @@ SCRIPT_DURATION_S: Final = 60.0
 SEARCH_TIMEOUT_S: Final = 120.0
 REQUEST_TIMEOUT_S: Final = 30.0
 """Seconds to wait for a response; a busy machine may need that long, which is no failure."""
-INTERRUPTED: Final = 130
-"""Exit status after Ctrl-C, as in shells."""
 
 
 class Shoppers(Carts):
@@ -130,7 +117,7 @@ class Demo:
         for run, what in zip(self.runs, played, strict=True):
             judgements += self.check_run(run, what)
         return recording_of(
-            self.runs, played, judgements, again=f"./cluster/demo.sh --seed {self.seed} --drawn {drawn}",
+            self.runs, played, judgements, again=f"kvstore demo --seed {self.seed} --drawn {drawn}",
             began_at=began_at, notes=self.progress_log.notes,
         )  # fmt: skip
 
@@ -249,84 +236,3 @@ class Demo:
         )
         self.progress.print_line(f"{SIGNS[worst.verdict.answer]} {run.workload.keyspace}: {writes}; {text}")
         return [replace(each, keyspace=run.workload.keyspace) for each in found]
-
-
-def offer_shell(cluster: ProcessCluster) -> None:
-    """Offer to open a shell on the cluster before it ends; only in an interactive terminal."""
-    try:
-        answer = input("\nOpen the shell on this cluster? [y/N] ")
-    except (EOFError, KeyboardInterrupt):
-        print()
-        return
-    if answer.strip().lower() in ("y", "yes"):
-        subprocess.run([sys.executable, "-m", "kvstore", "shell", cluster.url], check=False)
-
-
-def run_demo(seed: int, drawn: int, report: Path, console: Console) -> bool:
-    """Run the demo on a new cluster, which stays up until the prompt is answered. Return whether every guarantee
-    held.
-    """
-    with ExitStack() as stack:
-        with ProgressDisplay(SCRIPT_DURATION_S + drawn * DRAWN_FAULT_S, console) as progress:
-            progress.print_line("starting five nodes in three zones, each with its own data and ports")
-            topology = read_topology(TOPOLOGY)
-            cluster = stack.enter_context(ProcessCluster.create(unused_name(topology), ports="base", register=True))
-            progress.print_line(f"ready; from another terminal: kvstore -c {cluster.name}")
-            recording = asyncio.run(Demo(cluster, progress, seed).play(drawn))
-        write_report(recording, report)
-        is_good = recording.answer is Answer.VALID
-        verdict = verdict_line(recording, statistics_of(recording)).partition(": ")[2]
-        print(f"\nreport, for a browser: {report}\n{'OK' if is_good else 'FAILED'}: {verdict}", flush=True)
-        if console.is_terminal and sys.stdin.isatty():
-            offer_shell(cluster)
-    return is_good
-
-
-def temporary_file() -> Path:
-    """Create a temporary file that is not deleted."""
-    with tempfile.NamedTemporaryFile(prefix="kvstore-demo-", suffix=".html", delete=False) as file:
-        return Path(file.name)
-
-
-@click.command()
-@click.option(
-    "--report", type=click.Path(dir_okay=False, path_type=Path), help="Path of the report; default: a temporary file."
-)
-@click.option(
-    "--drawn", type=click.IntRange(0), default=3, show_default=True, help="Number of drawn faults after the fixed ones."
-)
-@click.option("--seed", type=int, help="Seed of all random choices, to repeat a run.")
-def main(report: Path | None, drawn: int, seed: int | None) -> None:
-    """Inject faults into five real nodes while clients use all three modes, and report whether any write was lost.
-
-    Exit status: 0 if every guarantee held, 1 if not, or if the run failed.
-    """
-    status, why = 1, ""
-    try:
-        seed = Random().randrange(1 << 16) if seed is None else seed
-        status = 0 if run_demo(seed, drawn, report or temporary_file(), Console()) else 1
-    except* KvError as errors:
-        why = "; ".join(dict.fromkeys(map(format_error, single_errors(errors))))
-    except* KeyboardInterrupt:
-        status, why = INTERRUPTED, "interrupted"
-    if why:
-        print(f"FAILED: {why}")
-    sys.exit(status)
-
-
-def single_errors(error: BaseException) -> Iterator[BaseException]:
-    """Yield the single errors of an exception group."""
-    if isinstance(error, BaseExceptionGroup):
-        for each in error.exceptions:
-            yield from single_errors(each)
-    else:
-        yield error
-
-
-def format_error(error: BaseException) -> str:
-    """Format an error in one line; further lines are the end of a log."""
-    return f"{type(error).__name__}: {str(error).partition(chr(10))[0]}"
-
-
-if __name__ == "__main__":
-    main()
