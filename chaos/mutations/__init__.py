@@ -23,6 +23,7 @@ these results.
     plans.py              leaves, replacements, numbers of replicas and balancing
     keyspace_settings.py  changing the settings of a keyspace
     disaster_recovery.py  groups that have lost their quorum for good
+    health.py             readiness, bad disks, contradicted entries
     backup.py             consistency and files of backups; `python -m chaos backup --broken RULE` runs them
     users.py              users, passwords and tokens
     known_bugs.py         bugs that other stores had

@@ -122,7 +122,7 @@ class ClusterView:
     timeline: int = 0
     offline_leaders: tuple[OfflineLeaderView, ...] = ()
     problems: tuple[tuple[str, str], ...] = field(default=())
-    """(reporting node, problem), without duplicates."""
+    """(reporting node, problem). The nodes with the same problem follow each other."""
     node_warnings: tuple[str, ...] = ()
     """What nodes report about their certificates and listeners, each with its node."""
     keyspaces: int = 0
@@ -347,19 +347,18 @@ def _offline_leaders(reports: Iterable[Report]) -> list[OfflineLeaderView]:
     ]
 
 
-def _problems(reports: Iterable[Report]) -> list[tuple[str, str]]:
-    """Return each problem once, with the node that reported it: every running node reports that n3 is down.
+def _problems(reports: Sequence[Report]) -> list[tuple[str, str]]:
+    """Return each problem with each node that has it.
 
-    A node that did not answer is listed as a problem, unless another node has reported it as down.
+    A node that did not answer is listed once, although every running node may report that it is down.
     """
-    reporters: dict[str, str] = {}
-    unreachable: list[str] = []
+    reporters: dict[str, list[str]] = {}
     for report in reports:
-        node = str(report.get("node", "?"))
-        if "groups" not in report:
-            unreachable.append(node)
-            continue
-        for problem in report["problems"]:
-            reporters.setdefault(str(problem), node)
-    lost = [(node, NO_ANSWER) for node in unreachable if f"{node} is down" not in reporters]
-    return [(node, problem) for problem, node in reporters.items()] + lost
+        for problem in dict.fromkeys(report["problems"]) if "groups" in report else ():
+            reporters.setdefault(str(problem), []).append(str(report["node"]))
+    for node in (str(report.get("node", "?")) for report in reports if "groups" not in report):
+        if witnesses := reporters.get(f"{node} is down"):
+            del witnesses[1:]
+        else:
+            reporters.setdefault(NO_ANSWER, []).append(node)
+    return [(node, problem) for problem, nodes in reporters.items() for node in nodes]

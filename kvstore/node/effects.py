@@ -6,6 +6,7 @@ already: no message waits for them, and they may be written in parallel with bat
 """
 
 from collections.abc import Sequence
+from enum import IntEnum
 
 import msgspec
 
@@ -35,6 +36,16 @@ class DiskSeen(msgspec.Struct, frozen=True, gc=False):
 
 REPLACED = (1 << 63) - 1
 """A position that no disk reaches."""
+
+
+class DiskCondition(IntEnum):
+    """How a node rates its own disk (`storage/disk_health.py`)."""
+
+    GOOD = 0
+    DOUBTFUL = 1
+    """It is nearly full, or had a problem a moment ago."""
+    FULL = 2
+    STALLED = 3
 
 
 class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
@@ -68,6 +79,7 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     """Whether all replicas on the sender's disk have recovered, or never had to."""
     timeline: TimelineId = TimelineId(0)
     """The timeline of the sender's cluster; 0 if it is not known."""
+    disk_condition: DiskCondition = DiskCondition.GOOD
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):

@@ -42,7 +42,7 @@ from typing import Final
 from kvstore.core import format_levels
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId, TimelineId
-from kvstore.node.effects import REPLACED, ClusterFormation, DiskSeen, NodeHeartbeat
+from kvstore.node.effects import REPLACED, ClusterFormation, DiskCondition, DiskSeen, NodeHeartbeat
 from kvstore.node.peer_clocks import PeerClocks
 from kvstore.placement.member_list import MemberList
 from kvstore.replication.raft.replica import next_tick
@@ -165,6 +165,7 @@ class Peer:
     """The newest format level that it reads."""
     holds_level: bool = False
     members_epoch: int = 0
+    disk_condition: DiskCondition = DiskCondition.GOOD
 
     def mark_down(self) -> None:
         """Record that it is down. Its next process may be of another version."""
@@ -231,6 +232,7 @@ class Liveness:
         """Whether the format level of the cluster is held back at this node."""
         self.has_recovered, self.timeline = False, TimelineId(0)
         """As in heartbeats."""
+        self.disk_condition = DiskCondition.GOOD
         self.peers = {peer: Peer(PhiAccrualDetector(heartbeat_ms)) for peer in peers}
         self._heartbeat_ms, self._timeout_ms = heartbeat_ms, timeout_ms
         self._heartbeats: dict[NodeId, NodeHeartbeat] = {}
@@ -277,6 +279,7 @@ class Liveness:
             identity.members_epoch,
             has_recovered=self.has_recovered,
             timeline=self.timeline,
+            disk_condition=self.disk_condition,
         )
 
     def is_stale(self, sender: NodeId, incarnation: Incarnation) -> bool:
@@ -330,6 +333,7 @@ class Liveness:
             self.clocks.choose_reference(self.peers, {sender, *self._peers_up()})
         peer.newest_level, peer.holds_level = heartbeat.newest_level, heartbeat.holds_level
         peer.members_epoch = heartbeat.members_epoch
+        peer.disk_condition = heartbeat.disk_condition
         self._heartbeats[sender] = heartbeat
         peer.has_checked_disk |= heartbeat.seen is None or heartbeat.seen.incarnation == self.identity.incarnation
         if self.history is not None and heartbeat.incarnation not in peer.disks:

@@ -53,6 +53,7 @@ from kvstore.node.metadata.state import is_being_founded
 from kvstore.node.multileader.commit_backlog import CommitBacklog
 from kvstore.node.node_reports import NodeReporter
 from kvstore.node.open_requests import OpenRequests
+from kvstore.node.readiness import lacks_data
 from kvstore.node.replica_factory import check_founders
 from kvstore.node.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.replicas import Replicas
@@ -67,6 +68,7 @@ from kvstore.node.requests import (
     WriteRequest,
 )
 from kvstore.node.step_output import PendingWrites, StepOutput
+from kvstore.node.storage.disk_health import DiskHealth
 from kvstore.node.storage.disk_space import DiskSpace, needs_disk_space
 from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.node.storage.quota_meter import QuotaMeter
@@ -143,6 +145,9 @@ class Node:
         self.stored_epoch_waiters = EpochWaiters(self.open_requests)
         self._pending_writes = PendingWrites(self.groups.snapshots.on_written)
         self.groups.snapshots.unfinished_writes = self._pending_writes.unfinished
+        self.disk_health = DiskHealth(
+            self.disk_space, self._pending_writes, self.liveness, self.groups, config.raft.heartbeat_ms
+        )
         self.groups.factory.oldest_cursors = self.feeds.oldest_cursors
         self._position_report_at = NEVER
         """When peers get the new disk position, unless a heartbeat is sent first."""
@@ -496,12 +501,13 @@ class Node:
 
     def _send_heartbeats(self, out: StepOutput) -> None:
         self.liveness.has_recovered = self.liveness.has_recovered or self.lifecycle.have_all_recovered()
+        self.disk_space.measure()
+        self.disk_health.on_heartbeat(out)
         self.member_tracker.send_heartbeats(out)
         self.open_requests.expire(out)
         self.forwards.expire(out)
         self.open_requests.clock_ahead_ms = self.liveness.clock_ahead_ms()
         self.open_requests.is_clock_replaced = self.liveness.clocks.is_replaced_by_majority
-        self.disk_space.measure()
         if self.open_requests.is_clock_ahead:
             self.groups.transfer_leaderships(out)
 
@@ -598,6 +604,16 @@ class Node:
 
     @property
     def is_ready(self) -> bool:
+        """Whether the node serves and has its data, so that the next node may be replaced (`readiness.py`)."""
+        return self.is_serving and self.has_its_data
+
+    @property
+    def has_its_data(self) -> bool:
+        """Whether the node knows all its replicas, and none of them waits for a copy."""
+        return self.ring is not None and self.lifecycle.is_metadata_current() and not lacks_data(self.groups, self.me)
+
+    @property
+    def is_serving(self) -> bool:
         """Whether the node can serve: it has the present ring, does not stop, and its Raft groups have leaders."""
         ring = self.ring
         if ring is None or not self.has_present_ring or self.open_requests.stopping:

@@ -145,7 +145,7 @@ class OpenRequests:
             check_partition(batch.keys, place)
         if place.keyspace.settings.mode != "leader":
             _check_kinds(batch, place.keyspace.settings)
-        self._space.check_write(len(request.commands), batch.frees_space, place.keyspace)
+        self._space.check_write(len(request.commands), batch.frees_space, place)
         return batch
 
     def check_transaction(self, batch: AnyBatch, place: Place, size_bytes: int) -> AnyBatch:
@@ -159,13 +159,13 @@ class OpenRequests:
         if isinstance(batch, CommitBatch):
             batch.check(keyspace.value_bytes_max)
             _check_shares(batch, place)
-            self._space.check_write(size_bytes, batch.frees_space, place.keyspace)
+            self._space.check_write(size_bytes, batch.frees_space, place)
         elif not isinstance(batch, (*PLAIN_BATCHES, DecisionForgotten)):
             check_operation(batch.client, batch.sequence)
         if isinstance(batch, PrepareRequest):
             batch.check(keyspace.value_bytes_max)
             check_partition(batch.keys, place)
-            self._space.check_write(size_bytes, batch.frees_space, place.keyspace)
+            self._space.check_write(size_bytes, batch.frees_space, place)
         return batch
 
     @property

@@ -197,7 +197,7 @@ class ReplicaLifecycle:
                 host.replica.has_kept_log = (group | KEPT_BIT) in self._kept
             if isinstance(host, LeaderlessPartition) and not host.replica.configuration.is_current:
                 self._inactive.add(group)
-            elif isinstance(host, MultileaderPartition) and not self._is_metadata_current():
+            elif isinstance(host, MultileaderPartition) and not self.is_metadata_current():
                 host.deactivate()
                 self._inactive.add(group)
 
@@ -356,7 +356,7 @@ class ReplicaLifecycle:
 
     def have_all_recovered(self) -> bool:
         """Return whether this disk has every replica that the current metadata assigns to it, and none recovers."""
-        if self._replicas.ring is None or not self._is_metadata_current():
+        if self._replicas.ring is None or not self.is_metadata_current():
             return False
         return not any(host.group_metadata.voter_status for host in self._replicas.all())
 
@@ -427,7 +427,7 @@ class ReplicaLifecycle:
         """Return whether a replica of the group waits to be opened, or its rows wait to be deleted."""
         return group in self._ahead or group in self._deleted or any(each[1] == group for each in self._dropped)
 
-    def _is_metadata_current(self) -> bool:
+    def is_metadata_current(self) -> bool:
         """Return whether the metadata is as new as any that was on a lost disk."""
         host = self._replicas.metadata_group
         if host.group_metadata.voter_status or host.state is None:
@@ -437,7 +437,7 @@ class ReplicaLifecycle:
     def _activate(self, out: StepOutput) -> None:
         """Let the inactive replicas take part once the metadata is current."""
         ring = self._replicas.ring
-        if not self._is_metadata_current():
+        if not self.is_metadata_current():
             return
         for group in sorted(self._inactive):
             partition = self._replicas.touch(group)

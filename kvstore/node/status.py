@@ -23,6 +23,8 @@ from kvstore.node.member_status import (
 from kvstore.node.metadata.level_raise import LevelStatus
 from kvstore.node.metadata.state import Metadata, is_being_founded
 from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.readiness import counted_replicas
+from kvstore.node.storage.disk_space import NEARLY_FULL_BYTES
 from kvstore.node.storage.scrubber import ScrubStatus
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
@@ -36,9 +38,10 @@ from kvstore.storage.group_metadata import BEHIND
 if TYPE_CHECKING:
     from kvstore.node.node import Node
 
-NEARLY_FULL_BYTES = 64 << 20
 NEARLY_FULL_PART = 10
-"""A disk is nearly full if less than this is free, or less than this part of all that the node could store."""
+"""A disk is nearly full if less than `NEARLY_FULL_BYTES` are free, or less than this part of its capacity."""
+RECOVERY_ADVICE = "keep the other nodes running, or run kvstore cluster recover if their disks are lost, too"
+STALLED_DISK = "the disk has stalled, so other nodes lead where they can; check the device and its load"
 LISTED_PARTITIONS_MAX = 4096
 """Reports list this many partitions of shared groups. Of the further ones they list one for each group."""
 
@@ -537,15 +540,14 @@ def problems_of(node: "Node") -> list[str]:
     without = sum(host.raft.leader is None for host in node.groups.settled_raft_groups())
     if without:
         problems.append(f"{without} groups have no leader" if without > 1 else "1 group has no leader")
-    arriving = {change.group for change in node.groups.metadata.changes if node.me in change.arriving}
-    hosts = [host for host in node.groups.all() if host.group_metadata.voter_status and host.group not in arriving]
+    hosts = [host for host in counted_replicas(node.groups, node.me) if host.group_metadata.voter_status]
     if merging := sum(isinstance(host, MultileaderPartition) for host in hosts):  # both causes have this status
         problems.append(
-            f"{merging} multileader replicas are recovering from a long outage, or from the loss of this node's disk"
+            f"{merging} multileader replicas are recovering from a long outage, or from the loss of this node's disk; "
+            f"{RECOVERY_ADVICE}"
         )
     if recovering := len(hosts) - merging:
-        advice = "; if a majority of the disks is lost, run kvstore cluster recover" if without else ""
-        problems.append(f"{recovering} replicas are recovering from the loss of this node's disk{advice}")
+        problems.append(f"{recovering} replicas are recovering from the loss of this node's disk; {RECOVERY_ADVICE}")
     if any(host.group_metadata.voter_status and host.raft.is_only_voter for host in node.groups.settled_raft_groups()):
         problems.append("the lost disk had the only replica of some partitions: kvstore cluster recover lists them")
     problems += lost_partitions_problems(node.groups.metadata)
@@ -568,7 +570,9 @@ def problems_of(node: "Node") -> list[str]:
         if any(node.me in partition.replicas for partition in keyspace.partitions)
     ]
     if (lack := disk_space_problem(node)) is not None:
-        problems.append(lack)
+        problems.append(f"{lack}; free disk space, raise storage.map_bytes_max, or delete keys")
+    if node.disk_health.is_stalled:
+        problems.append(STALLED_DISK)
     if node.open_requests.clock_ahead_ms > node.config.limits.clock_ahead_ms_max:
         problems.append(f"this node's clock is {node.open_requests.clock_ahead_ms} ms ahead of most others")
     if (behind_ms := node.liveness.clock_behind_ms()) > node.config.limits.clock_ahead_ms_max:

@@ -117,6 +117,16 @@ class PendingWrites:
         self._rows: deque[PendingSlice] = deque()
         self._rows_number = 0
 
+    @property
+    def oldest_batch(self) -> int | None:
+        """The ticket of the first batch that is not on disk yet."""
+        return self.batches[0].number if self.batches else None
+
+    @property
+    def oldest_rows(self) -> int | None:
+        """The ticket of the first rows that are not on disk yet."""
+        return self._rows[0].number if self._rows else None
+
     def open(self, out: StepOutput) -> None:
         """Move the disk writes of a step into its effects, and keep the messages that depend on them."""
         effects, rows = out.effects, out.pending_rows

@@ -1,4 +1,4 @@
-"""Writes changes of the cluster to the node's log, each once: peers, leaderships, keyspaces, moves, disk space, damage,
+"""Writes changes of the cluster to the node's log, each once: peers, leaderships, keyspaces, moves, disks, damage,
 keys with many siblings. The latest ones stay in memory, for the page.
 """
 
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.member_status import moves_status
-from kvstore.node.status import disk_space_problem
+from kvstore.node.status import STALLED_DISK, disk_space_problem
 from kvstore.placement.keyspace_table import KeyspaceTable
 
 if TYPE_CHECKING:
@@ -42,6 +42,9 @@ class ClusterEventLog:
         self._reported_keys: set[tuple[int, bytes]] = set()
         self._disk_state = (True, False)
         """Whether the disk has enough space, and whether it is full."""
+        self._is_stalled = False
+        self._is_recovering = False
+        self._incarnations: dict[str, int] = {}
         self._discards = 0
         self._damage_count = 0
         self._metadata_damage = ""
@@ -75,7 +78,7 @@ class ClusterEventLog:
                 self._log(INFO, "keyspace created: %s", format_names(created))
             if dropped := [before.name for before, after in changes if before and not after]:
                 self._log(INFO, "keyspace dropped: %s", format_names(dropped))
-        if self._keyspaces is not None or node.is_ready:
+        if self._keyspaces is not None or node.is_serving:
             self._keyspaces = keyspaces
         moves = {move.group: move for move in moves_status(node)} if node.groups.metadata.changes else {}
         for group in sorted(self._moves.keys() - moves.keys()):
@@ -105,6 +108,25 @@ class ClusterEventLog:
         if node.groups.discards > self._discards:
             self._discards = node.groups.discards
             self._log(WARNING, "the outdated rows of a group were deleted to make room for its snapshot")
+
+    def log_stall(self, is_stalled: bool) -> None:
+        """Log that the disk has stalled, and that it writes again."""
+        if is_stalled != self._is_stalled:
+            self._is_stalled = is_stalled
+            self._log(WARNING, "%s", STALLED_DISK if is_stalled else "the disk completes writes again")
+
+    def log_recovery(self, node: "Node") -> None:
+        """Log that this node or a peer has lost its disk, and that this node has its data again."""
+        for name, incarnation in node.identity.members.items():
+            if name != node.me and self._incarnations.get(name, 0) not in (0, incarnation):
+                self._log(WARNING, "%s has lost its disk or found an older one, and has to recover its replicas", name)
+        self._incarnations = dict(node.identity.members)
+        if self._is_recovering and node.has_its_data:
+            self._is_recovering = False
+            self._log(INFO, "all replicas have recovered: this node has its data again")
+        elif not self._is_recovering and node.identity.wiped and node.groups.metadata_group.raft.recovery is not None:
+            self._is_recovering = True
+            self._log(WARNING, "this node lacks the data of its last disk, and is not ready until it has copied it")
 
     def log_damage(self, node: "Node") -> None:
         """Log damage that was found on the disk, in one line: a scrub may find thousands of rows."""

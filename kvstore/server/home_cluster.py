@@ -97,7 +97,7 @@ class HomeClusterClient:
         """Start connecting for keyspaces that have a home cluster, and stop for those that were removed. The others
         check their tables.
         """
-        if not self._tasks and not self._runtime.node.is_ready:
+        if not self._tasks and not self._runtime.node.is_serving:
             return  # the rows may have an earlier session than the log
         ring = self._runtime.node.ring
         joined = (

@@ -14,7 +14,7 @@ import msgspec
 
 from kvstore.core.errors import KvError, UnknownError, UnknownKeyspace
 from kvstore.node.config_schema import split_address
-from kvstore.node.status import node_status, problems_of, recovers_from_older_disk
+from kvstore.node.status import node_status, problems_of
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.views import metrics_for, problems_for, status_for, unknown_keyspace_for
 from kvstore.server.http_access import BrowserRules, challenge_of, credentials_of
@@ -159,12 +159,11 @@ class HttpServer:
         return Response(b"ok\n")
 
     async def _readyz(self, request: Request) -> Response:
-        """Answer 503 until the node can serve, and while it stops. With `?keyspace=NAME`, check that keyspace only."""
+        """Answer 503 until the node serves and has its data, and while it stops. `?keyspace=NAME` checks only one."""
         anyone = self._runtime.gate.anonymous
         try:
             if self._runtime.is_ready(parse_qs(request.query).get("keyspace", [""])[0]):
-                older = recovers_from_older_disk(self._runtime.node)
-                return Response(b"ready\n" + b"this node recovers from an older copy of its disk\n" * older)
+                return Response(b"ready\n")
         except UnknownKeyspace as error:
             return Response(f"{unknown_keyspace_for(anyone, error)}\n".encode(), HTTPStatus.NOT_FOUND)
         problems = "; ".join(problems_for(anyone, problems_of(self._runtime.node))) or "starting"

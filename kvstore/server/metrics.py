@@ -415,7 +415,7 @@ class NodeCollector(Collector):
             quotas.add_metric([name], used_bytes / quota_bytes)
         yield quotas
         yield _gauge("kvstore_idle_cores", "Cores that the node could use and that are idle.", node.usage.idle_cores)
-        yield _gauge("kvstore_ready", "1 if the node can serve.", int(node.is_ready))
+        yield _gauge("kvstore_ready", "1 if the node can serve, and has its data.", int(node.is_ready))
         yield _gauge(
             "kvstore_older_disk_recovering",
             "1 while the node catches up because its disk is an older copy.",

@@ -34,6 +34,7 @@ from kvstore.node.effects import (
 from kvstore.node.environment import Environment, execute_effects
 from kvstore.node.liveness import Identity
 from kvstore.node.node import Node
+from kvstore.node.readiness import lacks_data
 from kvstore.node.replicas import can_serve
 from kvstore.node.request_router import read_key
 from kvstore.node.requests import Answer, Request
@@ -238,8 +239,11 @@ class NodeRuntime:
         admits_clients = not self.draining and self.gate.authenticator.access is not None
         if not keyspace:
             return self.node.is_ready and admits_clients
-        ring = self.node.ring
-        return ring is not None and can_serve(self.node, ring.keyspace(keyspace)) and admits_clients
+        node = self.node
+        if node.ring is None:
+            return False
+        found = node.ring.keyspace(keyspace)
+        return can_serve(node, found) and not lacks_data(node.groups, node.me, found) and admits_clients
 
     # ── effects: see `kvstore.node.environment.Environment` ───────────────────────────────────────────────────────────
 
@@ -320,6 +324,7 @@ class NodeRuntime:
         self.metrics.ring_changes.inc()
         self.event_log.log_peers(self.node)
         self.event_log.log_changes(self.node)
+        self.event_log.log_recovery(self.node)
         self.gate.follow_metadata()
         for watcher in list(self._ring_watchers):
             watcher()
@@ -416,6 +421,8 @@ class NodeRuntime:
         self.event_log.log_leaderships(self.node)
         self.event_log.log_siblings(self.node)
         self.event_log.log_disk(self.node)
+        self.event_log.log_stall(self.node.disk_health.is_stalled)
+        self.event_log.log_recovery(self.node)
         self.event_log.log_damage(self.node)
         self.event_log.log_metadata(self.node)
         self._update_warnings()

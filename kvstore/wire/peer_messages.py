@@ -14,7 +14,7 @@ from kvstore.core.errors import MalformedFrame
 from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import Incarnation, Index, Millis, Term, TimelineId
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
-from kvstore.node.effects import DiskSeen, Forward, ForwardReply, NodeHeartbeat, PeerMessage
+from kvstore.node.effects import DiskCondition, DiskSeen, Forward, ForwardReply, NodeHeartbeat, PeerMessage
 from kvstore.node.requests import (
     AdminRequest,
     AdminResult,
@@ -253,6 +253,7 @@ def _put_node_heartbeat(addressed: pb.Addressed, message: NodeHeartbeat) -> None
     to.starts.extend(chain.from_iterable(message.starts))
     to.extra, to.newest_level, to.holds_level = message.extra, message.newest_level, message.holds_level
     to.members_epoch, to.has_recovered, to.timeline = message.members_epoch, message.has_recovered, message.timeline
+    to.disk_condition = message.disk_condition
     if message.member_list is not None:
         to.member_list = msgspec.msgpack.encode(message.member_list)
     if message.seen is not None:
@@ -278,6 +279,7 @@ def _node_heartbeat_of(it: pb.NodeHeartbeat) -> NodeHeartbeat:
         _member_list_of(it.member_list) if it.member_list else None,
         it.has_recovered,
         TimelineId(it.timeline),
+        DiskCondition(it.disk_condition) if it.disk_condition <= DiskCondition.STALLED else DiskCondition.DOUBTFUL,
     )
 
 

@@ -42,6 +42,12 @@ def test_a_node_without_a_report_is_listed_even_if_no_peer_reports_it_down() -> 
     assert view.problems == (("n3", "does not answer"),)
 
 
+def test_every_node_with_the_same_problem_is_named() -> None:
+    reports = [report(name, healthy=False, problems=["the disk is full"]) for name in ("n1", "n3")]
+    view = combine_reports([*reports, report("n2")], healthy=False)
+    assert view.problems == (("n1", "the disk is full"), ("n3", "the disk is full"))
+
+
 def test_a_partition_without_leader() -> None:
     reports = [report("n2"), report("n3"), silent("n1")]
     view = combine_reports(reports, healthy=False)

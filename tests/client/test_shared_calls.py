@@ -167,7 +167,7 @@ def test_a_few_writes_do_not_wait_for_the_locked_key_of_another_caller(cluster, 
 
 
 def test_a_few_deletes_work_on_a_full_disk_beside_the_puts_of_another_caller(cluster, monkeypatch):
-    def check_write(_space, _size, frees_space, _keyspace):
+    def check_write(_space, _size, frees_space, _place):
         if not frees_space:
             raise StorageFull("nothing was written")
 

@@ -73,7 +73,11 @@ def test_every_fault_in_turn(cluster: ProcessCluster, store: Client) -> None:
     cluster.kill(other)
     cluster.wipe(other)
     cluster.start(other)
+    assert not any("recovering" in problem for node in status(cluster).members for problem in node.problems)
     go_on("wiped")
+    assert wait_until(lambda: "has its data again" in cluster.log_path(other).read_text(), TIMEOUT_S)
+    assert "lacks the data of its last disk" in cluster.log_path(other).read_text()
+    assert wait_until(lambda: f"{other} has lost its disk" in cluster.log_path(leader).read_text(), TIMEOUT_S)
     for node in cluster.nodes:
         cluster.stop(node)
     for node in cluster.nodes:

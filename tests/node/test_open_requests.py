@@ -1,6 +1,7 @@
 """Admission control: which requests a node accepts or refuses, and that each is answered once."""
 
 from collections.abc import Callable
+from unittest.mock import Mock
 
 import msgspec
 import pytest
@@ -53,7 +54,7 @@ MIB = 1 << 20
 def space(monkeypatch) -> DiskSpace:
     """A disk whose figures the test sets."""
     monkeypatch.setattr(DiskSpace, "measure", lambda self, more_bytes: None)
-    return DiskSpace(None)
+    return DiskSpace(Mock(me="n1"))
 
 
 @pytest.fixture

@@ -122,10 +122,11 @@ def test_a_client_is_notified_of_a_broken_connection(lab: Lab) -> None:
     lab.heals()
 
 
-def test_a_full_disk_refuses_puts_and_the_node_keeps_running(lab: Lab) -> None:
+def test_full_disks_refuse_puts_and_the_nodes_keep_running(lab: Lab) -> None:
     leader = lab.leader
     lab.value = b"v" * 1_000  # more than the few bytes that rewritten rows may free
-    lab.inject(FullDisk(leader.name))
+    for name in lab.cluster.names:
+        lab.inject(FullDisk(name))
     lab.cluster.run_for(SECOND)
     answers: list[Answer | None] = []
     leader.request(lab.cluster.new_handle(), lab.request(), 1_000, answers.append)
@@ -134,7 +135,9 @@ def test_a_full_disk_refuses_puts_and_the_node_keeps_running(lab: Lab) -> None:
     assert isinstance(answer, Failure) and answer.code == "StorageFull"
     lab.cluster.run_for(10 * SECOND)
     assert leader.is_up and not leader.failure
-    lab.inject(RoomyDisk(leader.name))
+    for name in lab.cluster.names:
+        lab.inject(RoomyDisk(name))
+    lab.cluster.run_for(SECOND)
     assert isinstance(lab.write(), Written)
 
 

@@ -11,7 +11,7 @@ from kvstore.core.ids import NodeId
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.core.rights import Grant, Right
 from kvstore.node import cluster_requests, requests
-from kvstore.node.effects import Addressed, Forward, ForwardReply, NodeHeartbeat
+from kvstore.node.effects import Addressed, DiskCondition, Forward, ForwardReply, NodeHeartbeat
 from kvstore.node.requests import Acks, ReadLevel, Sloppy
 from kvstore.placement.cluster_plan import Replace, StageChange
 from kvstore.placement.keyspaces import Settings
@@ -182,6 +182,7 @@ BY_KIND: dict[type, st.SearchStrategy[Any]] = {
     **MULTILEADER,
     NodeHeartbeat: drawn(
         NodeHeartbeat,
+        disk_condition=st.sampled_from(DiskCondition),
         newest_level=st.integers(1, 9),
         starts=st.lists(st.tuples(U64, U64), max_size=3),
         member_list=st.none() | drawn(MemberList, nodes=st.lists(drawn(ListedNode), max_size=2).map(tuple)),

@@ -55,6 +55,14 @@ def view_cluster(context: Context) -> ClusterView:
     return combine_reports(found.nodes, found.healthy)
 
 
+def _problem_lines(view: ClusterView) -> list[StyledLine]:
+    """Return a line for each problem, with all nodes that have it."""
+    nodes: dict[str, list[str]] = {}
+    for node, problem in view.problems:
+        nodes.setdefault(problem, []).append(node)
+    return [StyledLine(f"  {', '.join(names)}: {problem}", "warn") for problem, names in nodes.items()]
+
+
 def status(context: Context, parsed: Parsed) -> CliResult:
     view = view_cluster(context)
     blocks: list[StyledLine | TableResult] = [_headline(view), StyledLine(), node_table(view)]
@@ -67,7 +75,7 @@ def status(context: Context, parsed: Parsed) -> CliResult:
     if view.warnings:
         blocks += [StyledLine(), *(StyledLine(f"  {warning}", "warn") for warning in view.warnings)]
     if view.problems:
-        blocks += [StyledLine(), *(StyledLine(f"  {node}: {problem}", "warn") for node, problem in view.problems)]
+        blocks += [StyledLine(), *_problem_lines(view)]
     return ReportResult(
         blocks=blocks, document=_document(view, parsed.flag("detail")), exit_code=0 if view.healthy else NOT_HEALTHY
     )

@@ -97,7 +97,7 @@ class BackupService:
                 return answer
             case RestorePageRequest():
                 source.check_applied(request.after)
-                node.disk_space.check_write(len(request.rows), frees_space=False, keyspace=place.keyspace)
+                node.disk_space.check_write(len(request.rows), frees_space=False, place=place)
                 load(out, host, place, request.rows)
                 node.groups.touch(request.group)
                 self.bytes["restored"] += len(request.rows)

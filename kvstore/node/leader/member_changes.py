@@ -40,13 +40,14 @@ def version_of(change: ReplicaChange) -> int:
     return configuration_version(change.number, is_last_step=change.is_last_step)
 
 
-def preference_of(group: int, replica_set: ReplicaSet) -> PreferenceChanged:
-    """Return which nodes are to lead a group. Any voter may lead group 0."""
+def preference_of(group: int, replica_set: ReplicaSet, unfit: frozenset[NodeId]) -> PreferenceChanged:
+    """Return which nodes are to lead a group. Any voter may lead group 0. `unfit` nodes count as drained."""
     change = replica_set.change
     is_switching = change is not None and change.is_last_step and not change.is_cancelled
     first = change.after[0] if change is not None and is_switching else replica_set.replicas[0]
-    has_preference = group != METADATA_GROUP and first not in replica_set.drained
-    return PreferenceChanged(first if has_preference else None, replica_set.drained)
+    drained = replica_set.drained | unfit
+    has_preference = group != METADATA_GROUP and first not in drained
+    return PreferenceChanged(first if has_preference else None, drained)
 
 
 class MemberChanges:

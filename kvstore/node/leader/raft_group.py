@@ -75,6 +75,8 @@ class RaftGroup:
         self.compaction, self.receiver = LogCompaction(self, limits), SnapshotReceiver(group, snapshots)
         self.members = MemberChanges(self)
         self.voters: tuple[NodeId, ...] = ()
+        self.unfit_to_lead: frozenset[NodeId] = frozenset()
+        """The nodes with bad disks (`storage/disk_health.py`)."""
         self.wake_at: Millis | None = Millis(0)
         self._replica_wake_at: Millis | None = Millis(0)
         self._alarm: Millis | None = None
@@ -200,13 +202,21 @@ class RaftGroup:
         """Handle that the metadata has other replicas for the group, or another step of their change."""
         self.replica_set, self.voters = replica_set, replica_set.nodes
         self.raft.down |= replica_set.dead - {self.raft.me}
-        preference = preference_of(self.group, replica_set)
+        self._follow_preference(out)
+
+    def avoid_as_leaders(self, out: StepOutput, unfit: frozenset[NodeId]) -> None:
+        """Let these nodes lead only if no other one can."""
+        self.unfit_to_lead = unfit
+        self._follow_preference(out)
+
+    def _follow_preference(self, out: StepOutput) -> None:
+        preference = preference_of(self.group, self.replica_set, self.unfit_to_lead)
         if (preference.leader, preference.drained) != (self.raft.preferred_leader, self.raft.drained):
             self.step_replica(out, preference)
 
     def start_with_replicas(self, replica_set: ReplicaSet) -> None:
         """Take over the replica set before the first step."""
-        preference = preference_of(self.group, replica_set)
+        preference = preference_of(self.group, replica_set, self.unfit_to_lead)
         self.raft.preferred_leader, self.raft.drained = preference.leader, preference.drained
         self.raft.down |= replica_set.dead - {self.raft.me}
 

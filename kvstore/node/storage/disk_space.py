@@ -20,7 +20,7 @@ from kvstore.core.transaction_messages import decode_logged
 from kvstore.core.watch_groups import quota_of
 from kvstore.node.effects import PeerMessage
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.placement.keyspaces import Keyspace
+from kvstore.placement.keyspace_table import Place
 from kvstore.replication.leaderless.messages import PageFetched, Pulled, Repair, Store
 from kvstore.replication.multileader.messages import Commits, StateFetched
 from kvstore.replication.raft.messages import AppendRequest
@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from kvstore.node.replica_factory import Host
 
 UNLIMITED: Final = 1 << 60
+NEARLY_FULL_BYTES: Final = 64 << 20
 WRITES_PER_BYTE: Final = 2
 """Each byte is written twice: in its log entry and as a row."""
 
@@ -114,7 +115,7 @@ class DiskSpace:
         node = self._node
         return node.engine.is_exhausted(more_bytes + sum(node.flush_scheduler.unflushed_bytes(node.groups)))
 
-    def check_write(self, size_bytes: int, frees_space: bool, keyspace: Keyspace) -> None:
+    def check_write(self, size_bytes: int, frees_space: bool, place: Place) -> None:
         """Check that the disk has space for a write, together with all accepted writes that still wait in memory.
 
         Raises StorageFull or Overloaded.
@@ -127,6 +128,7 @@ class DiskSpace:
                     retry_after_ms=100,
                 )
             return
+        keyspace = place.keyspace
         used = self.quota_used_bytes.get(keyspace.id)
         if used and used >= (quota := quota_of(keyspace.name, keyspace.settings.quota_bytes)) > 0:
             raise StorageFull(
@@ -135,11 +137,13 @@ class DiskSpace:
                 limit=quota,
             )
         self.allocate_for(size_bytes)
-        if self.is_full or WRITES_PER_BYTE * size_bytes > self.free_bytes:
-            self.was_short = True
+        fits = not self.is_full and WRITES_PER_BYTE * size_bytes <= self.free_bytes
+        self.was_short |= not fits
+        self._node.disk_health.check_write(place.partition.group, fits)
+        if not fits:
             raise StorageFull(
-                "nothing was written: the node's disk is full or its storage limit (storage.map_bytes_max) is reached; "
-                "delete something or free disk space"
+                f"nothing was written: on {self._node.me} the disk is full or the storage limit "
+                "(storage.map_bytes_max) is reached; delete something or free disk space"
             )
         if self.exceeds_unflushed_limit or size_bytes > self.unflushed_bytes_left:
             raise Overloaded("applied writes wait for the disk", retry_after_ms=50)

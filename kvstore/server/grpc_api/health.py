@@ -1,7 +1,7 @@
 """The standard gRPC health service (grpc.health.v1), for load balancers, probes and clients.
 
 service                      SERVING while
-"" and kvstore.v1.Kv         /readyz succeeds: every partition on this node has a leader
+"" and kvstore.v1.Kv         /readyz succeeds: every partition on this node has a leader and its data
 kvstore.v1.Kv/KEYSPACE       /readyz?keyspace=KEYSPACE succeeds: this keyspace has quorums for reads and writes
 the other services           the node runs
 """

@@ -71,11 +71,11 @@ def test_a_node_that_lost_its_disk_serves_only_with_current_metadata():
         moving.cluster.kill(wiped)
         moving.cluster.wipe(wiped)
         moving.cluster.start(wiped, wait=False)
-        is_current = moving.node(wiped).lifecycle._is_metadata_current
-        moving.node(wiped).lifecycle._is_metadata_current = lambda: False
+        is_current = moving.node(wiped).lifecycle.is_metadata_current
+        moving.node(wiped).lifecycle.is_metadata_current = lambda: False
         moving.wait(lambda: moving.host(wiped) and not moving.host(wiped).replica.is_recovering)
         assert answer(moving, wiped, FeedRequest(moving.group)).receipt.node == other
-        moving.node(wiped).lifecycle._is_metadata_current = is_current
+        moving.node(wiped).lifecycle.is_metadata_current = is_current
         moving.cluster.sleep(1)
         assert answer(moving, wiped, FeedRequest(moving.group)).receipt.node == wiped != spare
 

@@ -33,7 +33,7 @@ from kvstore.node.requests import (
     WriteRequest,
     Written,
 )
-from kvstore.node.status import problems_of
+from kvstore.node.status import RECOVERY_ADVICE, problems_of
 from kvstore.placement.keyspaces import ALL_TO_ALL, STAR, Settings
 from tests.node.three_nodes import SteppedCluster
 
@@ -257,7 +257,8 @@ def test_a_leader_that_merges_a_large_state_does_not_report_a_lost_disk(monkeypa
     monkeypatch.setattr(replica, "step", observed_step)
     cluster.run(5_000)
     assert [each for each in seen if "disk" in each] == [
-        "1 multileader replicas are recovering from a long outage, or from the loss of this node's disk"
+        "1 multileader replicas are recovering from a long outage, or from the loss of this node's disk; "
+        + RECOVERY_ADVICE
     ]
 
 

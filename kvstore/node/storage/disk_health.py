@@ -1,0 +1,128 @@
+"""Keeps the leaders of Raft groups away from disks that are full or have stalled.
+
+Each node rates its own disk, and sends the rating with its heartbeats. A group treats the nodes with bad disks like
+drained ones (`replication/raft/leader_transfer.py`): they hand over, campaign late, and are not preferred. This begins
+when a disk is nearly full, so that no write has to fail first.
+
+A lack of room moves a leader only if the good disks are a quorum. Otherwise the group would go on writing until a disk
+that it needs had used up its reserve, and then could not even commit deletes. For the same reason, a leader with room
+refuses writes while its quorum depends on a full disk.
+"""
+
+from typing import Final
+
+from kvstore.core.errors import Overloaded, StorageFull
+from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.text_format import format_names
+from kvstore.node.effects import DiskCondition
+from kvstore.node.liveness import Liveness
+from kvstore.node.replicas import Replicas
+from kvstore.node.step_output import PendingWrites, StepOutput
+from kvstore.node.storage.disk_space import NEARLY_FULL_BYTES, DiskSpace
+from kvstore.replication.raft.replica import RaftReplica
+
+STALL_MS: Final = 1_500
+"""A disk has stalled if writes wait for it, and it completes none for this long."""
+PROBATION_MS: Final = 10_000
+"""A disk counts as good this long after its last problem, so that leaders do not move back and forth."""
+
+
+class DiskHealth:
+    """The ratings of the disks of all nodes, and their effect on the groups of this one.
+
+    It measures time in heartbeats, so a pause of the whole process does not count against the disk.
+    """
+
+    def __init__(
+        self, space: DiskSpace, writes: PendingWrites, liveness: Liveness, replicas: Replicas, heartbeat_ms: int
+    ) -> None:
+        self._space = space
+        self._writes = writes
+        self._liveness = liveness
+        self._replicas = replicas
+        self._heartbeat_ms = heartbeat_ms
+        self._me = liveness.identity.me
+        self._batches = _WriteQueue()
+        self._rows = _WriteQueue()
+        self._probation_left_ms = 0
+        self._bad: dict[NodeId, DiskCondition] = {}
+        """The running nodes whose disks are not good."""
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether writes wait for this node's disk in vain. Rows delay writes only when too many wait in memory."""
+        waits_for_rows = self._space.exceeds_unflushed_limit and self._rows.waited_ms >= STALL_MS
+        return waits_for_rows or self._batches.waited_ms >= STALL_MS
+
+    def on_heartbeat(self, out: StepOutput) -> None:
+        """Rate this node's disk, and tell each Raft group which nodes should not lead it."""
+        self._batches.observe(self._writes.oldest_batch, self._heartbeat_ms)
+        self._rows.observe(self._writes.oldest_rows, self._heartbeat_ms)
+        conditions = {name: peer.disk_condition for name, peer in self._liveness.peers.items() if peer.up}
+        conditions[self._me] = self._liveness.disk_condition = self._rate()
+        had_bad = bool(self._bad)
+        self._bad = {name: each for name, each in conditions.items() if each is not DiskCondition.GOOD}
+        for host in list(self._replicas.raft_groups()) if had_bad or self._bad else ():
+            unfit = self._unfit_to_lead(host.raft)
+            if unfit != host.unfit_to_lead:
+                self._replicas.touch(host.group)
+                host.avoid_as_leaders(out, unfit)
+
+    def check_write(self, partition: GroupId, fits_here: bool) -> None:
+        """Check a write that needs room against the disks of the other replicas, if this node leads the partition.
+
+        Raises Overloaded if the next leader will take it, or StorageFull.
+        """
+        host = self._replicas.raft_group(partition) if self._bad or not fits_here else None
+        if host is None or not host.raft.is_leader:
+            return
+        if not fits_here:
+            if self._has_quorum_without(host.raft, {self._me, *self._bad}):
+                raise Overloaded(
+                    f"nothing was written: the disk of {self._me} is full, and another node is about to lead",
+                    retry_after_ms=self._heartbeat_ms,
+                )
+            return
+        full = {name for name in host.raft.voters if name != self._me and self._bad.get(name) is DiskCondition.FULL}
+        if full and not self._has_quorum_without(host.raft, full):
+            raise StorageFull(
+                f"nothing was written: too few replicas have room. On {format_names(full)} the disk is full or the "
+                "storage limit (storage.map_bytes_max) is reached; delete something or free disk space"
+            )
+
+    def _rate(self) -> DiskCondition:
+        space = self._space
+        if self.is_stalled:
+            condition = DiskCondition.STALLED
+        elif space.is_full:
+            condition = DiskCondition.FULL
+        elif space.was_short or space.free_bytes < NEARLY_FULL_BYTES:
+            condition = DiskCondition.DOUBTFUL
+        else:
+            self._probation_left_ms = max(0, self._probation_left_ms - self._heartbeat_ms)
+            return DiskCondition.DOUBTFUL if self._probation_left_ms else DiskCondition.GOOD
+        self._probation_left_ms = PROBATION_MS
+        return condition
+
+    def _unfit_to_lead(self, raft: RaftReplica) -> frozenset[NodeId]:
+        bad = self._bad.keys() & raft.voters
+        if self._has_quorum_without(raft, bad):
+            return frozenset(bad)
+        return frozenset(name for name in bad if self._bad[name] is DiskCondition.STALLED)
+
+    def _has_quorum_without(self, raft: RaftReplica, nodes: set[NodeId]) -> bool:
+        running = [name for name in raft.voters if name == self._me or self._liveness.is_up(name)]
+        return raft.configuration.is_quorum([name for name in running if name not in nodes])
+
+
+class _WriteQueue:
+    """Measures how long the same write has been the oldest pending one."""
+
+    def __init__(self) -> None:
+        self._ticket: int | None = None
+        self.waited_ms = 0
+
+    def observe(self, ticket: int | None, elapsed_ms: int) -> None:
+        is_waiting = ticket is not None and ticket == self._ticket
+        self.waited_ms = self.waited_ms + elapsed_ms if is_waiting else 0
+        self._ticket = ticket
