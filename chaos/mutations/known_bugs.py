@@ -1,4 +1,4 @@
-"""Rules whose absence was a bug in another store. `docs/testing.md` lists these bugs, and the tests for each."""
+"""Rules whose absence was a bug in another store. `docs/internals/testing.md` lists them and their tests."""
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress

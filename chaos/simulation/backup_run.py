@@ -7,7 +7,7 @@ Two kinds of clients write meanwhile:
   after some number of operations: at least those that were acknowledged before its instant, and none that began later.
 
 If a multileader or leaderless replica could not be read, or clocks differ, a chain is checked for each partition or
-each key, as docs/backup.md guarantees.
+each key, as docs/operate/backup.md guarantees.
 """
 
 import asyncio

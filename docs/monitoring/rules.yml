@@ -1,4 +1,4 @@
-# Alerting rules for one kvstore cluster that Prometheus scrapes as the job "kvstore". See docs/monitoring.md.
+# Alerting rules for one kvstore cluster that Prometheus scrapes as the job "kvstore". See docs/operate/monitor.md.
 groups:
   - name: kvstore-availability
     rules:

@@ -1,4 +1,4 @@
-"""Stored form of documents and their indexes (pure). `docs/documents.md` lists the keys."""
+"""Stored form of documents and their indexes (pure). `docs/guides/documents.md` lists the keys."""
 
 from hashlib import blake2b
 from typing import Any

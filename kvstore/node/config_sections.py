@@ -38,8 +38,11 @@ class SelfConfig(Section):
 
     TABLE: ClassVar[str] = "node"
     id: Name
+    """The name of this node, as in `cluster.nodes`."""
     data: Folder
+    """The data directory."""
     zone: Name = "default"
+    """The rack, building or region of this node. It must be that of its line in `cluster.nodes`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +51,7 @@ class ListenConfig(Section):
 
     TABLE: ClassVar[str] = "listen"
     client: Address
-    """gRPC."""
+    """gRPC, for clients, offline leaders and health checks."""
     peer: Address
     """Framed TCP from other nodes."""
     http: Address
@@ -73,6 +76,7 @@ class FramedConfig(Section):
 
     TABLE: ClassVar[str] = "framed"
     enabled: bool = True
+    """Whether the node has this endpoint. Without it, sessions stay on gRPC, which is slower."""
     port: Annotated[int, Meta(ge=0, le=65_535)] = 0
     """0: the kernel chooses a port at each start. Firewalls and port mappings need a fixed one."""
 
@@ -100,11 +104,13 @@ class TlsConfig(Section):
     ca: PemFile = ""
     """The authorities that sign the certificates of nodes and clients."""
     cert: PemFile = ""
+    """The certificate of this node, with any intermediate ones."""
     key: PemFile = ""
-    """Empty: it is in the file of the certificate."""
+    """The private key. Empty: it is in the file of the certificate."""
     transitional: bool = False
     """Also accept plain connections, and dial peers without TLS in plain, while a cluster changes to TLS."""
     expiry_warning_days: Annotated[int, Meta(ge=0, le=3_650)] = 30
+    """The status and the log warn this long before a certificate expires."""
 
     @property
     def is_enabled(self) -> bool:
@@ -125,10 +131,15 @@ class MemberConfig(Section):
 
     TABLE: ClassVar[str] = "cluster.nodes"
     id: Name
+    """The name of the node."""
     client: Address
+    """Its address for gRPC."""
     peer: Address
+    """Its address for other nodes."""
     http: Address
+    """Its address for HTTP."""
     zone: Name = "default"
+    """Its rack, building or region. The replicas of a partition are spread over zones."""
     machine: OptionalName = ""
     """Nodes with the same name here share a server. Empty: it has one of its own."""
 
@@ -143,6 +154,7 @@ class ClusterConfig(Section):
 
     TABLE: ClassVar[str] = "cluster"
     id: Name
+    """The name of the cluster. Nodes with different names refuse each other."""
     nodes: tuple[MemberConfig, ...] = ()
     join: Addresses = ()
     """Client addresses of members. With an empty disk the node joins their cluster, and never founds one."""
@@ -174,8 +186,15 @@ class RaftConfig(Section):
 
     TABLE: ClassVar[str] = "raft"
     election_timeout_ms_min: Annotated[int, Meta(ge=50, le=60_000)] = 500
+    """Shortest time without a leader before a follower begins an election. Switch `lease_reads` off before you lower
+    it: a node that restarts must not vote during a lease of its old setting.
+    """
     election_timeout_ms_max: Annotated[int, Meta(ge=50, le=120_000)] = 900
+    """Longest such time. Each follower draws its timeout between the two."""
     heartbeat_ms: Annotated[int, Meta(ge=5, le=30_000)] = 100
+    """Time between a leader's heartbeats. While you change timeouts node by node, keep it below half of the lowest
+    election timeout of any node.
+    """
     lease_reads: bool = True
     """Serve linearizable reads under the leader's lease, without a round of messages. The drift of clocks must stay
     below `clock_drift_percent`.
@@ -191,8 +210,13 @@ class RaftConfig(Section):
     inflight_appends_max: Annotated[int, Meta(ge=1, le=4096)] = 64
     """Appends to one follower that are in flight."""
     defer_appends_ms: Annotated[int, Meta(ge=0, le=1_000)] = 10
-    """A busy leader collects entries for this time for the followers that its quorum does not need; 0: never."""
+    """A busy leader collects entries for this time for the followers that its quorum does not need; 0: never.
+
+    If a needed follower stalls, one commit waits this much longer. Deferred followers also forward more reads of
+    sessions to the leader.
+    """
     snapshot_chunk_bytes: Annotated[int, Meta(ge=KIB, le=16 * MIB)] = MIB
+    """Size of one part of a snapshot."""
     move_bytes_per_s: Annotated[int, Meta(ge=0, le=TIB)] = 16 * MIB
     """Limit for all snapshots that this node sends to new replicas, and for all that its new multileader replicas
     fetch; 0: none.
@@ -205,6 +229,7 @@ class RaftConfig(Section):
     follower that needs older entries gets a snapshot.
     """
     log_entries_max: Annotated[int, Meta(ge=16, le=10_000_000)] = 10_000
+    """Like `log_bytes_max`, in entries."""
     auto_spread: bool = True
     """Spread a keyspace over several leaders if its leader is busy and other cores are idle. If it is off at one node,
     that holds for all keyspaces with a replica there.
@@ -256,12 +281,16 @@ class StorageConfig(Section):
     up, and other nodes have to send their writes again.
     """
     history_collect_interval_ms: Annotated[int, Meta(ge=10, le=HOUR_MS)] = 1_000
+    """Has no effect; it is accepted for the files of earlier versions."""
     history_collect_rows_max: Annotated[int, Meta(ge=1, le=1_000_000)] = 1_000
-    """These two have no effect; they are accepted for the files of earlier versions."""
+    """Has no effect; it is accepted for the files of earlier versions."""
     reader_age_ms_max: Annotated[int, Meta(ge=100, le=HOUR_MS)] = 120_000
     """Older read transactions are ended by the watchdog, because they keep old pages in use."""
     scrub_interval_s: Annotated[int, Meta(ge=0, le=365 * 86_400)] = 86_400
-    """Time between two scrubs, which read every row and repair damaged ones from other nodes; 0: only on demand."""
+    """Time between two scrubs, which read every row and repair damaged ones from other nodes; 0: only on demand.
+
+    The first one begins at a random time of the first interval.
+    """
     scrub_bytes_per_s: Annotated[int, Meta(ge=KIB, le=16 * GIB)] = 16 * MIB
     """Speed of a scrub."""
 
@@ -281,19 +310,23 @@ class LimitsConfig(Section):
     queue_requests_max: Annotated[int, Meta(ge=1, le=10_000_000)] = 50_000
     """Client operations that wait or are in progress."""
     queue_bytes_max: Annotated[int, Meta(ge=MIB, le=64 * GIB)] = 256 * MIB
+    """Bytes of the operations that wait or are in progress."""
     connections_max: Annotated[int, Meta(ge=1, le=1_000_000)] = 10_000
-    """Connections of clients, in all protocols together."""
+    """Connections of clients, in all protocols together. A node raises its limit of open files to the hard limit, and
+    lowers this setting to less than half of that, with TLS a quarter.
+    """
     host_connections_max: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
-    """Those of one host; 0: no limit."""
+    """Connections of one host; 0: no limit."""
     host_strangers_max: Annotated[int, Meta(ge=1, le=1_000_000)] = 1_000
     """Connections of one host that have not logged in, while authentication is enabled."""
     peer_queue_bytes_max: Annotated[int, Meta(ge=MIB, le=GIB)] = 32 * MIB
     """Messages that wait for one peer. Beyond it messages are dropped, and Raft sends them again."""
     request_bytes_max: Annotated[int, Meta(ge=64 * KIB, le=REQUEST_BYTES_MAX)] = REQUEST_BYTES_MAX
+    """Largest request. The Python client splits writes that exceed it only together, unless they are atomic."""
     clock_ahead_ms_max: Annotated[int, Meta(ge=1, le=24 * HOUR_MS)] = 10_000
     """Stamps further in the future are refused, because the clock of some node is wrong."""
     partitions_max: Annotated[int, Meta(ge=8, le=1_000_000)] = 520
-    """Partitions of all keyspaces together. Each one costs every replica some work, even if it is not used.
+    """Partitions outside shared Raft groups, of all keyspaces. Each costs its replicas some work, even if idle.
 
     The default is two keyspaces of 256 partitions besides the default keyspace. Three nodes on two busy cores stopped
     answering at 1,032.
@@ -359,6 +392,7 @@ class MergeConfig(Section):
 
     TABLE: ClassVar[str] = "merge"
     functions: References = ()
+    """The functions to import, each as `module:name`."""
 
     def check_section(self) -> None:
         object.__setattr__(self, "functions", tuple(self.functions))  # TOML has lists
@@ -387,7 +421,9 @@ class LogConfig(Section):
 
     TABLE: ClassVar[str] = "log"
     level: Literal["debug", "info", "warning", "error"] = "info"
+    """The least severe messages that are logged. The audit log does not depend on it."""
     format: Literal["json", "text"] = "text"
+    """Lines of text, or one JSON object on each line."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -396,3 +432,4 @@ class TestingConfig(Section):
 
     TABLE: ClassVar[str] = "testing"
     faults: bool = False
+    """Whether the node accepts injected faults."""

@@ -55,7 +55,7 @@ class Exposure:
         access = self._runtime.gate.authenticator.access  # None: no client is admitted yet
         missing = _missing(self._config, access is None or access.enabled)
         if missing and self._address and not self._config.insecure:
-            yield f"the node listens beyond loopback without {' and '.join(missing)}: docs/tls.md shows how to lock it"
+            yield f"the node listens beyond loopback without {' and '.join(missing)}: see docs/operate/tls.md"
 
 
 def _missing(config: NodeConfig, has_users: bool) -> list[str]:

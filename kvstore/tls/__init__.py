@@ -1,4 +1,4 @@
-"""Certificates, as nodes and clients share them. `docs/tls.md` is the manual.
+"""Certificates, as nodes and clients share them. `docs/operate/tls.md` is the manual.
 
 `pem.py` reads the files, `certificates.py` makes TLS contexts of them, and `failures.py` explains failed handshakes.
 `channels.py` and `https.py` connect to nodes. `authority.py` makes certificates, and `certificate_folder.py` writes

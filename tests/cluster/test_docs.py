@@ -17,20 +17,21 @@ import kvstore
 from tests.cluster.examples import CodeBlock, ExampleRunner, examples_of
 
 ROOT = Path(__file__).parents[2]
-PAGES = {file.stem: list(examples_of(file.read_text(encoding="utf-8"))) for file in sorted(ROOT.glob("docs/*.md"))}
+RUN_ELSEWHERE = ("examples/*", "start/tour.md")
+FILES = [file for file in sorted(ROOT.glob("docs/*/*.md")) if not any(map(file.match, RUN_ELSEWHERE))]
+PAGES = {f"{file.parent.name}/{file.stem}": list(examples_of(file.read_text(encoding="utf-8"))) for file in FILES}
 SLOW_PAGES = {
-    "backup",
-    "choosing-a-mode",
-    "crdts-and-merge-functions",
-    "from-etcd",
-    "history-and-snapshots",
-    "importing",
-    "leaderless",
-    "members",
-    "multileader",
-    "operations",
-    "security",
-    "sessions-and-consistency",
+    "concepts/consistency",
+    "concepts/crdts",
+    "concepts/leaderless",
+    "concepts/modes",
+    "concepts/multileader",
+    "guides/import",
+    "operate/backup",
+    "operate/deploy",
+    "operate/resize",
+    "operate/security",
+    "start/from-etcd",
 }
 OUR_PROGRAMS = {"chaos": chaos.__main__.main, "bench": bench.__main__.main}
 
@@ -99,7 +100,7 @@ def test_page(empty: ExampleRunner, page: str) -> None:
 
 def test_long_runs_have_the_options_that_pages_name() -> None:
     """Commands that would take minutes are not run, but their options are checked."""
-    text = "".join(page.read_text(encoding="utf-8") for page in ROOT.glob("docs/*.md"))
+    text = "".join(page.read_text(encoding="utf-8") for page in FILES)
     commands = re.findall(r"python -m (chaos|bench) ([^#`\n]+)", text)
     assert commands
     for program, words in commands:

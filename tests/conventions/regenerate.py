@@ -1,7 +1,7 @@
-"""Writes all generated code: kvstore/v1 from proto/, and the synchronous client from the asynchronous one.
+"""Writes all generated files: kvstore/v1, the synchronous client, and the reference pages of the manual.
 
-Run `python tests/conventions/regenerate.py` after a change of a .proto file or of kvstore/client/aio. The output is
-committed, so that an installation needs no compiler; `test_generated.py` proves it fresh.
+Run `python tests/conventions/regenerate.py` after a change of a .proto file, the client, a command, a setting, an error
+or a metric. The output is committed, so that an installation needs no compiler; `test_generated.py` proves it fresh.
 """
 
 import sys
@@ -56,6 +56,11 @@ def main() -> None:
         (ROOT / path).parent.mkdir(parents=True, exist_ok=True)
         (ROOT / path).write_bytes(content)
         print(path)
+
+    from tests.conventions import reference  # imports the code that was just written
+
+    reference.generate(ROOT)
+    print(*reference.PAGES, sep="\n")
 
 
 if __name__ == "__main__":

@@ -1,13 +1,16 @@
-"""Links in README.md and docs/ have existing targets, and the README links to every page."""
+"""Links in README.md and docs/ have existing targets, and the table of contents has every page."""
 
 import re
 from pathlib import Path
 
 import pytest
 
+from tests.conventions.test_tidy import files
+
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"
-PAGES = sorted(ROOT.glob("docs/*.md"))
+DOCS = ROOT / "docs"
+PAGES = [DOCS / "README.md", *sorted(DOCS.glob("*/*.md"))]
 _FENCE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 _HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
@@ -26,7 +29,7 @@ def anchors_of(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-@pytest.mark.parametrize("page", [README, *PAGES, *sorted(ROOT.glob("docs/examples/*.md"))], ids=lambda page: page.name)
+@pytest.mark.parametrize("page", [README, ROOT / "CHANGELOG.md", *PAGES], ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_and_paths_exist(page: Path) -> None:
     for link in _LINK.findall(text_of(page)):
         if "://" in link:
@@ -40,12 +43,19 @@ def test_links_and_paths_exist(page: Path) -> None:
 
 
 def test_packages_exist() -> None:
-    packages = _PACKAGE.findall(text_of(ROOT / "docs" / "architecture.md"))
+    packages = _PACKAGE.findall(text_of(DOCS / "internals" / "architecture.md"))
     assert packages
     for package in packages:
         assert ROOT.joinpath(*package.split(".")).is_dir(), f"{package}: no such package"
 
 
-def test_the_readme_links_to_every_page() -> None:
-    linked = set(re.findall(r"\]\(docs/([\w-]+\.md)\)", README.read_text(encoding="utf-8")))
-    assert linked == {page.name for page in PAGES}
+def test_the_contents_and_the_site_list_every_page() -> None:
+    pages = {str(page.relative_to(DOCS)) for page in PAGES}
+    assert {"README.md", *_LINK.findall(text_of(DOCS / "README.md"))} == pages
+    assert set(re.findall(r"\S+\.md", (ROOT / "mkdocs.yml").read_text(encoding="utf-8"))) == pages
+
+
+def test_pages_that_the_source_names_exist() -> None:
+    for file in files(ROOT):
+        for page in re.findall(r"\bdocs/[\w/-]+\.md", (ROOT / file).read_text(encoding="utf-8")):
+            assert (ROOT / page).exists(), f"{file} names {page}"

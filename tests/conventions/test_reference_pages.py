@@ -1,9 +1,12 @@
-"""Sizes, settings, errors and verbs in docs/ are those of the code."""
+"""Sizes, settings, errors, commands and methods in docs/reference are those of the code."""
 
+import filecmp
+import inspect
 import re
 from dataclasses import fields
 from pathlib import Path
 
+import kvstore
 from kvstore.cli.entry_point import make_registry
 from kvstore.cli.registry import Availability
 from kvstore.client.rpc import batching
@@ -15,8 +18,10 @@ from kvstore.node.open_requests import OPERATIONS_PER_BATCH_MAX
 from kvstore.placement.keyspaces import REPLICAS_MAX
 from kvstore.replication.leaderless.settings import SIBLINGS_MAX
 from kvstore.server.http_connection import HEAD_BYTES_MAX, WAIT_S_MAX
+from tests.conventions import reference
 
-DOCS = Path(__file__).parents[2] / "docs"
+ROOT = Path(__file__).parents[2]
+DOCS = ROOT / "docs" / "reference"
 KIB, MIB, GIB = 1 << 10, 1 << 20, 1 << 30
 YEAR_MS = 365 * 86_400_000
 REQUEST = f"{limits.REQUEST_BYTES_MAX // MIB} MiB"
@@ -57,29 +62,34 @@ def test_limits() -> None:
     assert {name: NUMBER.findall(text) for name, text in rows} == SIZES
 
 
+def test_generated_pages_are_fresh(tmp_path: Path) -> None:
+    reference.generate(tmp_path)
+    stale = [page.name for page in reference.PAGES if not filecmp.cmp(tmp_path / page, ROOT / page, False)]
+    assert not stale, "run python tests/conventions/regenerate.py and commit what it writes"
+
+
+def entries(page: str) -> set[str]:
+    return set(re.findall(r"^### `(.+)`$", (DOCS / page).read_text(encoding="utf-8"), re.MULTILINE))
+
+
 def test_settings() -> None:
     tables = [field.default_factory for field in fields(config.NodeConfig) if callable(field.default_factory)]
-    settings = {field.name for table in tables for field in fields(table)}
-    cells = re.findall(r"^\| ([^|]+) \|", section("operations.md", "Settings"), re.MULTILINE)
-    assert len(settings) > 40 and {name for cell in cells for name in re.findall(r"`(\w+)`", cell)} == settings
+    settings = {f"{table.TABLE}.{field.name}" for table in tables for field in fields(table)}
+    assert len(settings) > 40 and settings <= entries("settings.md")
 
 
 def test_errors() -> None:
-    table = section("python-client.md", "Errors and retries")
-    rows = re.findall(r"^\| (`.+`.*) \| .+ \| (no|\*\*yes\*\*) \|$", table, re.MULTILINE)
-    assert len(rows) > 10
-    for names, may_have_happened in rows:
-        for name in re.findall(r"`(\w+)`", names):
-            assert getattr(errors, name)().maybe_applied == (may_have_happened != "no"), name
+    for name, kind in errors.BY_CODE.items():
+        assert f"May have happened: {'**yes**' if kind().maybe_applied else 'no'}." in section("errors.md", name)
 
 
-def test_verbs() -> None:
-    """The table on the page of the command line has every verb, in the section in which `kvstore help` lists it."""
-    page = (DOCS / "command-line.md").read_text(encoding="utf-8").partition("\n## ")[0]
-    documented: set[tuple[str, str]] = set()
-    title = ""
-    for cell in re.findall(r"^\| ([^|]+) \|", page, re.MULTILINE):
-        title = cell.strip("*").lower() if cell.startswith("**") else title
-        documented |= {(title, verb) for verb in re.findall(r"`([\w-]+)`", cell)}
-    verbs = {(command.section, command.path[0]) for command in make_registry().at(Availability.CLI)}
-    assert documented == verbs
+def test_commands() -> None:
+    """The page has every command, in the section in which `kvstore help` lists it."""
+    for command in make_registry().at(Availability.CLI):
+        assert f"### `kvstore {command.name}`" in section("commands.md", command.section.capitalize())
+
+
+def test_methods_of_the_client() -> None:
+    documented = entries("python.md")
+    for name, _ in inspect.getmembers(kvstore.Client, inspect.isfunction):
+        assert name.startswith("_") or {f"Client.{name}", f"Space.{name}"} & documented, name

@@ -12,7 +12,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 SOURCE_FOLDERS = ("kvstore", "chaos", "bench", "cluster")
-GENERATED_FOLDERS = {"__pycache__", "build", "dist", "htmlcov"}
+GENERATED_FOLDERS = {"__pycache__", "build", "dist", "htmlcov", "site"}
 SKIPPED = {Path("LICENSE"), Path("kvstore", "v1")}
 TEXT = {".py", ".md", ".toml", ".sh", ".proto", ".txt", ".json", ".yaml", ".yml", ".cfg", ".ini", ".svg", ""}
 

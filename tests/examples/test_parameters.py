@@ -211,7 +211,7 @@ def test_parameters_need_format_level_2(monkeypatch):
 
 
 def test_the_example_of_the_manual(cluster, monkeypatch, capsys):
-    code, printed = re.findall(r"```\w+\n(.*?)```", (FOLDER.parent / "parameters.md").read_text("utf-8"), re.S)
+    code, printed = re.findall(r"```\w+\n(.*?)```", (FOLDER.parent / "guides/parameters.md").read_text("utf-8"), re.S)
     monkeypatch.setattr(kvstore, "connect", cluster.client)
     exec(code, {})
     assert capsys.readouterr().out == printed

@@ -1,4 +1,4 @@
-"""The commands of docs/members.md that change members, on real processes and in all modes."""
+"""The commands of docs/operate/resize.md that change members, on real processes and in all modes."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-// A small kvstore client for Go: routing, retries and operation ids. See docs/node-and-go.md.
+// A small kvstore client for Go: routing, retries and operation ids. See docs/guides/grpc.md.
 package main
 
 import (

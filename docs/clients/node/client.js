@@ -1,4 +1,4 @@
-// A small kvstore client for Node.js: routing, retries and operation ids. See docs/node-and-go.md.
+// A small kvstore client for Node.js: routing, retries and operation ids. See docs/guides/grpc.md.
 import { randomBytes } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import grpc from "@grpc/grpc-js";

@@ -1,4 +1,4 @@
-"""AsyncDocuments: typed JSON values with secondary indexes, for asyncio. `docs/documents.md` explains the rules."""
+"""AsyncDocuments: typed JSON values with secondary indexes, for asyncio. `docs/guides/documents.md` has the rules."""
 
 from asyncio import Lock, gather
 from collections.abc import Awaitable, Callable

@@ -1,4 +1,4 @@
-"""The page: `http://node:port/` shows the cluster and its keys in a browser (docs/page.md).
+"""The page: `http://node:port/` shows the cluster and its keys in a browser (docs/operate/console.md).
 
 The browser runs the modules in `static` as they are. It polls the routes of this package for the state of the cluster,
 and uses the HTTP API for keys. A node does nothing for the page while no browser has it open.

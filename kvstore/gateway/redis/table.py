@@ -131,11 +131,13 @@ def find_command(words: list[bytes]) -> Command:
     if name in CONTAINERS and len(words) > 1:
         found = COMMANDS.get(name + b"|" + words[1].upper())
         if found is None:
-            raise RedisError(f"ERR unknown subcommand '{shown(words[1])}'. See docs/redis.md for those of kvstore.")
+            raise RedisError(
+                f"ERR unknown subcommand '{shown(words[1])}'. See docs/reference/redis.md for those of kvstore."
+            )
     elif (found := COMMANDS.get(name)) is None or (found.name_words > 1):
         if name in CONTAINERS:
             raise arity_error(shown(name).lower())
-        raise RedisError(f"ERR unknown command '{shown(words[0])}'. See docs/redis.md for those of kvstore.")
+        raise RedisError(f"ERR unknown command '{shown(words[0])}'. See docs/reference/redis.md for those of kvstore.")
     if not found.words_min <= len(words) <= found.words_max:
         raise arity_error(found.name)
     return found

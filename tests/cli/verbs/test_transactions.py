@@ -13,7 +13,7 @@ from tests.cli.fake_client import CommandLine
 from tests.cli.real_client import command_line_on
 from tests.cli.shell.fake_shell import ShellDriver
 
-PAGE = Path(__file__).parents[3] / "docs" / "transactions.md"
+PAGE = Path(__file__).parents[3] / "docs" / "guides" / "transactions.md"
 
 
 @pytest.fixture(scope="module")

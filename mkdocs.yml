@@ -1,0 +1,88 @@
+# The manual as a site with search: `zensical serve` shows it, `zensical build --strict` writes it to site/.
+site_name: kvstore
+site_description: A replicated key-value store with leader, multi-leader and leaderless replication
+
+theme:
+  name: material
+  font: false  # the fonts of the system
+  features: [navigation.tabs, navigation.footer, content.code.copy, search.highlight]
+
+plugins: [search]
+
+markdown_extensions:
+  - tables
+  - toc: {permalink: true}
+  - pymdownx.highlight
+  - pymdownx.superfences:
+      custom_fences:
+        - name: mermaid
+          class: mermaid
+          format: !!python/name:pymdownx.superfences.fence_code_format
+
+nav:
+  - README.md
+  - Start:
+      - start/install.md
+      - start/from-redis.md
+      - start/from-etcd.md
+  - Concepts:
+      - concepts/modes.md
+      - concepts/leaderless.md
+      - concepts/multileader.md
+      - concepts/crdts.md
+      - concepts/consistency.md
+      - concepts/guarantees.md
+  - Guides:
+      - guides/python.md
+      - guides/transactions.md
+      - guides/edits.md
+      - guides/watch.md
+      - guides/documents.md
+      - guides/offline.md
+      - guides/web-frameworks.md
+      - guides/command-line.md
+      - guides/redis.md
+      - guides/http.md
+      - guides/grpc.md
+      - guides/import.md
+      - guides/analytics.md
+      - guides/parameters.md
+      - guides/testing.md
+      - guides/chaos.md
+  - Operate:
+      - operate/deploy.md
+      - operate/security.md
+      - operate/tls.md
+      - operate/monitor.md
+      - operate/console.md
+      - operate/resize.md
+      - operate/backup.md
+      - operate/recover.md
+  - Reference:
+      - reference/python.md
+      - reference/commands.md
+      - reference/settings.md
+      - reference/errors.md
+      - reference/metrics.md
+      - reference/redis.md
+      - reference/rights.md
+      - reference/limits.md
+      - reference/benchmarks.md
+      - reference/glossary.md
+  - Examples:
+      - examples/README.md
+      - examples/photo_sql.md
+      - examples/access_log.md
+      - examples/documents.md
+      - examples/events.md
+      - examples/erasure.md
+      - examples/lambda_architecture.md
+      - examples/parameter_server.md
+      - examples/planning.md
+  - Internals:
+      - internals/architecture.md
+      - internals/groups.md
+      - internals/placement.md
+      - internals/formats.md
+      - internals/contributing.md
+      - internals/testing.md

@@ -1,0 +1,121 @@
+"""The page "Python API", from the signatures and docstrings of the public names and of what they return."""
+
+import ast
+import enum
+import inspect
+import pkgutil
+import re
+import textwrap
+from collections.abc import Iterator
+from importlib import import_module
+from typing import Any, get_args
+
+import kvstore
+import kvstore.client
+import kvstore.client.sync
+import kvstore.testing
+from kvstore.local.embedded import Database
+from tests.conventions.reference.markdown import fenced, inline, prose, table
+from tests.conventions.reference.source import definition_of, fields_of
+
+INTRODUCTION = """\
+This page lists the functions and classes of the client; the [Python guide](../guides/python.md) shows them at work.
+Most reads and writes are methods of [`Space`](#space), which `Client` and `Session` inherit. Each class whose name
+begins with `Async` has the methods of its synchronous twin, as coroutines. [Errors](errors.md) have their own page,
+and [tables](../guides/analytics.md) are described in their guide.
+
+Import names from `kvstore` and `kvstore.testing`. The other modules are internal."""
+Function = ast.FunctionDef | ast.AsyncFunctionDef
+
+
+def blocks() -> Iterator[str]:
+    public = {name: getattr(kvstore, name) for name in [*kvstore.__all__, "open", "open_async"]}
+    classes = [each for name, each in public.items() if inspect.isclass(each) and not name.startswith("Async")]
+    yield "# Python API"
+    yield INTRODUCTION
+    yield "## Functions"
+    for name, function in sorted(public.items()):
+        if inspect.isfunction(function):
+            yield from _function(f"kvstore.{name}", definition_of(function))
+    yield from _classes(_with_results([kvstore.Client, kvstore.Space, Database, *classes]))
+    yield "## `kvstore.codecs`"
+    yield prose(inspect.getdoc(kvstore.codecs))
+    yield "## `kvstore.edits`"
+    for edit in (*get_args(kvstore.edits.Edit), kvstore.edits.EditResult):
+        yield f"### `edits.{edit.__name__}`"
+        yield from _description(edit)
+    yield from _classes([getattr(kvstore.testing, name) for name in kvstore.testing.__all__])
+
+
+def _with_results(roots: list[type]) -> list[type]:
+    """Return these classes, and all classes of the client that their methods and fields lead to."""
+    known = {kind.__name__: kind for package in (kvstore.client, kvstore.client.sync) for kind in _defined_in(package)}
+    found = list(dict.fromkeys(roots))
+    for kind in found:
+        annotations = [ast.unparse(method.returns) for method in _methods(kind, found)]
+        annotations += [field.annotation for field in fields_of(kind)]
+        for name in re.findall(r"\w+", " ".join(annotations)):
+            if name in known and known[name] not in found:
+                found.append(known[name])
+    return found[:2] + sorted(found[2:], key=lambda kind: kind.__name__)
+
+
+def _defined_in(package: Any) -> Iterator[type]:
+    for info in pkgutil.iter_modules(package.__path__, f"{package.__name__}."):
+        if not info.ispkg:
+            classes = inspect.getmembers(import_module(info.name), inspect.isclass)
+            yield from (kind for name, kind in classes if kind.__module__ == info.name and not name.startswith("_"))
+
+
+def _classes(listed: list[type]) -> Iterator[str]:
+    for kind in listed:
+        yield f"## `{kind.__name__}`"
+        yield from _description(kind)
+        if base := next((base.__name__ for base in kind.__mro__[1:] if base in listed), None):
+            yield f"It also has the methods of [`{base}`](#{base.lower()})."
+        if kind in (kvstore.Client, kvstore.testing.SimCluster, kvstore.testing.LocalCluster):
+            constructor = next(each for each in definition_of(kind).body if getattr(each, "name", "") == "__init__")
+            yield _signature(kind.__name__, constructor)
+        for method in _methods(kind, listed):
+            yield from _function(f"{kind.__name__}.{method.name}", method)
+
+
+def _description(kind: type) -> Iterator[str]:
+    yield prose(ast.get_docstring(definition_of(kind)) or "")
+    if issubclass(kind, enum.Enum):
+        yield table(["Member", "Value"], ((f"`{each.name}`", f"`{each.value!r}`") for each in kind))
+    else:
+        yield "\n".join(f"- `{name}: {form}` {inline(about)}".rstrip() for name, form, about in fields_of(kind))
+
+
+def _methods(kind: type, listed: list[type]) -> list[Function]:
+    """Return the public methods of a class, with the inherited ones that no listed base class has."""
+    bases = [base for base in kind.__mro__[1:] if base in listed]
+    methods: dict[str, Function] = {}
+    for owner in reversed(kind.__mro__):
+        if owner.__module__.startswith("kvstore."):
+            methods |= {each.name: each for each in definition_of(owner).body if isinstance(each, Function)}
+    return [
+        method
+        for name, method in sorted(methods.items())
+        if not name.startswith("_")
+        and "classmethod" not in map(ast.unparse, method.decorator_list)  # these decode the messages of nodes
+        and not any(hasattr(base, name) for base in bases)
+    ]
+
+
+def _function(path: str, function: Function) -> Iterator[str]:
+    yield f"### `{path}`"
+    yield _signature(path.rpartition(".")[2], function)
+    yield prose(ast.get_docstring(function) or "")
+
+
+def _signature(name: str, function: Function) -> str:
+    result = ast.unparse(function.returns).strip("'")
+    if any("property" in ast.unparse(decorator) for decorator in function.decorator_list):
+        return fenced(f"{name}: {result}", "py")
+    arguments = re.sub(r"^self(, )?", "", ast.unparse(function.args)).replace("=", " = ")
+    text = f"{'async ' if isinstance(function, ast.AsyncFunctionDef) else ''}{name}({arguments}) -> {result}"
+    unbreakable = re.sub(r"(?<!,) ", "\0", text.removesuffix(" -> None"))
+    lines = textwrap.fill(unbreakable, 80, subsequent_indent="    ", break_long_words=False, break_on_hyphens=False)
+    return fenced(lines.replace("\0", " "), "py")

@@ -1,0 +1,58 @@
+"""The page "Settings", from the fields of the configuration classes and their docstrings."""
+
+from collections.abc import Iterator
+from dataclasses import MISSING, fields
+from typing import Any, get_args, get_type_hints
+
+from kvstore.node import config_sections
+from kvstore.node.config import NodeConfig
+from kvstore.node.config_schema import Section, describe_type, format_value
+from tests.conventions.reference.markdown import inline, prose
+from tests.conventions.reference.source import fields_of
+
+INTRODUCTION = """\
+A node reads these settings from its TOML file when it starts. [Deploy](../operate/deploy.md) has a complete file.
+The settings of a keyspace are options of [`keyspace create`](commands.md#kvstore-keyspace-create).
+
+```bash
+kvstore node show-config > defaults.toml  # every setting with its value
+kvstore node check-config defaults.toml   # an error names the key and the expected form
+```"""
+UNITS = {"TiB": 1 << 40, "GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10}
+
+
+def blocks() -> Iterator[str]:
+    yield "# Settings"
+    yield INTRODUCTION
+    yield "## Before the first table"
+    yield from _settings(NodeConfig, "")
+    for kind in vars(config_sections).values():
+        if _is_section(kind) and kind.TABLE:
+            yield f"## `[{kind.TABLE}]`"
+            about = inline(kind.__doc__).removeprefix(f"`[{kind.TABLE}]`: ")
+            yield about[0].upper() + about[1:]
+            yield from _settings(kind, f"{kind.TABLE}.")
+
+
+def _settings(kind: type, prefix: str) -> Iterator[str]:
+    forms = get_type_hints(kind, include_extras=True)
+    descriptions = {field.name: field.description for field in fields_of(kind)}
+    for field in fields(kind):
+        form = forms[field.name]
+        if any(map(_is_section, (form, *get_args(form)))):
+            continue
+        assert descriptions[field.name], f"{prefix}{field.name} needs a docstring, which becomes its documentation"
+        yield f"### `{prefix}{field.name}`"
+        yield prose(descriptions[field.name])
+        yield f"Type: {inline(describe_type(form))}.{_default(field.name, field.default)}"
+
+
+def _is_section(form: Any) -> bool:
+    return isinstance(form, type) and issubclass(form, Section)
+
+
+def _default(name: str, value: Any) -> str:
+    if value is MISSING:
+        return ""
+    sizes = (f" ({value // size} {unit})" for unit, size in UNITS.items() if value and value % size == 0)
+    return f" Default: `{format_value(value)}`{next(sizes, '') if 'bytes' in name else ''}."
