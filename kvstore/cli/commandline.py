@@ -268,7 +268,9 @@ def given_options(registry: Registry, ctx: click.Context) -> dict[str, Any]:
     given: dict[str, Any] = {}
     level: click.Context | None = ctx
     while level is not None:
-        for option in registry.options:
+        verb = level.command
+        options = registry.global_options_of(verb.definition) if isinstance(verb, ClickCommand) else registry.options
+        for option in options:
             value = level.params.get(option.name)
             if value is not None and option.name not in given:
                 given[option.name] = _convert_option(option, value, level)

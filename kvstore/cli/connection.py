@@ -40,6 +40,8 @@ class Connection:
     tls: "TlsFiles | None" = None
     login: "CallMetadata" = field(default=(), repr=False)
     """The credentials, as headers for the HTTP ports of the nodes."""
+    _destination: tuple[str | None, str | None] = (None, None)
+    """The node and the zone that the client was last told to use."""
     _names: dict[str, str] = field(default_factory=dict)
     _modes: dict[str, str] = field(default_factory=dict)
 
@@ -48,7 +50,10 @@ class Connection:
         return self.folder or f"{'kv' if self.tls is None else 'kvs'}://{','.join(self.endpoints)}"
 
     def view(self, settings: GlobalOptions) -> "Space[bytes]":
-        """Return the keyspace in use, with the consistency levels and the timeout of the settings."""
+        """Return the keyspace in use, with the node, the consistency levels and the timeout of the settings."""
+        if (settings.node, settings.zone) != self._destination and not self.folder:
+            self.client.route_to(node=settings.node or "", zone=settings.zone or "")
+            self._destination = (settings.node, settings.zone)
         space: Space[bytes] = self.client if settings.keyspace is None else self.client.keyspace(settings.keyspace)
         levels = settings.levels
         if not levels and settings.timeout is None:

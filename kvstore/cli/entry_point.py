@@ -42,6 +42,7 @@ COMMAND_MODULES = (
     "verbs.import_keys",
     "verbs.export_keys",
     "verbs.inspect",
+    "verbs.replicas",
     "verbs.top",
     "verbs.members",
     "verbs.recover",

@@ -63,8 +63,14 @@ def _on_output_error(context: Context, command: CliCommand, result: CliResult, e
 def _print_receipt(context: Context, result: CliResult) -> None:
     """Print the receipt with -v, in the formats that have no field for it."""
     if context.settings.verbose and result.response_info is not None and context.output in ("table", "raw", "csv"):
-        facts = " ".join(f"{name}={fact}" for name, fact in result.response_info.facts.items())
+        if result.response_info.summary:
+            context.terminal.print_note(result.response_info.summary)
+        facts = " ".join(f"{name}={_fact_text(fact)}" for name, fact in result.response_info.facts.items())
         context.terminal.print_note(f"receipt: {facts}")
+
+
+def _fact_text(fact: object) -> str:
+    return ",".join(fact) if isinstance(fact, tuple) else str(fact)
 
 
 def _footer(context: Context, command: CliCommand, result: CliResult, began: float) -> Callable[[], str]:

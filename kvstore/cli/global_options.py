@@ -43,6 +43,9 @@ GLOBAL_OPTIONS = (
             help="leaderless, multileader: replicas that must have a write: one, quorum, all or a number"),
     _global("sloppy", kind=ArgumentType.CHOICE, choices=("yes", "no"), metavar="yes|no",
             help="leaderless: whether hints for replicas that are down count towards W"),
+    _global("node", kind=ArgumentType.NODE, metavar="NODE", may_be_hidden=True,
+            help="send reads and writes to this node only"),
+    _global("zone", metavar="ZONE", may_be_hidden=True, help="prefer the replicas in this zone"),
     _global("timeout", kind=ArgumentType.DURATION, help="time limit of one request, such as 500ms or 5s"),
     _global("key_format", kind=ArgumentType.CHOICE, choices=KEY_FORMATS, metavar="FORMAT",
             help="notation of keys in arguments and output: text, hex or base64"),
@@ -72,6 +75,8 @@ class GlobalOptions:
     read: str | None = None
     write: str | None = None
     sloppy: str | None = None
+    node: str | None = None
+    zone: str | None = None
     timeout: float | None = None
     key_format: str = "text"
     escape_formulas: bool = False

@@ -62,7 +62,7 @@ An option that does not apply to the keyspace's mode is refused.
 
 In a multileader keyspace, where every replica is a leader
   --write       one (default), quorum, all, or a number: replicas that must have a write on disk
-One replica answers a read: the nearest one if KVSTORE_ZONE, or ?zone= in the URL, gives the zone of the client.
+One replica answers a read: that of --node, or one in the zone of --zone (or ?zone= in the URL).
 """,
     "formats": r"""
 Output formats (-o)
@@ -141,7 +141,7 @@ def command_help(command: CliCommand, registry: Registry, where: Availability, p
     lines += _section("options", [_describe_option(option) for option in command.options], paint)
     lines += _examples(command, prefix, paint)
     if where is Availability.CLI:
-        lines += _shared(registry.options, paint)
+        lines += _shared(registry.global_options_of(command), paint)
     return "\n".join(lines)
 
 

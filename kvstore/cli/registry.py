@@ -90,6 +90,8 @@ class Option:
     """Other flags with the same meaning."""
     choice_aliases: Mapping[str, str] = field(default_factory=dict, hash=False)
     """Other words for some of the choices."""
+    may_be_hidden: bool = False
+    """A global option that does not exist for commands with an argument or option of the same name."""
 
     @property
     def long(self) -> str:
@@ -292,4 +294,8 @@ class Registry:
 
     def options_of(self, command: CliCommand) -> tuple[Option, ...]:
         """Return the command's own options, then the global ones."""
-        return command.options + self.options
+        return command.options + self.global_options_of(command)
+
+    def global_options_of(self, command: CliCommand) -> tuple[Option, ...]:
+        own = {argument.name for argument in command.arguments} | {option.name for option in command.options}
+        return tuple(option for option in self.options if not (option.may_be_hidden and option.name in own))

@@ -72,6 +72,8 @@ class ResponseInfo:
     """Other remarks, for example that a follower served the read, or that fewer replicas than requested have it on
     disk.
     """
+    summary: str = ""
+    """The vector clock and the repaired replicas, which -v prints above the receipt."""
     facts: dict[str, Any] = field(default_factory=dict)
     """The whole receipt, for programs."""
 

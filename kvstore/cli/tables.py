@@ -25,6 +25,7 @@ _TRUNCATABLE = (Shape.KEY, Shape.VALUE)
 _WORD = re.compile(r"[^\s,]*,|[^\s,]+")
 _STATES = {"up": "good", "ok": "good", "DOWN": "bad", "NO": "bad", "paused": "warn", "not": "warn", "cut": "bad"}
 _STATES |= {"joining": "warn", "leaving": "warn", "drained": "warn", "dead": "bad", "gone": "faint"}
+_STATES |= {"current": "good", "stale": "warn", "concurrent": "warn", "unknown": "bad"}
 
 
 def draw_rows(

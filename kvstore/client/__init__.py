@@ -57,8 +57,9 @@ expire.
 edits. `arrow/` reads and writes spaces as tables, for the synchronous client only.
 
 *Both clients share* `config.py` and `discovery.py` (finding a cluster); `options.py`, `keys.py`, `codecs.py`
-and `deadlines.py` (arguments); `records.py` and `results.py` (results); and `method_hints.py`. `cluster_view.py`
-combines the status reports of all nodes, and `request_rates.py` their counters, for the command line and the page.
+and `deadlines.py` (arguments); `records.py`, `results.py` and `key_replicas.py` (results); and `method_hints.py`.
+`cluster_view.py` combines the status reports of all nodes, and `request_rates.py` their counters, for the command line
+and the page.
 
 Modules are imported on first use; gRPC is imported with the first connection.
 """

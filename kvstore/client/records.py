@@ -8,6 +8,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from kvstore.core.errors import ConflictError
 from kvstore.core.ids import OperationId
+from kvstore.core.vector_clocks import VectorClock
 from kvstore.core.versions import Version
 from kvstore.placement.keyspaces import ALL_TO_ALL, CONFLICTS, STRATEGIES, majority_of
 from kvstore.v1 import kv_pb2 as pb
@@ -59,6 +60,8 @@ class Receipt:
     """Reads that begin a snapshot: whether `stamp` is one instant of the whole keyspace, whatever the clocks are."""
     covers_partition: bool = False
     """The same, of the partition that was read."""
+    repaired_nodes: tuple[str, ...] = ()
+    """The replicas that `repaired` counts; empty if a node of an older version served the read."""
 
     @classmethod
     def of(cls, receipt: pb.Receipt, repeated: bool = False) -> "Receipt":
@@ -80,6 +83,7 @@ class Receipt:
             repeated,
             receipt.covers_keyspace,
             receipt.covers_partition,
+            tuple(receipt.repaired_nodes) if receipt.repaired else (),
         )
 
 
@@ -104,6 +108,11 @@ class Sibling(Generic[V]):
     version: Version
     expires: datetime | None = None
     """When it expires, in UTC; None: never."""
+
+    @property
+    def clock(self) -> VectorClock | None:
+        """Its vector clock, which is concurrent with those of the other siblings; None in leader mode."""
+        return self.version.clock
 
     @property
     def written(self) -> datetime:
@@ -155,6 +164,11 @@ class Record(Generic[V]):
         return (Sibling(self.content, self.version, self.expires),)  # type: ignore[arg-type]  # it exists, so this is a V
 
     @property
+    def clock(self) -> VectorClock | None:
+        """The vector clock, which descends from those of all siblings; None in leader mode."""
+        return None if self.version is None else self.version.clock
+
+    @property
     def written(self) -> datetime | None:
         """When the key was last written or deleted, by the hybrid clock of the node that accepted it, in UTC; None
         if unknown.
@@ -168,11 +182,12 @@ class Record(Generic[V]):
         return Record(key, self.exists, content, self.version, self.receipt, siblings, self.expires)
 
     def __repr__(self) -> str:
+        clock = "" if self.clock is None else f" clock={self.clock}"
         if len(self.concurrent) > 1:
-            return f"<Record {self.key!r} with {len(self.concurrent)} siblings version={self.version}>"
+            return f"<Record {self.key!r} with {len(self.concurrent)} siblings{clock} version={self.version}>"
         if not self.exists:
             return f"<Record {self.key!r} does not exist>"
-        return f"<Record {self.key!r} = {self.value!r} version={self.version}>"
+        return f"<Record {self.key!r} = {self.value!r}{clock} version={self.version}>"
 
 
 def conflict_error(record: Record[Any]) -> ConflictError:

@@ -45,10 +45,11 @@ def record_of(
     """Return the record of a key. Its version is a context that covers all known writes, including deletes and
     replaced values.
     """
+    names = route.actor_names.among(known.context) if len(known.siblings) > 1 else route.actor_names
 
     def version(context: Context, stamp: int) -> CausalVersion:
         seen = encode_context(context)
-        return CausalVersion(route.timeline, route.group_of(stored), Stamp(stamp), key_hash(stored), seen)
+        return CausalVersion(route.timeline, route.group_of(stored), Stamp(stamp), key_hash(stored), seen, names)
 
     siblings = tuple(
         records.Sibling(

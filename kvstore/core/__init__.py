@@ -6,6 +6,7 @@ limits.py                 limits that nodes and clients share
 mode_names.py             other names of the replication modes
 hybrid_clock.py           stamps: timestamps of the hybrid logical clock
 causality.py              dots, contexts and siblings of a key
+vector_clocks.py          contexts as people read them, with the names of nodes
 dropped_values.py         values that lost against a concurrent write, or were refused
 versions.py               version tokens, for compare-and-set and as context
 session_token.py          the writes that a session has seen, as a token

@@ -23,6 +23,7 @@ from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, TimelineId
 from kvstore.core.text_format import quoted
 from kvstore.core.token_text import token_bytes, token_text
+from kvstore.core.vector_clocks import NO_NAMES, ActorNames, VectorClock
 
 _LEADER_MODE, _LEADERLESS = 1, 2
 _LAYOUT = Struct(">BIIQ")
@@ -43,6 +44,11 @@ class Version(msgspec.Struct, frozen=True, order=True, gc=False):
     def wall(self) -> Millis:
         """When it was written, by the hybrid clock of the node that accepted the write, in milliseconds since 1970."""
         return wall_of(self.stamp)
+
+    @property
+    def clock(self) -> VectorClock | None:
+        """The vector clock; None in leader mode, where a log orders all writes."""
+        return None
 
     def __str__(self) -> str:
         return _encode_token(_LAYOUT.pack(_LEADER_MODE, self.timeline, self.group, self.stamp))
@@ -99,13 +105,20 @@ class CausalVersion(Version, frozen=True, gc=False):
     """`placement.hashing.key_hash` of the stored key."""
     context: bytes = NOTHING_SEEN
     """The context, encoded by `core.causality.encode_context`."""
+    names: ActorNames = NO_NAMES
+    """Only for `clock`. They are not in the token, and do not count in comparisons."""
 
     @property
     def seen(self) -> Context:
         return decode_context(self.context)
 
+    @property
+    def clock(self) -> VectorClock:
+        """The context with the names of nodes: `{n1: 3, n2: 1}`. A version parsed from a token has no names."""
+        return VectorClock(self.seen, self.names)
+
     def __repr__(self) -> str:
-        return f"<CausalVersion {self}>"
+        return f"<CausalVersion {self.clock} {self}>"
 
     def __str__(self) -> str:
         head = _KEYED_LAYOUT.pack(_LEADERLESS, self.timeline, self.group, self.stamp, self.key_hash)
@@ -115,6 +128,18 @@ class CausalVersion(Version, frozen=True, gc=False):
         """Check that the token is of the key with that hash. Raises InvalidRequest."""
         if self.key_hash != hashed:
             raise InvalidRequest(f"{self} is not a version of {quoted(key)}: it comes from another key; read this one")
+
+    def _identity(self) -> tuple[int, int, int, int, bytes]:
+        return self.timeline, self.group, self.stamp, self.key_hash, self.context
+
+    def __hash__(self) -> int:
+        return hash(self._identity())
+
+    def __eq__(self, other: object) -> bool:
+        return self._identity() == other._identity() if isinstance(other, CausalVersion) else NotImplemented
+
+    def __ne__(self, other: object) -> bool:
+        return not self == other
 
     def __le__(self, other: Version) -> bool:
         if not isinstance(other, CausalVersion):

@@ -359,6 +359,10 @@ class ProcessCluster:
         """Remove all partitions and other network faults."""
         self.change_faults(lambda conditions: conditions.heal_network())
 
+    def set_repair_paused(self, is_paused: bool) -> None:
+        """Pause or resume hinted handoff and anti-entropy on all nodes. `heal` does not change it."""
+        self.change_faults(lambda conditions: conditions.set_repair_paused(is_paused))
+
     def inject(self, fault: "Fault") -> None:
         """Inject any fault of `kvstore/sim/faults.py`, as described in `kvstore/local/fault_injector.py`. Does not wait
         for nodes to start or stop.

@@ -262,6 +262,8 @@ class LocalClusterStatus:
     nodes: tuple[LocalNodeStatus, ...]
     faults: tuple[str, ...] = ()
     """The injected network faults that are in force."""
+    is_repair_paused: bool = False
+    """Whether hinted handoff and anti-entropy are paused."""
 
     @property
     def is_healthy(self) -> bool:
@@ -282,6 +284,7 @@ class LocalClusterStatus:
             "healthy": self.is_healthy,
             "nodes": nodes,
             "faults": list(self.faults),
+            "repair_paused": self.is_repair_paused,
         }
 
     def table(self) -> tuple[tuple[str, ...], list[tuple[str, ...]]]:
@@ -314,7 +317,9 @@ def status(cluster: ProcessCluster, timeout_s: float = PROBE_S_MAX) -> LocalClus
     faults = faults_in_force(cluster.folder)
     with ThreadPoolExecutor(max_workers=len(record.nodes)) as pool:
         nodes = tuple(pool.map(lambda node: _status_of_node(node, faults, timeout_s), record.nodes))
-    return LocalClusterStatus(record.name, record.url, str(cluster.folder), nodes, faults.lines)
+    return LocalClusterStatus(
+        record.name, record.url, str(cluster.folder), nodes, faults.lines, faults.is_repair_paused
+    )
 
 
 def _status_of_node(node: NodeRecord, faults: FaultsInForce, timeout_s: float) -> LocalNodeStatus:

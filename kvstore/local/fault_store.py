@@ -25,6 +25,7 @@ class FaultsInForce(NamedTuple):
     """A description of each fault."""
     cut_off: frozenset[str] = frozenset()
     """The nodes that a network partition separates from the majority."""
+    is_repair_paused: bool = False
 
 
 def faults_in_force(folder: Path) -> FaultsInForce:
@@ -36,7 +37,9 @@ def faults_in_force(folder: Path) -> FaultsInForce:
     with cluster_files.locked(folder):
         faults = load(folder / FAULTS, ())
         members = [NodeId(node.id) for node in cluster_files.load(folder).nodes if not node.is_removed]
-    return FaultsInForce(tuple(network_faults(faults, members)), frozenset(cut_off_nodes(faults, members)))
+    return FaultsInForce(
+        tuple(network_faults(faults, members)), frozenset(cut_off_nodes(faults, members)), faults.is_repair_paused
+    )
 
 
 def change_faults(folder: Path, record: ClusterRecord, update: "Callable[[InjectedFaults], None]") -> None:

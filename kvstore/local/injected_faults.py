@@ -87,6 +87,8 @@ class InjectedFaults(msgspec.Struct):
     """Links with their own network conditions."""
     number: int = 0
     """Number of the last one-time fault, by which a node recognises repeated ones."""
+    is_repair_paused: bool = False
+    """Whether hinted handoff and anti-entropy are paused."""
 
     @classmethod
     def none(cls, nodes: Iterable[str]) -> "InjectedFaults":
@@ -158,6 +160,9 @@ class InjectedFaults(msgspec.Struct):
             if any(end in nodes for end in link):
                 self.change(Weather(change(self.conditions_of(link)), (link,)))
 
+    def set_repair_paused(self, is_paused: bool) -> None:
+        self.is_repair_paused = is_paused
+
     def heal_network(self) -> None:
         """Remove all partitions and network conditions, also between clients and nodes."""
         self.partitions, self.links, self.weather = [], [], NetworkFaults()
@@ -166,6 +171,7 @@ class InjectedFaults(msgspec.Struct):
     def heal(self) -> None:
         """Remove all faults."""
         self.heal_network()
+        self.is_repair_paused = False
         self.nodes = {node: NodeFaults() for node in self.nodes}
 
     def on_process_start(self, node: NodeId) -> None:
@@ -191,6 +197,7 @@ class InjectedFaults(msgspec.Struct):
             links=[link for peer in self.nodes if peer != node and (link := self._link(node, peer)).ByteSize()],
             fsync_us_min=own.fsync_us[0],
             fsync_us_max=own.fsync_us[1],
+            pauses_repair=self.is_repair_paused,
             disk_full=own.is_full,
             failing_fsync=own.failing_fsync,
             wall_offset_ms=own.wall_offset_ms,

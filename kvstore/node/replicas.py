@@ -308,6 +308,10 @@ class Replicas:
         host = self._hosts.get(group)
         return host if isinstance(host, CausalHost) else None
 
+    def set_repair_paused(self, is_paused: bool) -> None:
+        """Fault injection: pause or resume hinted handoff and anti-entropy of all leaderless partitions."""
+        self.factory.throttle.is_paused = is_paused
+
     def partition(self, group: GroupId) -> AnyPartition | None:
         """Return the partition with this number, in any mode, if it has a replica on this node."""
         return self._leader_partitions.get(group) or self.causal_partition(group) or self._first_use(group)

@@ -39,6 +39,7 @@ from kvstore.node.default_ttl import share_with_ttl, with_default_ttl
 from kvstore.node.disaster_recovery import inventory_of, on_force_request
 from kvstore.node.feeds.feed_copy import on_feed_copy_page, on_feed_copy_request
 from kvstore.node.feeds.first_readers import lacks_retention
+from kvstore.node.key_copies import read_key_copy
 from kvstore.node.leader.edit_commands import check_edits
 from kvstore.node.leader.joint_commit import JointCommit
 from kvstore.node.leader.partition import LeaderPartition
@@ -61,6 +62,7 @@ from kvstore.node.requests import (
     FeedRequest,
     HistoryRequest,
     HoldLevelRequest,
+    KeyCopyRequest,
     OutcomeRequest,
     PageRequest,
     ReadRequest,
@@ -120,6 +122,7 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
             | FeedRequest(node=target)
             | RepairRequest(node=target)
             | WhyNotGcRequest(node=target)
+            | KeyCopyRequest(node=target)
             | ScrubRequest(node=target)
             | BackupMarkRequest(node=target)
             | BackupPageRequest(node=target)
@@ -150,6 +153,9 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
                 )
         case BackupMarkRequest() | BackupPageRequest() | BackupLogRequest() | RestorePageRequest():
             node.backups.on_request(out, handle, request)
+        case KeyCopyRequest():
+            copy = read_key_copy(node.groups, request.group, request.key, out.now.wall)
+            out.reply(handle, AdminResult(msgspec.msgpack.encode(copy)))
         case ScrubRequest():
             _check_founded(node)
             node.scrubber.request_pass(handle)

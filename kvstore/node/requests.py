@@ -320,6 +320,14 @@ class ConflictsRequest(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+class KeyCopyRequest(msgspec.Struct, frozen=True, gc=False):
+    """Read what `node` itself has of a key. The answer is MessagePack, a `key_copies.KeyCopy`."""
+
+    group: GroupId
+    node: str
+    key: bytes
+
+
 class StatusRequest(msgspec.Struct, frozen=True, gc=False):
     """Read the status report of `node`, as JSON."""
 
@@ -378,6 +386,7 @@ AdminRequest = (
     | RepairRequest
     | ScrubRequest
     | WhyNotGcRequest
+    | KeyCopyRequest
     | BackupRequest
     | ConflictsRequest
     | LedgerPart
@@ -412,6 +421,7 @@ class Receipt(msgspec.Struct, frozen=True, gc=False):
     """Multileader: the position of the replica, for requests with `after`."""
     covers_keyspace: bool = False
     covers_partition: bool = False
+    repaired_nodes: tuple[str, ...] = ()
 
 
 class Failure(msgspec.Struct, frozen=True, gc=False):

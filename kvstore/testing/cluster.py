@@ -165,9 +165,24 @@ class Cluster(ABC):
     def heal(self) -> None:
         """Remove the partition and all other network faults."""
 
+    def pause_repair(self) -> None:
+        """Pause hinted handoff and anti-entropy, so that a stale leaderless replica stays so until a read repairs it.
+
+        Lasts until `resume_repair` or `mend`, also across `heal` and restarts.
+        """
+        self._set_repair_paused(True)
+
+    def resume_repair(self) -> None:
+        """Resume hinted handoff and anti-entropy."""
+        self._set_repair_paused(False)
+
+    @abstractmethod
+    def _set_repair_paused(self, is_paused: bool) -> None: ...
+
     def mend(self) -> None:
         """Remove all faults, start all nodes, and wait until they accept requests."""
         self.heal()
+        self.resume_repair()
         self.inject(Heal())
         self.wait_ready(self.nodes)
 

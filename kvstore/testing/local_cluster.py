@@ -191,6 +191,9 @@ class LocalCluster(Cluster):
         self.processes.heal()
         self._sides = {}
 
+    def _set_repair_paused(self, is_paused: bool) -> None:
+        self.processes.set_repair_paused(is_paused)
+
     def kill(self, *nodes: Node) -> None:
         self.processes.kill(*nodes)
 

@@ -148,9 +148,10 @@ class SimCluster(Cluster):
         self._fault_rng = self._cluster.streams.stream("named faults")
         self._end_states: dict[NodeId, str] = {}
         """For nodes that were ended by this object: killed or stopped."""
-        make_node = _with_functions((*BUILT_IN, *merge_functions))
+        self._functions = (*BUILT_IN, *merge_functions)
+        self._is_repair_paused = False
         for machine in self._cluster.machines.values():
-            machine.make_node = make_node
+            machine.make_node = self._make_node
         try:
             self._cluster.start()
             self.wait_ready()
@@ -158,6 +159,14 @@ class SimCluster(Cluster):
         except BaseException:
             self.down()
             raise
+
+    def _make_node(
+        self, config: NodeConfig, identity: Identity, engine: Engine, now: Instant, rng: Random
+    ) -> RunningNode:
+        node = Machine.make_node(config, identity, engine, now, rng, MergeFunctionRegistry(self._functions))
+        if self._is_repair_paused:
+            node.groups.set_repair_paused(True)
+        return node
 
     def __enter__(self) -> Self:
         """Inside the block `kvstore.timeout` uses virtual time, too."""
@@ -290,6 +299,12 @@ class SimCluster(Cluster):
         self.inject(Weather(NetworkFaults()))
         self.inject(ClientWeather(NetworkFaults()))
 
+    def _set_repair_paused(self, is_paused: bool) -> None:
+        self._is_repair_paused = is_paused
+        for machine in self._cluster.machines.values():
+            if machine.node is not None:
+                machine.node.groups.set_repair_paused(is_paused)
+
     def kill(self, *nodes: Node) -> None:
         """Cut the power of these machines at the same time: unsynced writes may be lost."""
         names = tuple(self._running(n).name for n in nodes)
@@ -351,15 +366,6 @@ def _settings(nodes: int, seed: int | str, tables: Mapping[str, Mapping[str, Any
     kinds = get_type_hints(NodeConfig)
     given = {name: build(kinds[name], as_table(table, name), name) for name, table in tables.items()}
     return simulator.SimSettings(seed=str(seed), nodes=nodes, **given)
-
-
-def _with_functions(functions: Sequence[MergeFunction]) -> Callable[..., RunningNode]:
-    """Return the function with which a machine creates a node that has these merge functions."""
-
-    def make(config: NodeConfig, identity: Identity, engine: Engine, now: Instant, rng: Random) -> RunningNode:
-        return Machine.make_node(config, identity, engine, now, rng, MergeFunctionRegistry(functions))
-
-    return make
 
 
 def _is_serving(machine: Machine) -> bool:

@@ -433,6 +433,40 @@ class BackupReply(_message.Message):
     is_late: bool
     def __init__(self, position: _Optional[bytes] = ..., stamp: _Optional[int] = ..., data: _Optional[bytes] = ..., count: _Optional[int] = ..., upto: _Optional[bytes] = ..., more: _Optional[bool] = ..., digest: _Optional[bytes] = ..., operations: _Optional[int] = ..., boot: _Optional[int] = ..., uptime_ms: _Optional[int] = ..., is_late: _Optional[bool] = ...) -> None: ...
 
+class ReadReplicaRequest(_message.Message):
+    __slots__ = ("keyspace", "key", "node")
+    KEYSPACE_FIELD_NUMBER: _ClassVar[int]
+    KEY_FIELD_NUMBER: _ClassVar[int]
+    NODE_FIELD_NUMBER: _ClassVar[int]
+    keyspace: str
+    key: bytes
+    node: str
+    def __init__(self, keyspace: _Optional[str] = ..., key: _Optional[bytes] = ..., node: _Optional[str] = ...) -> None: ...
+
+class ReadReplicaReply(_message.Message):
+    __slots__ = ("is_replica", "hints_for", "is_repair_paused", "versions", "position", "value", "stamp", "applied_index", "term", "is_leader")
+    IS_REPLICA_FIELD_NUMBER: _ClassVar[int]
+    HINTS_FOR_FIELD_NUMBER: _ClassVar[int]
+    IS_REPAIR_PAUSED_FIELD_NUMBER: _ClassVar[int]
+    VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    STAMP_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_INDEX_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    IS_LEADER_FIELD_NUMBER: _ClassVar[int]
+    is_replica: bool
+    hints_for: _containers.RepeatedScalarFieldContainer[str]
+    is_repair_paused: bool
+    versions: bytes
+    position: bytes
+    value: bytes
+    stamp: int
+    applied_index: int
+    term: int
+    is_leader: bool
+    def __init__(self, is_replica: _Optional[bool] = ..., hints_for: _Optional[_Iterable[str]] = ..., is_repair_paused: _Optional[bool] = ..., versions: _Optional[bytes] = ..., position: _Optional[bytes] = ..., value: _Optional[bytes] = ..., stamp: _Optional[int] = ..., applied_index: _Optional[int] = ..., term: _Optional[int] = ..., is_leader: _Optional[bool] = ...) -> None: ...
+
 class WhyNotGcRequest(_message.Message):
     __slots__ = ("keyspace", "key")
     KEYSPACE_FIELD_NUMBER: _ClassVar[int]

@@ -131,6 +131,11 @@ class AdminStub:
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.WhyNotGcRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.WhyNotGcReply.FromString,
                 _registered_method=True)
+        self.ReadReplica = channel.unary_unary(
+                '/kvstore.v1.Admin/ReadReplica',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.ReadReplicaRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.ReadReplicaReply.FromString,
+                _registered_method=True)
         self.ListConflicts = channel.unary_unary(
                 '/kvstore.v1.Admin/ListConflicts',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.ListConflictsRequest.SerializeToString,
@@ -290,6 +295,12 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReadReplica(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListConflicts(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -435,6 +446,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.WhyNotGc,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.WhyNotGcRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.WhyNotGcReply.SerializeToString,
+            ),
+            'ReadReplica': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadReplica,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.ReadReplicaRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.ReadReplicaReply.SerializeToString,
             ),
             'ListConflicts': grpc.unary_unary_rpc_method_handler(
                     servicer.ListConflicts,
@@ -990,6 +1006,33 @@ class Admin:
             '/kvstore.v1.Admin/WhyNotGc',
             kvstore_dot_v1_dot_admin__pb2.WhyNotGcRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.WhyNotGcReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadReplica(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/ReadReplica',
+            kvstore_dot_v1_dot_admin__pb2.ReadReplicaRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.ReadReplicaReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -74,7 +74,7 @@ VERB_REMOVE: Verb
 VERB_ASSIGN: Verb
 
 class Receipt(_message.Message):
-    __slots__ = ("mode", "group", "partition", "term", "node", "acknowledged", "on_disk", "index", "stamp", "staleness_ms", "by_lease", "sloppy", "siblings", "repaired", "position", "covers_keyspace", "covers_partition")
+    __slots__ = ("mode", "group", "partition", "term", "node", "acknowledged", "on_disk", "index", "stamp", "staleness_ms", "by_lease", "sloppy", "siblings", "repaired", "position", "covers_keyspace", "covers_partition", "repaired_nodes")
     MODE_FIELD_NUMBER: _ClassVar[int]
     GROUP_FIELD_NUMBER: _ClassVar[int]
     PARTITION_FIELD_NUMBER: _ClassVar[int]
@@ -92,6 +92,7 @@ class Receipt(_message.Message):
     POSITION_FIELD_NUMBER: _ClassVar[int]
     COVERS_KEYSPACE_FIELD_NUMBER: _ClassVar[int]
     COVERS_PARTITION_FIELD_NUMBER: _ClassVar[int]
+    REPAIRED_NODES_FIELD_NUMBER: _ClassVar[int]
     mode: str
     group: int
     partition: int
@@ -109,7 +110,8 @@ class Receipt(_message.Message):
     position: bytes
     covers_keyspace: bool
     covers_partition: bool
-    def __init__(self, mode: _Optional[str] = ..., group: _Optional[int] = ..., partition: _Optional[int] = ..., term: _Optional[int] = ..., node: _Optional[str] = ..., acknowledged: _Optional[int] = ..., on_disk: _Optional[int] = ..., index: _Optional[int] = ..., stamp: _Optional[int] = ..., staleness_ms: _Optional[int] = ..., by_lease: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., siblings: _Optional[int] = ..., repaired: _Optional[int] = ..., position: _Optional[bytes] = ..., covers_keyspace: _Optional[bool] = ..., covers_partition: _Optional[bool] = ...) -> None: ...
+    repaired_nodes: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, mode: _Optional[str] = ..., group: _Optional[int] = ..., partition: _Optional[int] = ..., term: _Optional[int] = ..., node: _Optional[str] = ..., acknowledged: _Optional[int] = ..., on_disk: _Optional[int] = ..., index: _Optional[int] = ..., stamp: _Optional[int] = ..., staleness_ms: _Optional[int] = ..., by_lease: _Optional[bool] = ..., sloppy: _Optional[bool] = ..., siblings: _Optional[int] = ..., repaired: _Optional[int] = ..., position: _Optional[bytes] = ..., covers_keyspace: _Optional[bool] = ..., covers_partition: _Optional[bool] = ..., repaired_nodes: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Failure(_message.Message):
     __slots__ = ("code", "message", "definite", "retryable", "facts")

@@ -163,6 +163,8 @@ def _put_receipt(to: pb.Receipt, receipt: Receipt) -> None:
     if receipt.staleness_ms or receipt.sloppy or receipt.siblings or receipt.repaired or receipt.position:
         to.staleness_ms, to.sloppy, to.position = receipt.staleness_ms, receipt.sloppy, receipt.position
         to.siblings, to.repaired = receipt.siblings, receipt.repaired
+    if receipt.repaired_nodes:
+        to.repaired_nodes.extend(receipt.repaired_nodes)
 
 
 def decode_receipt(receipt: pb.Receipt) -> Receipt:
@@ -184,6 +186,7 @@ def decode_receipt(receipt: pb.Receipt) -> Receipt:
         position=receipt.position,
         covers_keyspace=receipt.covers_keyspace,
         covers_partition=receipt.covers_partition,
+        repaired_nodes=tuple(receipt.repaired_nodes),
     )
 
 

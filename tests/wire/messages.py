@@ -42,6 +42,7 @@ def drawn(kind: type[Any], **given: st.SearchStrategy[Any]) -> st.SearchStrategy
     known, hints = {**NARROW, **given}, get_type_hints(kind)
     if kind is requests.Receipt:
         known["sloppy"] = st.booleans()
+        known["repaired_nodes"] = st.lists(st.text(max_size=6), max_size=3).map(tuple)
     names = [field.name for field in msgspec.structs.fields(kind)]
     return st.builds(kind, **{name: known[name] if name in known else _of_type(hints[name]) for name in names})
 
@@ -115,6 +116,7 @@ ADMIN_REQUESTS = st.one_of(
         )
     ),
     drawn(requests.WhyNotGcRequest),
+    drawn(requests.KeyCopyRequest),
     drawn(cluster_requests.BackupMarkRequest),
     drawn(cluster_requests.BackupPageRequest),
     drawn(cluster_requests.BackupLogRequest),

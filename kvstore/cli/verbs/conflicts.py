@@ -6,7 +6,14 @@ from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count, iso_time, json_bytes, local_time, wall_ms
 from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, Shape, StyledLine, TableResult
-from kvstore.cli.verbs.data import SCAN_LIMIT, sibling_document, sibling_table, write_result
+from kvstore.cli.verbs.data import (
+    SCAN_LIMIT,
+    causality_lines,
+    record_info,
+    sibling_document,
+    sibling_table,
+    write_result,
+)
 from kvstore.core.errors import NotFound
 
 NOT_ALL = 5
@@ -138,7 +145,11 @@ PREFIX = Argument("prefix", ArgumentType.KEY, required=False, help="only keys wi
 def show_siblings(context: Context, parsed: Parsed) -> CliResult:
     record = _read_existing(context, parsed)
     context.add_recent_key(record.key)
-    return ReportResult(blocks=[sibling_table(record)], document=sibling_document(context, record))
+    return ReportResult(
+        blocks=[sibling_table(record), *causality_lines(context, record)],
+        document=sibling_document(context, record),
+        response_info=record_info(record),
+    )
 
 
 def _read_existing(context: Context, parsed: Parsed) -> Any:
@@ -199,7 +210,10 @@ COMMANDS = (
         about=(
             "In leaderless and multileader keyspaces, concurrent writes to a key create siblings, so that no value\n"
             "is lost. With -o json each sibling has its version, and the key has a version that covers all of\n"
-            "them: a put with this version as --context replaces all siblings."
+            "them: a put with this version as --context replaces all siblings.\n"
+            "The vector clock {n1: 3, n2: 1} covers the writes that n1 accepted, up to its third in this partition,\n"
+            "and the first of n2. {n1: only 3} leaves out the earlier ones. After a restart a node may count anew;\n"
+            "digits then tell its counts apart: n1#3fa2."
         ),
     ),
     CliCommand(

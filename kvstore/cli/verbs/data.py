@@ -31,6 +31,7 @@ COLUMNS = (
 )
 EXPIRES = Column("expires", Shape.UNTIL)
 """Only displayed if a value expires."""
+CLOCK = Column("clock", title="vector clock")
 
 
 def has_siblings(record: Any) -> bool:
@@ -49,7 +50,25 @@ def sibling_table(record: Any) -> TableResult:
     if any(one.expires is not None for one in record.siblings):
         ends = [None if one.expires is None else wall_ms(one.expires) for one in record.siblings]
         rows, columns = [(*row, end) for row, end in zip(rows, ends, strict=True)], (*columns, EXPIRES)
+    if record.version.clock is not None:
+        columns = (*columns, CLOCK)
+        rows = [(*row, str(one.clock)) for row, one in zip(rows, record.siblings, strict=True)]
     return TableResult(columns=columns, rows=rows, one="sibling", many="siblings")
+
+
+def causality_lines(context: Context, record: Any) -> list[StyledLine]:
+    """Return lines for people that say how the clocks of the siblings are related."""
+    count = len(record.siblings)
+    if count < 2 or not context.is_for_people:
+        return []
+    which = "1 and 2 are concurrent: neither descends from the other"
+    if count > 2:
+        which = f"All {count} are concurrent: none descends from another"
+    return [StyledLine(f"{which}."), StyledLine(f"A write that descends from {record.clock} replaces them.")]
+
+
+def _clock_field(version: Any) -> dict[str, Any]:
+    return {} if version.clock is None else {"clock": version.clock.counters}
 
 
 def conflict_report(context: Context, record: Any) -> ReportResult:
@@ -58,18 +77,30 @@ def conflict_report(context: Context, record: Any) -> ReportResult:
     blocks: list[StyledLine | TableResult] = [
         StyledLine(warning(context, record.key, len(record.siblings)), "warn"),
         sibling_table(record),
+        *causality_lines(context, record),
         StyledLine(f"resolve {key} --pick N | --value V | --merge NAME"),
     ]
-    return ReportResult(blocks=blocks, document=sibling_document(context, record), exit_code=UNRESOLVED)
+    return ReportResult(
+        blocks=blocks,
+        document=sibling_document(context, record),
+        exit_code=UNRESOLVED,
+        response_info=record_info(record),
+    )
 
 
 def sibling_document(context: Context, record: Any) -> dict[str, Any]:
     siblings = [
         {"value": json_bytes(one.value), "written": iso_time(one.version.wall), "version": str(one.version)}
         | ({"expires": iso_time(wall_ms(one.expires))} if one.expires is not None else {})
+        | _clock_field(one.version)
         for one in record.siblings
     ]
-    return {"key": context.json_key(record.key), "version": str(record.version), "siblings": siblings}
+    return {
+        "key": context.json_key(record.key),
+        "version": str(record.version),
+        "siblings": siblings,
+        **_clock_field(record.version),
+    }
 
 
 SCAN_LIMIT = 100
@@ -119,18 +150,22 @@ def _get_one(context: Context, key: bytes, parsed: Parsed) -> CliResult:
         if parsed.flag("raw") or context.output in ("raw", "csv"):
             record.value  # noqa: B018 - raises ConflictError: a pipe gets one value or none
         return conflict_report(context, record)
+    served = record_info(record)
     if record.version is None or record.value is None:
+        if context.settings.verbose and served is not None and served.summary:
+            context.note(served.summary)  # the read may have repaired a replica that missed the delete
         is_past = "as_of" in parsed
         if hint := pattern_hint("scan", key):
             context.note(hint)
         raise NotFound(f"there {'was' if is_past else 'is'} no key {context.key_text(key)}{' then' * is_past}", key=key)
     context.record_displayed_version(key, record.version)
-    served = read_info(record.receipt)
     if parsed.flag("meta") and context.output in ("table", "raw", "csv"):
         return _records(context, [record], served)
     facts: dict[str, Any] = {"version": str(record.version), "written": iso_time(record.version.wall)}
     if record.expires is not None:
         facts["expires"] = iso_time(wall_ms(record.expires))
+    if context.output != "csv":
+        facts |= _clock_field(record.version)
     if served is not None and (parsed.flag("meta") or context.settings.verbose):
         facts["receipt"] = served.facts
     return ValueResult(key=key, value=record.value, bare=parsed.flag("raw"), facts=facts, response_info=served)
@@ -160,8 +195,25 @@ def read_info(receipt: Any) -> ResponseInfo | None:
         age = f"at most {receipt.staleness_ms} ms old" if receipt.staleness_ms < AGE_UNKNOWN else "age unknown"
         served.remarks.append(f"from {receipt.node}, {age}")
     if receipt.repaired:
-        served.remarks.append(f"{receipt.repaired} repaired")
+        served.remarks.append(_repair_text(receipt))
     return served
+
+
+def record_info(record: Any) -> ResponseInfo | None:
+    """Return the information about the read of one key, with its vector clock if it has one."""
+    receipt = record.receipt
+    served = read_info(receipt)
+    if served is not None and record.version is not None and record.version.clock is not None:
+        served.summary = f"vector clock {record.clock}, read at {receipt.node}"
+        if receipt.mode == "leaderless":
+            served.summary += f" from {format_count(receipt.acknowledged, 'replica')}, {_repair_text(receipt)}"
+    return served
+
+
+def _repair_text(receipt: Any) -> str:
+    if not receipt.repaired:
+        return "nothing to repair"
+    return f"repaired {' '.join(receipt.repaired_nodes) or format_count(receipt.repaired, 'replica')}"
 
 
 def scan(context: Context, parsed: Parsed) -> CliResult:
@@ -251,12 +303,13 @@ def write_result(context: Context, key: bytes, written: Any) -> DoneResult:
     facts = {"key": context.json_key(key), "version": version, "operation": str(written.operation)}
     if written.receipt.siblings > 1:
         context.defer_note(f"{warning(context, key, written.receipt.siblings)} now; resolve replaces them by one value")
-    return DoneResult(
-        message=f"OK  version {version}", facts=facts, raw=version, response_info=_write_info(context, written.receipt)
-    )
+    served = _write_info(context, written.receipt)
+    if written.version is not None and written.version.clock is not None:
+        served.summary = f"vector clock {written.version.clock}, written at {written.receipt.node}"
+    return DoneResult(message=f"OK  version {version}", facts=facts, raw=version, response_info=served)
 
 
-def _write_info(context: Context, receipt: Any) -> ResponseInfo | None:
+def _write_info(context: Context, receipt: Any) -> ResponseInfo:
     replicas = context.connection.replicas_of(context.settings, receipt.partition) if context.is_for_people else None
     facts = {name: getattr(receipt, name) for name in type(receipt).__slots__}
     served = ResponseInfo(acknowledged=receipt.acknowledged or None, replicas=replicas, facts=facts)

@@ -183,6 +183,9 @@ def status(context: Context, parsed: Parsed) -> CliResult:
     if found.faults:
         blocks += [StyledLine(), StyledLine("faults in force (`kvstore local heal` ends them):")]
         blocks += [StyledLine(f"  {fault}", "warn") for fault in found.faults]
+    if found.is_repair_paused:
+        paused = "hinted handoff and anti-entropy are paused (`kvstore local resume-repair` resumes them)"
+        blocks += [StyledLine(), StyledLine(paused, "warn")]
     return ReportResult(blocks=blocks, document=found.as_json(), exit_code=0 if found.is_healthy else NOT_HEALTHY)
 
 

@@ -1,4 +1,4 @@
-"""kvstore local partition, loss, reorder, delay, duplicate and heal: network faults by hand."""
+"""kvstore local partition, loss, reorder, delay, duplicate, heal and pause-repair: faults by hand."""
 
 import re
 from collections.abc import Callable
@@ -34,6 +34,17 @@ def partition(context: Context, parsed: Parsed) -> CliResult:
 def heal(context: Context, parsed: Parsed) -> CliResult:
     cluster_of(context).heal()
     return DoneResult(message="all network faults were removed", facts={"sides": []})
+
+
+def pause_repair(context: Context, parsed: Parsed) -> CliResult:
+    cluster_of(context).set_repair_paused(True)
+    message = "hinted handoff and anti-entropy are paused; reads still repair"
+    return DoneResult(message=message, facts={"repair_paused": True})
+
+
+def resume_repair(context: Context, parsed: Parsed) -> CliResult:
+    cluster_of(context).set_repair_paused(False)
+    return DoneResult(message="hinted handoff and anti-entropy run again", facts={"repair_paused": False})
 
 
 def loss(context: Context, parsed: Parsed) -> CliResult:
@@ -150,4 +161,15 @@ COMMANDS = (
         about=_ABOUT,
     ),
     local_command("heal", "end all network faults", heal),
+    local_command(
+        "pause-repair",
+        "pause hinted handoff and anti-entropy, to watch read repair",
+        pause_repair,
+        about=(
+            "A stale replica of a leaderless keyspace then stays stale until a read or write of the key, or\n"
+            "`cluster repair`, reaches it; see `help replicas`. The pause outlasts `local heal` and restarts.\n"
+            "Moves of replicas and the removal of tombstones may wait for its end."
+        ),
+    ),
+    local_command("resume-repair", "resume hinted handoff and anti-entropy", resume_repair),
 )  # fmt: skip

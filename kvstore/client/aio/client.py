@@ -42,6 +42,7 @@ from kvstore.client.rpc.transport import NetworkTransport, Transport
 from kvstore.core.errors import InvalidRequest, KvError, NotYetAvailable, UnknownKeyspace
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.mode_names import MODE_ALIASES
+from kvstore.core.text_format import format_names
 from kvstore.placement.keyspaces import LIMITS_NEED_LEVEL
 from kvstore.placement.nodes import NodeInfo
 from kvstore.tls.certificates import ClientCertificates, FilePath
@@ -149,6 +150,25 @@ class AsyncClient(AsyncSpace[bytes]):
         """
         await self._runtime.ready(self._deadline(timeout), keeps_trying=False)
         return self
+
+    async def route_to(self, *, node: str = "", zone: str = "", timeout: float | str | None = None) -> None:
+        """Choose where the reads and writes of this client and its spaces go; without arguments, anywhere again.
+
+            await db.route_to(node="n2")
+
+        `node` gets all of them, and they fail while it cannot be reached. It forwards what it cannot serve itself, such
+        as a write if it is a follower. `zone` is preferred wherever any replica may serve a request. Raises
+        InvalidRequest if the cluster has no such node or zone.
+        """
+        await self._runtime.ready(self._deadline(timeout))
+        cluster_map = self._runtime.cluster_map
+        zones = {name: each.zone for name, each in cluster_map.nodes.items() if each.is_member}
+        if node and node not in zones:
+            raise InvalidRequest(f"there is no node {node!r}; known: {format_names(zones)}")
+        if zone and zone != self._target.zone and zone not in zones.values():
+            raise InvalidRequest(f"there is no zone {zone!r}; known: {format_names(set(zones.values()))}")
+        cluster_map.only_node = node
+        cluster_map.set_zone(zone or self._target.zone)
 
     async def close(self) -> None:
         """Close all connections. Pending calls raise ClientClosed, or OutcomeUnknown for writes that may have been

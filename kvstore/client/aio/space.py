@@ -41,6 +41,7 @@ from kvstore.client.aio.transaction import (
 from kvstore.client.aio.view import check_size, combined_error, current_record_of, time_limit_of
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.codecs import Codec
+from kvstore.client.key_replicas import CopyComparison, KeyReplicas
 from kvstore.client.keys import (
     Key,
     Token,
@@ -69,6 +70,7 @@ from kvstore.client.results import WhyNotGc
 from kvstore.client.rpc.bulk import Bulk, WriteColumns, acquire_capacity, in_slices, wait_for_capacity
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.read_requests import OperationReference, PageRow, find_outcome
+from kvstore.client.rpc.replica_reads import read_replicas
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.scan import ScanCursor, read_history
 from kvstore.client.rpc.session_state import SessionTracker
@@ -1158,6 +1160,22 @@ class AsyncSpace(AsyncEditableSpace[V]):
         stored = self._stored_key(key)
         await self._route(self._deadline(timeout))
         return self._runtime.cluster_map.where(self._keyspace, stored)
+
+    async def replicas(self, key: Key, *, timeout: float | str | None = None) -> KeyReplicas[V]:
+        """Return each replica's own copy of a key, and whether it is current or stale. Nothing is repaired.
+
+            for copy in await carts.replicas("42"):
+                print(copy.node, copy.state, copy.clock, copy.values)
+
+        A replica that does not answer in time is included as `unknown`. It needs the right to read the key.
+        """
+        stored = self._stored_key(key)
+        deadline = self._deadline(timeout)
+        route = await self._route(deadline)
+        location = self._runtime.cluster_map.where(self._keyspace, stored)
+        answers = await read_replicas(self._runtime, location, deadline, with_hints=route.info.mode == "leaderless")
+        comparison = CopyComparison(route.info, location.replicas, answers, route.actor_names, self._decode)
+        return comparison.result(stored[len(self._prefix) :], location.partition)
 
     async def partitions(self, *, timeout: float | str | None = None) -> list[Partition]:
         """Return the partitions of this keyspace with their replicas, and their leaders if known."""

@@ -119,6 +119,8 @@ class ConnectionPool:
         """Return the connection for a batch, connecting if necessary; None if no node is worth an attempt now."""
         if batch.only_node:
             return self._find_for_one_node(batch)
+        if self._cluster_map.only_node:
+            return self._first_usable([self._connection_to(self._cluster_map.only_node)])
         if not batch.any_replica:
             first = self._by_node.get(self._cluster_map.preferred_node(batch.group))
             if first is not None and first.state is OPEN and not first.is_silent and first.node not in batch.avoid:
@@ -226,6 +228,8 @@ class ConnectionPool:
         for one in down:
             if isinstance(one.error, WrongTimeline) and one.address in members:  # lost nodes never answer
                 return one.error
+        if (chosen := self._cluster_map.only_node) and not any(one.is_refused for one in down):
+            return NotConnected(f"{chosen}, the chosen node, cannot be reached; nothing was sent", node=chosen)
         local = self._cluster_map.local
         if local is not None:
             for one in down:
@@ -245,6 +249,8 @@ class ConnectionPool:
 
     def has_alternative(self, connection: NodeConnection, *, trusted: bool = False) -> bool:
         """Return whether another node is worth an attempt; with `trusted`, one that is not silent."""
+        if self._cluster_map.only_node:
+            return False
         now = self._clock()
         others = [*self._by_address.values(), *(self._connection_to(node) for node in self._cluster_map.nodes)]
         return any(

@@ -457,5 +457,7 @@ def _to_outcome(route: Route, group: GroupId, key: bytes | None, result: Result)
         return Outcome(Verdict.WRITTEN, Version(route.timeline, group, Stamp(result.stamp)))
     if key is None or not result.context:
         return Outcome(Verdict.WRITTEN)
-    version = CausalVersion(route.timeline, group, Stamp(result.stamp), key_hash(key), result.context)
+    version = CausalVersion(
+        route.timeline, group, Stamp(result.stamp), key_hash(key), result.context, route.actor_names
+    )
     return Outcome(Verdict.WRITTEN, version)

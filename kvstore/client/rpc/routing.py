@@ -19,6 +19,7 @@ from kvstore.core.errors import NotConnected, PermissionDenied, UnknownKeyspace,
 from kvstore.core.ids import GroupId, NodeId, PartitionId, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.text_format import format_names, quoted
+from kvstore.core.vector_clocks import NO_NAMES, ActorNames
 from kvstore.placement.hashing import HASH_BITS, key_hash, partition_of_hash, partitions_of
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import KeyLocation
@@ -48,8 +49,20 @@ class Route:
     """Maps the keys of one keyspace to groups. Valid until the keyspace is dropped."""
 
     __slots__ = (
-        "_has_estimate", "_may_span", "_targets", "_together", "groups", "info", "is_causal", "is_valid", "shift",
-        "timeline", "value_bytes", "version", "waiting_callers",
+        "_has_estimate",
+        "_may_span",
+        "_targets",
+        "_together",
+        "actor_names",
+        "groups",
+        "info",
+        "is_causal",
+        "is_valid",
+        "shift",
+        "timeline",
+        "value_bytes",
+        "version",
+        "waiting_callers",
     )  # fmt: skip
 
     def __init__(self, keyspace: ring_pb2.RingKeyspace, timeline: int) -> None:
@@ -64,6 +77,8 @@ class Route:
         self.shift = HASH_BITS + 1 - len(self.groups).bit_length()
         """A key's hash, shifted right by this, is its partition."""
         self.timeline = TimelineId(timeline)
+        self.actor_names = NO_NAMES
+        """The nodes of the cluster, for the clocks of versions."""
         self.is_valid, self.version = True, RouteVersion()
         self.value_bytes = min(VALUE_BYTES_DEFAULT, self.info.value_bytes_max)
         """Estimated size of values in bytes, from recent reads. It limits the number of keys in a request."""
@@ -181,6 +196,9 @@ class ClusterMap:
         self.expects_new_timeline = False
         """Set during a recovery by this client: its connection has to stay open for the answer."""
         self.nodes: dict[str, NodeInfo] = {}
+        self._actor_names = NO_NAMES
+        self.only_node = ""
+        """If not empty, the node that gets all reads and writes."""
         self.zone = ""
         """The client's zone; empty if none was configured."""
         self.local: RunningCluster | None = None
@@ -271,6 +289,10 @@ class ClusterMap:
         self._next_keyspace = ring.next_keyspace
         self.restriction = ring.restricted_to if ring.HasField("restricted_to") else None
         self.nodes = {node.id: decode_node(node) for node in ring.nodes}
+        if tuple(self.nodes) != self._actor_names.nodes:
+            self._actor_names = ActorNames(tuple(self.nodes))
+            for route in self.used_routes.values():
+                route.actor_names = self._actor_names
         mirrors_ring = self.restriction is None and (self._mirrors_ring or not ring.base_epoch)
         dropped = ring.dropped if ring.base_epoch else self._names.keys() - {each.id for each in ring.keyspaces}
         gone = [self.remove_keyspace(self._names[each]) for each in dropped if each in self._names]
@@ -295,6 +317,7 @@ class ClusterMap:
         route = self.used_routes.get(keyspace.name) or Route(keyspace, self.timeline)
         self.used_routes[keyspace.name], route.timeline = route, self.timeline
         route.update_settings(keyspace)
+        route.actor_names = self._actor_names
         for index, number in enumerate(route.groups):
             if keyspace.raft_groups:
                 shared = self._raft_groups[keyspace.raft_groups[index]]
@@ -313,6 +336,13 @@ class ClusterMap:
     def _take_leaders(self, keyspace: ring_pb2.RingKeyspace) -> list[int]:
         """Record the leaders of a keyspace in the full form. Return the partitions that have a new one."""
         return [each.group for each in keyspace.partitions if each.leader and self.set_leader(each.group, each.leader)]
+
+    def set_zone(self, zone: str) -> None:
+        """Prefer the replicas of another zone from now on."""
+        self.zone = zone
+        for group in self._groups.values():
+            if group.preference_order:
+                group.preference_order = self._own_zone_first(preference_order(self._client, group.replicas))
 
     def _own_zone_first(self, nodes: Iterable[str]) -> tuple[str, ...]:
         """Sort the nodes of the client's zone before the others, if the zone is known."""

@@ -167,6 +167,7 @@ class ClientRuntime:
         self.operation_ids.reset()
         before, self.cluster_map = self.cluster_map, ClusterMap(self.operation_ids.client)
         self.cluster_map.zone, self.cluster_map.local = before.zone, before.local
+        self.cluster_map.only_node = before.only_node
         members = [node.client_address for node in before.nodes.values() if node.is_member and node.client_address]
         self._endpoints = tuple(dict.fromkeys([*self._endpoints, *members]))  # the nodes of the URL may have left
         self.in_flight_limit.clear()

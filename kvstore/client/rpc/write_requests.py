@@ -295,7 +295,9 @@ class WriteCall(KeysBatch):
             group = route.groups[self.partitions[position]] if self.may_span else self.group
             return Version(route.timeline, group, Stamp(stamp))
         hashed = key_hash(self.keys[position])
-        return CausalVersion(route.timeline, self.group, Stamp(stamp), hashed, context or NOTHING_SEEN)
+        return CausalVersion(
+            route.timeline, self.group, Stamp(stamp), hashed, context or NOTHING_SEEN, route.actor_names
+        )
 
     def versions(self, run: StampRun) -> Sequence[Version]:
         """Return the versions of all keys, if all were written."""
@@ -304,7 +306,8 @@ class WriteCall(KeysBatch):
             groups = map(self.route.groups.__getitem__, self.partitions) if self.may_span else repeat(group)
             return list(map(Version, repeat(timeline), groups, run.stamps))  # type: ignore[arg-type]  # Stamps
         rows = zip(run.stamps, map(key_hash, self.keys), run.contexts, strict=True)
-        return [CausalVersion(timeline, group, stamp, hashed, seen) for stamp, hashed, seen in rows]  # type: ignore[arg-type]
+        names = self.route.actor_names
+        return [CausalVersion(timeline, group, stamp, hashed, seen, names) for stamp, hashed, seen in rows]  # type: ignore[arg-type]
 
     def error_at(self, position: int, error: KvError) -> KvError:
         return copy_error(error, key=self.keys[position], operation=str(self.operation(position)))

@@ -34,6 +34,17 @@ class BaseClient(Space[bytes]):
         self._thread.run(self._inner.connect(timeout=timeout))
         return self
 
+    def route_to(self, *, node: str = "", zone: str = "", timeout: float | str | None = None) -> None:
+        """Choose where the reads and writes of this client and its spaces go; without arguments, anywhere again.
+
+            db.route_to(node="n2")
+
+        `node` gets all of them, and they fail while it cannot be reached. It forwards what it cannot serve itself, such
+        as a write if it is a follower. `zone` is preferred wherever any replica may serve a request. Raises
+        InvalidRequest if the cluster has no such node or zone.
+        """
+        self._thread.run(self._inner.route_to(node=node, zone=zone, timeout=timeout))
+
     def keyspace(self, name: str) -> Space[bytes]:
         """Return another keyspace of the cluster.
 

@@ -12,6 +12,7 @@ from kvstore.client.aio.transaction import RETRIES, retry_delay_s, strategy_afte
 from kvstore.client.aio.view import current_record_of, time_limit_of
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.codecs import Codec
+from kvstore.client.key_replicas import KeyReplicas
 from kvstore.client.keys import (
     Key,
     Token,
@@ -1034,6 +1035,16 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         print(db.where("user:1"))
         """
         return self._thread.run(self._inner.where(key, timeout=timeout))
+
+    def replicas(self, key: Key, *, timeout: float | str | None = None) -> KeyReplicas[V]:
+        """Return each replica's own copy of a key, and whether it is current or stale. Nothing is repaired.
+
+            for copy in carts.replicas("42"):
+                print(copy.node, copy.state, copy.clock, copy.values)
+
+        A replica that does not answer in time is included as `unknown`. It needs the right to read the key.
+        """
+        return self._thread.run(self._inner.replicas(key, timeout=timeout))
 
     def partitions(self, *, timeout: float | str | None = None) -> list[Partition]:
         """Return the partitions of this keyspace with their replicas, and their leaders if known."""

@@ -20,6 +20,7 @@ from kvstore.core.errors import (
 from kvstore.core.hybrid_clock import HybridClock, Stamp
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.core.vector_clocks import draw_node_actor
 from kvstore.node.causal_partition import (
     PAGE_RECORDS_MAX,
     RECOVERED,
@@ -139,7 +140,7 @@ class LeaderlessPartition(CausalPartition):
             table=self.state,
             last=self.state.applied.index,
             clock=clock,
-            actor=rng.getrandbits(63) | 1,
+            actor=draw_node_actor(rng, me),
             rng=rng,
             recovering=recovering,
             anti_entropy=AntiEntropyDriver(counted, rng, exchanges, throttle),
@@ -339,7 +340,13 @@ class LeaderlessPartition(CausalPartition):
         return record if self._partition_place.keyspace.settings.merges else super()._unexpired(record, now)
 
     def _receipt(
-        self, replicas: int, *, on_disk: int = 0, siblings: int = 0, repaired: int = 0, sloppy: bool = False
+        self,
+        replicas: int,
+        *,
+        on_disk: int = 0,
+        siblings: int = 0,
+        repaired: tuple[NodeId, ...] = (),
+        sloppy: bool = False,
     ) -> Receipt:
         return Receipt(
             mode="leaderless",
@@ -353,7 +360,8 @@ class LeaderlessPartition(CausalPartition):
             stamp=self._clock.latest,
             sloppy=sloppy,
             siblings=siblings,
-            repaired=repaired,
+            repaired=len(repaired),
+            repaired_nodes=repaired,
         )
 
     # ── flushes ───────────────────────────────────────────────────────────────────────────────────────────────────────

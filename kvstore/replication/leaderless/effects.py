@@ -122,7 +122,7 @@ class ReadDone(NamedTuple):
     records: list[bytes]
     answered: int
     siblings: int
-    repaired: int
+    repaired: tuple[NodeId, ...]
 
 
 class PageDone(NamedTuple):

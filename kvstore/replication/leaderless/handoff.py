@@ -58,6 +58,11 @@ class Hints:
         in_flight = self._unacknowledged.get(peer)
         return len(self._missed_keys.get(peer, ())) + (len(in_flight.keys) if in_flight is not None else 0)
 
+    def owners_of(self, key: bytes) -> set[NodeId]:
+        """Return the replicas for which there is a hint of this key."""
+        waiting = {peer for peer, keys in self._missed_keys.items() if key in keys}
+        return waiting | {peer for peer, in_flight in self._unacknowledged.items() if key in in_flight.keys}
+
     @property
     def is_empty(self) -> bool:
         return not self._missed_keys and not self._unacknowledged
@@ -92,7 +97,7 @@ class Hints:
     def send(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Send the next hints to every replica that is up: one message at a time for each, to avoid flooding it."""
         for peer in list(self._missed_keys):
-            if peer in replica.down:
+            if peer in replica.down or replica.throttle.is_paused:
                 continue
             in_flight = self._unacknowledged.get(peer)
             if in_flight is None:
@@ -158,7 +163,7 @@ class Hints:
         self.returned += len(in_flight.keys)
         if not self._missed_keys.get(peer):
             self._missed_keys.pop(peer, None)
-        elif peer not in replica.down:
+        elif peer not in replica.down and not replica.throttle.is_paused:
             self._send_batch(replica, now, peer, out)
 
     def clear_overflow(self, peer: NodeId) -> None:

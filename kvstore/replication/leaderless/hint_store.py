@@ -150,6 +150,10 @@ class HintStore:
         """Return the number of hints for a replica."""
         return len(self._hints.get(owner, ()))
 
+    def owners_of(self, key: bytes) -> tuple[NodeId, ...]:
+        """Return the replicas for which there is a hint of this key."""
+        return tuple(owner for owner, hints in self._hints.items() if key in hints)
+
     @property
     def is_done(self) -> bool:
         """Whether there are no hints and the log is on disk, so that this store can be closed."""
@@ -335,6 +339,9 @@ class HintStore:
             in_flight = self._unacknowledged.get(owner)
             if in_flight is not None and now.monotonic < in_flight.repeat_at:
                 due.append(in_flight.repeat_at)
+                continue
+            if self._throttle.is_paused:
+                due.append(Millis(now.monotonic + self.settings.retry_ms))
                 continue
             if now.monotonic < self._throttle.free_at:
                 due.append(self._throttle.free_at)

@@ -86,7 +86,7 @@ class Read:
         """
         self.answered_by = 0
         """The number of replicas that the result is from; 0 until enough have responded."""
-        self.repaired = 0
+        self.repaired: tuple[NodeId, ...] = ()
         self.must_store: set[NodeId] = set()
         """Replicas that must have the merged records on disk before the answer."""
         self.second_quorum = 0
@@ -412,7 +412,7 @@ class QuorumReads:
         lacking: dict[NodeId, list[Record]],
         out: Effects,
     ) -> None:
-        read.repaired = len(lacking) + bool(ours)
+        read.repaired = tuple(sorted([*lacking, replica.me] if ours else lacking))
         self.repairs += sum(map(len, lacking.values())) + len(ours)
         records = dict(ours)
         for missed in lacking.values():
@@ -502,7 +502,7 @@ def _answer_locally(replica: "LeaderlessReplica", request: ReadRequested, out: E
         records = replica.table.records(request.keys)
     except Corruption:
         return False
-    out.replies.append((request.handle, ReadDone(records, 1, most_siblings(records), 0)))
+    out.replies.append((request.handle, ReadDone(records, 1, most_siblings(records), ())))
     return True
 
 

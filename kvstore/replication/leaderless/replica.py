@@ -10,6 +10,7 @@ from kvstore.core.errors import Corruption, QuorumUnreachable
 from kvstore.core.hybrid_clock import HybridClock, Stamp
 from kvstore.core.ids import NEVER, Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import LogPosition
+from kvstore.core.vector_clocks import draw_node_actor
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.anti_entropy.responder import RowRepair
@@ -534,4 +535,4 @@ class LeaderlessReplica:
         The row may have held writes of this replica whose counters are now lost. So it continues as a new actor.
         """
         if self.row_repair.add(key):
-            self.actor, self.counter = self._rng.getrandbits(63) | 1, 0
+            self.actor, self.counter = draw_node_actor(self._rng, self.me), 0

@@ -103,12 +103,14 @@ class Throttle:
     105
     """
 
-    __slots__ = ("_bytes_per_ms", "_free_at", "_keys_per_ms")
+    __slots__ = ("_bytes_per_ms", "_free_at", "_keys_per_ms", "is_paused")
 
     def __init__(self, settings: ExchangeSettings) -> None:
         self._keys_per_ms = settings.keys_per_s / 1_000
         self._bytes_per_ms = settings.bytes_per_s / 1_000
         self._free_at = 0.0
+        self.is_paused = False
+        """Set by fault injection: no hints are sent, and only exchanges that were requested take place."""
 
     @property
     def free_at(self) -> Millis:

@@ -128,6 +128,11 @@ class WriteReplicator:
         waiters = [replicated.waiter for replicated in self._open.values()]
         return [handle for waiter in waiters if waiter is not None and waiter.is_write for handle in waiter.handles()]
 
+    def lagging_with(self, key: bytes) -> set[NodeId]:
+        """Return the replicas that get a hint of this key unless they still acknowledge a write that was answered."""
+        answered = (each for each in self._open.values() if each.waiter is None and key in dict(each.records))
+        return {peer for replicated in answered for peer in replicated.unacknowledged}
+
     def begin(
         self,
         replica: "LeaderlessReplica",

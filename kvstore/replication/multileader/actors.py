@@ -12,14 +12,16 @@ from hashlib import pbkdf2_hmac
 from random import Random
 from typing import Final
 
+from kvstore.core.vector_clocks import draw_node_actor
+
 _ITERATIONS: Final = 256
 """An actor has only 62 free bits, so the search for its proof is slowed down. Stored actors depend on this number."""
 
 
-def draw_actor(rng: Random, *, with_proof: bool) -> tuple[int, int]:
+def draw_actor(rng: Random, node: str, *, with_proof: bool) -> tuple[int, int]:
     """Return a new actor and its proof; 0: it has none."""
     if not with_proof:
-        return rng.getrandbits(63) | 1, 0
+        return draw_node_actor(rng, node), 0
     proof = rng.getrandbits(64) or 1
     return actor_of(proof), proof
 

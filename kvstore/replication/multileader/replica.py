@@ -386,7 +386,7 @@ class MultileaderReplica:
         """From now on our writes have the numbers of a new actor."""
         if self.counter and self.is_offline_leader:
             self.log.former_actors[self.actor] = FormerActor(self.counter, self.proof)
-        self.actor, self.proof = draw_actor(self._rng, with_proof=self.is_partial)
+        self.actor, self.proof = draw_actor(self._rng, self.me, with_proof=self.is_partial)
         self.counter = 0
         self.step_log.on_new_actor()
 

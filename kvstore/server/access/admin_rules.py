@@ -20,7 +20,7 @@ from kvstore.v1 import admin_pb2 as pb
 READ, ADMIN = Right.READ, Right.ADMIN
 CREATE_WATCH_GROUPS: Final = pb.CreateKeyspaceRequest(name=WATCH_GROUPS, mode="leader", partitions=1, if_absent=True)
 WITH_KNOWN_RIGHTS: Final = frozenset(
-    {"get_ring", "status", "why_not_gc", "list_conflicts", "count_conflicts", "list_access", "who_am_i"}
+    {"get_ring", "status", "why_not_gc", "read_replica", "list_conflicts", "count_conflicts", "list_access", "who_am_i"}
 )
 """Calls that only show something, and are checked like reads of keys. The others need the latest metadata."""
 WITHOUT_METADATA_LEADER: Final = frozenset(
@@ -115,7 +115,7 @@ def _each_request(caller: Caller, node: Node, batch: pb.BackupMarksRequest | pb.
         check_admin_call(caller, node, request)
 
 
-def _read_key(caller: Caller, node: Node, request: pb.WhyNotGcRequest) -> None:
+def _read_key(caller: Caller, node: Node, request: pb.WhyNotGcRequest | pb.ReadReplicaRequest) -> None:
     caller.require(READ, request.keyspace, request.key)
 
 
@@ -160,6 +160,7 @@ RULES: Final[dict[str, Callable[[Caller, Node, Any], None]]] = {
     "DropKeyspace": _drop_keyspace,
     "Repair": _repair,
     "WhyNotGc": _read_key,
+    "ReadReplica": _read_key,
     "ListConflicts": _list_conflicts,
     "CountConflicts": _read_prefix,
     "BackupMark": _backup_mark,

@@ -65,6 +65,7 @@ from kvstore.server.grpc_api.maintenance import (
     hold_level,
     list_conflicts,
     now,
+    read_replica,
     repair,
     scrub,
     why_not_gc,
@@ -267,6 +268,9 @@ class AdminApi(AccessApi, BackupApi):
 
     async def why_not_gc(self, request: pb.WhyNotGcRequest, deadline_ms: int) -> pb.WhyNotGcReply:
         return await why_not_gc(self._host, self._ring(), request, deadline_ms)
+
+    async def read_replica(self, request: pb.ReadReplicaRequest, deadline_ms: int) -> pb.ReadReplicaReply:
+        return await read_replica(self._host, self._ring(), request, deadline_ms)
 
     async def list_conflicts(self, request: pb.ListConflictsRequest, deadline_ms: int) -> pb.ListConflictsReply:
         return await list_conflicts(self._host, self._ring(), request, deadline_ms)

@@ -20,6 +20,7 @@ from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NoLeader, Wron
 from kvstore.core.ids import GroupId, NodeId, OperationId
 from kvstore.node.config import NodeConfig
 from kvstore.node.conflict_ledger import LedgerEntry, LedgerPage
+from kvstore.node.key_copies import KeyCopy
 from kvstore.node.node import Node
 from kvstore.node.requests import (
     AdminResult,
@@ -28,6 +29,7 @@ from kvstore.node.requests import (
     ConflictsRequest,
     Failure,
     HoldLevelRequest,
+    KeyCopyRequest,
     RepairRequest,
     Request,
     Scrubbed,
@@ -188,6 +190,20 @@ async def why_not_gc(handle: NodeHandle, ring: Ring, request: pb.WhyNotGcRequest
     found = msgspec.json.decode(answer.json, type=WhyNotGc)
     objections = [pb.Objection(node=node, why=why) for node, why in sorted(found.objections.items())]
     return pb.WhyNotGcReply(state=found.state, objections=objections)
+
+
+async def read_replica(
+    handle: NodeHandle, ring: Ring, request: pb.ReadReplicaRequest, deadline_ms: int
+) -> pb.ReadReplicaReply:
+    """Ask a node for its own copy of a key. Raises UnknownKeyspace, or the error of that node."""
+    partitions = ring.keyspace(request.keyspace).partitions
+    check_key(request.key)
+    group = partitions[partition_of(request.key, len(partitions))].group
+    answer = await handle.request(KeyCopyRequest(group, request.node, request.key), deadline_ms)
+    if isinstance(answer, Failure):
+        raise answer.error()
+    assert isinstance(answer, AdminResult), "a node answers this request with AdminResult"
+    return pb.ReadReplicaReply(**msgspec.structs.asdict(msgspec.msgpack.decode(answer.json, type=KeyCopy)))
 
 
 async def scrub(handle: NodeHandle, ring: Ring, request: pb.ScrubRequest, deadline_ms: int) -> pb.ScrubReply:

@@ -293,7 +293,7 @@ def test_a_quorum_read_fetches_digests_and_ends_if_they_agree() -> None:
     assert len(cluster.in_flight) == 1 and cluster.in_flight[0][2].digests  # type: ignore[union-attr]
     cluster.settle()
     answer = cluster.answers[read]
-    assert isinstance(answer, ReadDone) and (answer.answered, answer.repaired) == (2, 0)
+    assert isinstance(answer, ReadDone) and (answer.answered, answer.repaired) == (2, ())
     assert cluster.found(read).values == [b"v"]
 
 
@@ -306,7 +306,7 @@ def test_a_quorum_read_finds_what_a_quorum_wrote_and_repairs_replicas_that_lack_
     cluster.handle_event(N3, PeerDown(N2))
     read = cluster.read(N3, KEY)
     cluster.settle()
-    assert cluster.found(read).values == [b"v"] and cluster.answers[read].repaired == 1  # type: ignore[union-attr]
+    assert cluster.found(read).values == [b"v"] and len(cluster.answers[read].repaired) == 1  # type: ignore[union-attr]
     assert cluster.tables[N3].known(KEY).values == [b"v"]
 
 

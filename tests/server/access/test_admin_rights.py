@@ -159,6 +159,7 @@ async def test_the_conflict_ledger_shows_only_allowed_keys(cluster):
     for call in (
         admin.ListConflicts(pb.ListConflictsRequest(**space)),
         admin.CountConflicts(pb.CountConflictsRequest(prefix=b"theirs:", **space)),
+        admin.ReadReplica(pb.ReadReplicaRequest(key=b"theirs:lost", **space)),
         admin.WhyNotGc(pb.WhyNotGcRequest(key=b"theirs:lost", **space)),
     ):
         async with denied():

@@ -34,6 +34,7 @@ ADMIN = {
     "CreateKeyspace": admin_pb2.CreateKeyspaceRequest(name="x"),
     "DropKeyspace": admin_pb2.DropKeyspaceRequest(name="x"),
     "ForgetLeader": admin_pb2.ForgetLeaderRequest(name="x"),
+    "ReadReplica": admin_pb2.ReadReplicaRequest(key=b"k"),
     "WhyNotGc": admin_pb2.WhyNotGcRequest(key=b"k"),
     "ListConflicts": admin_pb2.ListConflictsRequest(),
 }

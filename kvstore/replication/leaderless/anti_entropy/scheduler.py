@@ -315,7 +315,9 @@ class ExchangeScheduler:
             assert exchange is not None, "an exchange is in progress"
             if now.monotonic < exchange.wake_at:
                 return out
-            if exchange.request is None:
+            if self._throttle.is_paused and exchange.requested is None:
+                self._finish(now, "anti-entropy is paused", out)
+            elif exchange.request is None:
                 self._resume(now, exchange, None, out)
             elif exchange.tries == self._settings.tries_max:
                 self._finish(now, f"{exchange.outcome.peer} does not answer", out)
@@ -339,6 +341,9 @@ class ExchangeScheduler:
         else:
             due = [(at, peer) for peer, at in self._due.items() if at <= now.monotonic and self._can_begin_with(peer)]
             if not due:
+                return False
+            if self._throttle.is_paused:
+                self._due.update({peer: Millis(now.monotonic + self._settings.retry_ms) for _, peer in due})
                 return False
             peer = min(due)[1]
         self._exchange_counts[peer] += 1

@@ -1,0 +1,104 @@
+"""Vector clocks as people read them: `{n1: 3, n2: 1}`, with the names of nodes in place of actors.
+
+An actor (`causality.py`) is a number that a replica draws. Its low bits are a hash of its other bits and of the name of
+its node, so the node can be found among those of the cluster without any stored table:
+
+    actor := random:46 tag:16 1
+
+The protocols never look at the tag. Actors of offline leaders and of earlier versions have none, and are shown by their
+first digits: `#3fa2`. One in 65,536 of those fits a given node by chance.
+"""
+
+from collections import Counter
+from dataclasses import dataclass, field
+from hashlib import blake2s
+from random import Random
+from typing import Final, NamedTuple
+
+from kvstore.core.causality import Context, includes
+
+_LOW_BITS: Final = 17
+_ACTOR_BITS: Final = 63
+
+
+def draw_node_actor(rng: Random, node: str) -> int:
+    """Return a new actor of a node."""
+    return _tagged(rng.getrandbits(_ACTOR_BITS), node)
+
+
+def _tagged(actor: int, node: str) -> int:
+    drawn = actor >> _LOW_BITS
+    tag = int.from_bytes(blake2s(f"{drawn} {node}".encode(), digest_size=2).digest())
+    return drawn << _LOW_BITS | tag << 1 | 1
+
+
+class ActorNames(NamedTuple):
+    """Names the actors of clocks that are shown together."""
+
+    nodes: tuple[str, ...] = ()
+    """All nodes of the cluster."""
+    actors: tuple[int, ...] = ()
+    """The actors of the other clocks, from which names must differ."""
+
+    def among(self, *contexts: Context) -> "ActorNames":
+        """Return names that are the same in all of these contexts."""
+        actors = {abs(actor) for context in contexts for actor in context}
+        return ActorNames(self.nodes, tuple(sorted(actors.union(self.actors))))
+
+    def by_actor(self) -> dict[int, str]:
+        """Return the name of each actor: its node, with digits if that has written as several, as after a restart."""
+        nodes = {actor: self._node_of(actor) for actor in self.actors}
+        counts = Counter(nodes.values())
+        digits = {actor: f"{actor:x}"[:4] for actor in nodes}
+        if len(set(digits.values())) < len(digits):
+            digits = {actor: f"{actor:x}" for actor in nodes}
+        return {
+            actor: node if node and counts[node] == 1 else f"{node}#{digits[actor]}" for actor, node in nodes.items()
+        }
+
+    def _node_of(self, actor: int) -> str:
+        fitting = [node for node in self.nodes if _tagged(actor, node) == actor]
+        return fitting[0] if len(fitting) == 1 else ""
+
+
+NO_NAMES: Final = ActorNames()
+
+
+@dataclass(frozen=True, slots=True)
+class VectorClock:
+    """The writes that a version covers: `{n1: 3}` are those that n1 accepted, up to its third in the partition.
+
+    `{n1: 3 and 7}` and `{n1: only 7}` leave out earlier writes of the same node, which are siblings.
+    """
+
+    context: Context = field(hash=False)
+    names: ActorNames = field(default=NO_NAMES, compare=False)
+
+    @property
+    def counters(self) -> dict[str, int]:
+        """The latest write that it covers, by node."""
+        return {name: max(upto, single) for name, upto, single in self._entries()}
+
+    def descends_from(self, other: "VectorClock") -> bool:
+        """Return whether this clock covers every write that the other one does."""
+        return includes(self.context, other.context)
+
+    def is_concurrent_with(self, other: "VectorClock") -> bool:
+        """Return whether each clock covers a write that the other one lacks."""
+        return not self.descends_from(other) and not other.descends_from(self)
+
+    def __repr__(self) -> str:
+        entries = (f"{name}: {_writes_text(upto, single)}" for name, upto, single in self._entries())
+        return "{" + ", ".join(entries) + "}"
+
+    def _entries(self) -> list[tuple[str, int, int]]:
+        """Return for each actor its name, its counter, and a single later write or 0."""
+        names = self.names.among(self.context).by_actor()
+        get = self.context.get
+        return sorted((names[actor], get(actor, 0), get(-actor, 0)) for actor in set(map(abs, self.context)))
+
+
+def _writes_text(upto: int, single: int) -> str:
+    if not single:
+        return str(upto)
+    return f"{upto} and {single}" if upto else f"only {single}"
