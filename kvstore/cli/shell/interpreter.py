@@ -368,6 +368,9 @@ def _run(shell: Shell, lines: Iterable[str]) -> int:
         code, tx = shell.run(command), shell.transaction
         if code not in CONTINUE_CODES and tx is not None and tx.is_open:
             tx.rollback()  # a script does not react to errors, and a transaction must not be committed in part
+        if code and tx is None and command.lower().split()[:1] == ["begin"]:
+            shell.context.note("the script ends here: its next commands would write outside a transaction")
+            break
         if shell.has_quit:
             break
     code = shell.last_error

@@ -1,0 +1,162 @@
+"""An option on the command line takes effect, is reported by a warning, or is refused."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvstore.cli import option_scope
+from kvstore.cli.context import Context
+from kvstore.cli.entry_point import make_registry
+from kvstore.cli.execute import execute
+from kvstore.cli.global_options import GLOBAL_OPTIONS, GlobalOptions
+from kvstore.cli.option_scope import SCOPES, scope_of
+from kvstore.cli.registry import Availability, Parsed
+from kvstore.cli.results import CliResult
+from kvstore.testing import SimCluster
+from tests.cli.fake_client import CommandLine
+from tests.cli.real_client import command_line_on
+
+REGISTRY = make_registry()
+WITHOUT_CLUSTER = {"backup", "merge", "node", "cert", "help", "completion", "version", "chaos", "demo"}
+
+
+@pytest.fixture(scope="module")
+def db():
+    with SimCluster(nodes=3) as cluster:
+        yield cluster.client()
+
+
+@pytest.fixture
+def line(db):
+    return command_line_on(db)
+
+
+def test_every_command_and_every_global_option_has_a_scope():
+    unlisted = {each.path[0] for each in REGISTRY.at(Availability.CLI) if not {each.name, each.path[0]} & set(SCOPES)}
+    assert unlisted <= WITHOUT_CLUSTER, "add the command to cli/option_scope.py"
+    assert {option.name for option in GLOBAL_OPTIONS} <= set().union(*SCOPES.values())
+
+
+def test_every_option_that_a_command_does_not_use_is_reported():
+    for command in REGISTRY.commands:
+        own = tuple(option.name for option in command.options)
+        foreign = {each.name for each in GLOBAL_OPTIONS} - scope_of(command) - option_scope.CONNECTING
+        line = CommandLine()
+        context = Context(GlobalOptions(), line.terminal(), REGISTRY, line.connect)
+        parsed = Parsed({argument.name: None for argument in command.arguments}, own)
+        idle = replace(command, run=lambda *_: CliResult())
+        assert execute(context, idle, parsed, dict.fromkeys(foreign, "one")) == 0
+        reported = {each.split()[1] for each in context.terminal.stderr.getvalue().decode().splitlines()}
+        assert reported == {"--" + name.replace("_", "-") for name in (*own, *foreign)}, command.name
+
+
+CALLS = [
+    "get k", "scan", "count", "history k", "siblings k", "export", "bigkeys", "latency --seconds 1ms", "where k",
+    "watch --snapshot --count 1", "put k v", "increment n", "append k v", "pop k", "expire k 1h", "persist k",
+    "import -", "keyspace describe", "keyspace list", "explain", "status", "user list",
+    "cluster repair", "cluster members", "version",
+]  # fmt: skip
+"""Calls that use all options of their scope in a keyspace with a leader."""
+
+
+@pytest.mark.parametrize("call", CALLS)
+@pytest.mark.parametrize(("flag", "value"), [("--keyspace", "absent"), ("--read", "7"), ("--write", "7")])
+def test_an_impossible_value_fails_unless_the_option_is_reported(db, line, call, flag, value):
+    db.put("k", b"old")
+    done = line(*call.split(), flag, value, stdin=b'{"key": "k", "value": "new"}')
+    is_reported = f"warning: {flag} has no effect" in done.err
+    has_failed = done.code != 0 and value in done.err
+    assert is_reported != has_failed, done
+
+
+@pytest.mark.parametrize(
+    ("call", "warning"),
+    [
+        ("cluster balance on --force", "--force had no effect"),
+        ("put k v --ttl 1h --ttl 2h", "--ttl was given more than once"),
+        ("keyspace describe default -k other", "--keyspace has no effect"),
+        ("export --all-keyspaces -k default", "--keyspace has no effect"),
+        ("export --escape-formulas", "--escape-formulas has no effect"),
+        ("keyspace create default --if-absent --acks all", "acks=majority, not all"),
+        ("keyspace create old --mode leaderless --history 1h", "keeps no old versions"),
+    ],
+)
+def test_harmless_options_get_a_warning(line, call, warning):
+    done = line(*call.split())
+    assert done.code == 0 and warning in done.err
+
+
+def test_defaults_of_the_environment_are_silent_and_change_no_keyspace(db, line):
+    line.environment = {"KVSTORE_ACKS": "leader", "KVSTORE_KEYSPACE": "other"}
+    assert line("keyspace", "create", "plain").err == ""
+    assert line("keyspace", "create", "plain", "--if-absent", "--acks", "majority").err == ""
+    assert db.describe_keyspace("plain").acks == "majority"
+
+
+@pytest.mark.parametrize(
+    ("name", "mode", "options", "wanted"),
+    [
+        ("a", "leader-follower", "--acks all", {"mode": "leader", "acks": "all"}),
+        ("b", "multi-leader --replicas 2", "--write all", {"mode": "multileader", "write_quorum": 2}),
+        ("c", "leaderless", "--read 3 --write all", {"read_quorum": 3, "write_quorum": 3}),
+        ("d", "leaderless --read one", "--write quorum --sloppy yes", {"read_quorum": 1, "sloppy": True}),
+    ],
+)
+def test_levels_set_the_defaults_of_a_keyspace(db, line, name, mode, options, wanted):
+    assert line(*f"keyspace create {name}1 --mode {mode} {options}".split()).code == 0
+    assert line(*f"keyspace add {name}2 --mode {mode}".split()).code == 0
+    assert line(*f"{options} keyspace alter {name}2".split()).code == 0
+    for info in map(db.describe_keyspace, (f"{name}1", f"{name}2")):
+        assert {setting: getattr(info, setting) for setting in wanted} == wanted
+
+
+@pytest.mark.parametrize(
+    ("call", "script", "reason"),
+    [
+        ("keyspace create weak --write 3", "", "write_quorum"),
+        ("keyspace create weak --mode multileader --acks majority", "", "write_quorum"),
+        ("keyspace create weak --acks all --wait-for leader", "", "contradicts"),
+        ("cluster restore nowhere --acks all", "", "cannot apply"),
+        ("txn --write 3", "put weak 1", "cannot apply"),
+        ("txn", "put weak 1 --acks all", "give --acks all to begin"),
+        ("shell", "begin\nput weak 1\ncommit --acks all", "give --acks all to begin"),
+    ],
+)
+def test_durability_that_cannot_be_given_is_refused(db, line, call, script, reason):
+    done = line(*call.split(), stdin=script.encode())
+    assert done.code != 0 and reason in done.err
+    assert db.get("weak") is None and "weak" not in [info.name for info in db.list_keyspaces()]
+
+
+def test_a_transaction_may_repeat_the_level_with_which_it_began(db, line):
+    assert line("shell", stdin=b"begin --acks all\nput safe 1 --acks all\ncommit").code == 0
+    assert db.get("safe") == b"1"
+
+
+def test_a_choice_in_capitals_means_the_same(db, line):
+    line("cluster", "balance", "ON")
+    assert db.cluster.plan().is_balancing
+
+
+def test_begin_fails_at_once_without_a_leader_and_the_script_writes_nothing(db, line):
+    db.create_keyspace("carts", mode="leaderless")
+    done = line("shell", "-k", "carts", stdin=b"begin")
+    assert done.code != 0 and "carts is leaderless" in done.err
+    assert line("shell", "-k", "carts", stdin=b"begin\nput a 1\ncommit").code != 0
+    assert db.keyspace("carts").get("a") is None
+
+
+@pytest.mark.parametrize(
+    ("guess", "name"),
+    [
+        ("keyspace ls", "keyspace list"),
+        ("local list", "local ls"),
+        ("user create", "user add"),
+        ("token add", "token create"),
+        ("role rm", "role delete"),
+        ("local create", "local up"),
+    ],
+)
+def test_natural_names_of_verbs_are_aliases(guess, name):
+    assert CommandLine()(*guess.split(), "--help").text.startswith(f"kvstore {name}")
+    assert REGISTRY.find(guess.split(), Availability.SHELL)[0].name == name
