@@ -6,12 +6,19 @@ They are logged as warnings. Python's `warnings` would stop released programs th
 import logging
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import lru_cache
 
 from kvstore.client.records import KeyspaceInfo
 from kvstore.core.errors import InvalidRequest
 from kvstore.v1 import admin_pb2
 
 log = logging.getLogger("kvstore.client.options")
+
+
+@lru_cache
+def warn_once(text: str) -> None:
+    """Log a warning that each of many calls would repeat."""
+    log.warning("%s", text)
 
 
 def check_acks_apply(mode: str) -> None:

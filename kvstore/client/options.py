@@ -12,6 +12,7 @@ from operator import index
 from typing import Any, Final, Literal, NamedTuple, SupportsIndex, TypeVar
 
 from kvstore.client.deadlines import clocks, seconds_of
+from kvstore.client.ignored_options import warn_once
 from kvstore.client.keys import version_of
 from kvstore.client.records import WRITE_ACKS, KeyspaceInfo, Record, Written
 from kvstore.client.rpc.session_state import SessionTracker
@@ -385,6 +386,18 @@ class Options:
             return WriteMode(WRITE_ACKS[Acks.ALL], sloppy=SLOPPY[sloppy], session=self.session)
         quorum = _replicas(self.write, "write", keyspace)
         return WriteMode(quorum=quorum, sloppy=SLOPPY[sloppy], session=self.session)
+
+    def acks_for(self, what: str) -> Acks:
+        """Return the level of transactions, locks or parameters, which wait for a majority at least. Raises
+        InvalidRequest for a view of a snapshot.
+        """
+        if self.snapshot is not None:
+            raise InvalidRequest(f"{what} have no snapshots of the past: use a space without as_of")
+        if self.acks is Acks.ALL or self.write is Quorum.ALL:
+            return Acks.ALL
+        if isinstance(self.write, int) and self.write > 2:
+            warn_once(f"write={self.write} has no effect on {what}, which wait for a majority unless acks='all' is set")
+        return Acks.MAJORITY
 
     def _acks(self, keyspace: KeyspaceInfo) -> Acks | None:
         """Return the acknowledgement level. In a session it is at least a majority: the session reads its own

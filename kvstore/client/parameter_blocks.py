@@ -19,7 +19,7 @@ Rows = Any
 AMOUNT_MAX: Final = 1e30
 """Less than half the spacing of the largest float32. So no sum overflows, and no block refuses a committed push."""
 _STORED: Final = {"float32": "<f4", "float64": "<f8"}
-import_numpy: Final = partial(require, "numpy", "examples")
+import_numpy: Final = partial(require, "numpy")
 
 
 class Layout(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

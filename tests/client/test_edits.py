@@ -284,5 +284,5 @@ def test_vectors_are_added_once_although_replies_are_lost_and_the_leader_is_kill
 
 def test_parameters_without_numpy_name_the_extra(db, monkeypatch):
     monkeypatch.setitem(sys.modules, "numpy", None)
-    with pytest.raises(InvalidRequest, match=r"kvstore\[examples\]"):
+    with pytest.raises(InvalidRequest, match="pip install numpy"):
         db.parameters("p", (1,))

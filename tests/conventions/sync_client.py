@@ -23,10 +23,12 @@ PACKAGE = Path("kvstore", "client", "sync")
 MARK = '"""Generated from kvstore/client/aio/'
 FIRST_LINE = MARK + '{}.py by tests/conventions/regenerate.py: do not edit."""\n'
 
-INTERNAL = {"begin", "begin_scan", "begin_transaction", "convert_row", "pop_event", "wait_for_event"}
+INTERNAL = {"begin", "begin_early", "begin_scan", "begin_transaction", "convert_row", "pop_event", "wait_for_event"}
 """Methods that only the client itself calls."""
 COPIED = {"watch"}
 """Methods whose body is copied because the class that they return depends on the arguments."""
+BEGUN_EARLY = {"AsyncWatch"}
+"""Classes whose objects begin when they are created, which only a blocking call can wait for."""
 BY_HAND = {"AsyncClient": {"close", "__aenter__", "__aexit__"}}
 """Methods of sync/client.py: closing ends the thread, too."""
 FUNCTIONS = {("AsyncLock", "acquire"): "acquire_lock"}
@@ -149,6 +151,8 @@ class BodyTranslator(ast.NodeTransformer):
             return expression(self._owner.call(self._owner.methods[name], ast.unparse(node).partition("(")[2][:-1]))
         if target != "self" and name == "close":
             return expression(f"self._thread.post({target}.close)")
+        if name in BEGUN_EARLY:
+            node = expression(f"self._thread.run({ast.unparse(node)}.begin_early())")
         return expression(f"{NAMES[name]}({ast.unparse(node)}, self._thread)") if name in NAMES else node
 
     def visit_Attribute(self, node: ast.Attribute) -> ast.AST:

@@ -260,3 +260,28 @@ def test_an_engine_reports_an_error_of_the_read(db):
     photos = db.space(codec=codecs.typed_json(Photo)).to_arrow()
     with pytest.raises(duckdb.Error, match="key b'odd'"):
         duckdb.from_arrow(photos).fetchall()
+
+
+@pytest.mark.parametrize("kind", ["list_", "large_list", "list_view", "large_list_view"])
+def test_lists_of_nanoseconds_keep_all_items(db, kind):
+    times = pa.array([[9], [1, 2], None, [], [3]], getattr(pa, kind)(pa.time64("ns")))
+    table = pa.table({"key": list("abcde"), "top": times, "inner": pa.StructArray.from_arrays([times], ["times"])})
+    space = db.space(codec=codecs.json)
+    space.write_arrow(table.slice(1))
+    wanted = [["00:00:00.000000001", "00:00:00.000000002"], None, [], ["00:00:00.000000003"]]
+    assert [value for _, value in space.scan()] == [{"top": each, "inner": {"times": each}} for each in wanted]
+
+
+def test_maps_of_nanoseconds_are_kept_or_refused(db):
+    space = db.space(codec=codecs.json)
+    kind = pa.map_(pa.string(), pa.time64("ns"))
+    table = pa.table({"key": ["a", "b"], "value": pa.array([[("x", 1), ("x", 2)], [("y", 3)]], kind)})
+    space.write_arrow(table.slice(1))
+    assert space.get("b") == {"y": "00:00:00.000000003"}
+    with pytest.raises(errors.CodecError, match="same key twice"):
+        space.write_arrow(table)
+
+
+def test_a_key_column_that_is_not_unique_is_reported(db, caplog):
+    assert db.write_arrow(pa.table({"key": ["a", "b", "a"], "value": ["1", "2", "3"]})) == 3
+    assert "3 rows have 2 keys" in caplog.text and db.get("a") == b"3"

@@ -168,7 +168,7 @@ def _with_header(table: _Rows, options: ReadOptions) -> CsvLayout | None:
         lower = [name.lower() for name in names]
         key = _column(lower, options.key_column, "key")
         value = None if options.whole_rows else _column(lower, options.value_column, "value")
-        if key is None and lower[0] == "" and value:  # the index of pandas
+        if key is None and lower[0] == "" and value and options.key_column in (None, "1"):  # the index of pandas
             key = 0
         if key is None or (value is None and not options.whole_rows):
             continue
@@ -214,14 +214,15 @@ def _without_header(tables: list[_Rows], lines: Sequence[str], options: ReadOpti
     if not table.rows:
         return CsvLayout(table.separator)
     line, row = table.rows[0]
-    if len(row) == 2 and not row[0]:  # the index of pandas, and a column with any name
+    is_usual = options.key_column in (None, "1") and options.value_column in (None, "2") and not options.whole_rows
+    if len(row) == 2 and not row[0] and is_usual:  # the index of pandas, and a column with any name
         return CsvLayout(table.separator, line, tuple(row), notes=(f"keys are in column 1, values in {row[1]}",))
     chosen = [options.key_column, "1" if options.whole_rows else options.value_column]
     if all(name and name.isdecimal() and 0 < int(name) <= len(row) for name in chosen):
         key, value = (int(name or 0) - 1 for name in chosen)
         return CsvLayout(table.separator, key=key, value=None if options.whole_rows else value, notes=(_as_data(row),))
     columns = f"the columns are {quoted_names(row)}"
-    if any(chosen) or options.whole_rows:
+    if any(chosen):
         missing = options.key_column or options.value_column or "key"
         raise CommandRefused(f"there is no column {missing}: {columns}",
                              "give a name, or numbers if there is no header",

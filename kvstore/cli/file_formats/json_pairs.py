@@ -29,8 +29,10 @@ from typing import Any, BinaryIO
 
 import msgspec
 
+from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats.pairs import (
     EXPIRY_NAMES,
+    REFUSED,
     BadLine,
     Entries,
     Note,
@@ -446,6 +448,10 @@ def read_json(head: bytes, stream: BinaryIO, options: ReadOptions) -> Entries:
             yield document
             continue
         if document.name is not None and not has_fields:
+            if chosen:
+                what = f"the file is one object without a field {quoted_names(sorted(chosen))}; nothing was written"
+                remedy = "leave the option out to take each field as a key, or extract the documents, as with jq '.[]'"
+                raise CommandRefused(what, remedy, exit_code=REFUSED)
             has_fields = True
             yield Note("the file is one object: each of its fields is a key")
         try:

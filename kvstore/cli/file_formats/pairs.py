@@ -1,8 +1,8 @@
 """What the readers of all file formats share: the pairs that they yield, their options, the parser of expiry times."""
 
 import re
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, fields
 from datetime import UTC, datetime, timedelta
 from math import isfinite
 from typing import Any
@@ -70,6 +70,12 @@ class ReadOptions:
     whole_rows: bool = False
     """The value is the whole row or document as JSON."""
     key_format: str = "text"
+
+    def unused(self, source: str, used: Collection[str]) -> Iterator[Note]:
+        """Yield a warning for each given option that the reader of this kind of file does not use."""
+        for option in fields(self):
+            if option.name not in used and getattr(self, option.name) != option.default:
+                yield Note(f"warning: --{option.name.replace('_', '-')} has no effect on {source}")
 
     def key(self, text: str) -> bytes:
         """Return the key that a text denotes. Raises ValueError if it is not in the key format."""

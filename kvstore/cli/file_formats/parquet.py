@@ -30,7 +30,7 @@ from kvstore.client import codecs
 from kvstore.client.arrow import require
 from kvstore.client.arrow.columns import rows_of
 
-pa, pq = require("pyarrow", "arrow"), require("pyarrow.parquet", "arrow")
+pa, pq = require("pyarrow"), require("pyarrow.parquet")
 GROUP_BYTES = 16 << 20
 """Approximate memory for the rows of one row group."""
 ROW_BYTES = 400

@@ -1,15 +1,16 @@
 """Detects the format of a file by its name and content, and reads its pairs."""
 
 import re
+from itertools import chain
 from typing import BinaryIO
 
 from kvstore.cli.context import CommandRefused
 from kvstore.cli.file_formats import redis_commands, redis_dump, sqlite_pairs
 from kvstore.cli.file_formats.csv_pairs import EXPORT_HEADERS, read_csv
 from kvstore.cli.file_formats.json_pairs import REMARKS, read_json
-from kvstore.cli.file_formats.pairs import REFUSED, Entries, ReadOptions
+from kvstore.cli.file_formats.pairs import REFUSED, Entries, Note, ReadOptions
 from kvstore.cli.file_formats.redis_commands import read_commands, read_dump
-from kvstore.cli.file_formats.streams import as_utf8, decompressed
+from kvstore.cli.file_formats.streams import as_utf8, decompressed, encoding_of
 
 _EXTENSIONS = {"csv": "csv", "tsv": "tsv", "tab": "tsv", "json": "json", "jsonl": "json", "ndjson": "json"}
 _COMPRESSED = re.compile(r"\.(gz|zst|zstd)$", re.IGNORECASE)
@@ -17,6 +18,8 @@ _PART_OF_LOG = re.compile(r"\.(base\.rdb|base\.aof|incr\.aof|aof\.manifest)$")
 """Names of the files of which an append-only file consists since Redis 7."""
 _OTHERS = {b"PK\x03\x04": "an Excel workbook or another ZIP file", b"\xd0\xcf\x11\xe0": "an old Excel workbook",
            b"%PDF": "a PDF"}  # fmt: skip
+_COLUMNS = frozenset({"key_column", "value_column", "whole_rows", "key_format"})
+"""The options for all files with columns or fields."""
 
 
 def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entries:
@@ -33,26 +36,39 @@ def read_pairs(stream: BinaryIO, options: ReadOptions, name: str = "") -> Entrie
         )
     head, stream = decompressed(stream)
     if head.startswith(sqlite_pairs.MAGIC):
-        return sqlite_pairs.read_sqlite(stream, options)
+        return chain(options.unused("a SQLite database", _COLUMNS), sqlite_pairs.read_sqlite(stream, options))
     is_parquet = head.startswith((b"PAR1\x15", b"PAR1\x19")) or name.lower().endswith(".parquet")
     if options.format == "parquet" or (options.format is None and is_parquet):
         from kvstore.cli.file_formats.parquet import read_parquet
 
-        return read_parquet(stream, options)
+        return chain(options.unused("Parquet", _COLUMNS | {"format"}), read_parquet(stream, options))
     if head.startswith(redis_dump.MAGICS):
-        return read_dump(stream)
+        return chain(options.unused("a dump of Redis", ()), read_dump(stream))
     if redis_commands.is_resp(head):
-        return read_commands(stream)
+        return chain(options.unused("commands of Redis", ()), read_commands(stream))
     for magic, what in _OTHERS.items():
         if head.startswith(magic):
             raise CommandRefused(f"this is {what}, not a text file", "save it as CSV UTF-8", exit_code=REFUSED)
-    head, stream = as_utf8(head, stream, options.encoding)
+    return chain(
+        _overruled_encoding(head, options), _read_text(*as_utf8(head, stream, options.encoding), options, name)
+    )
+
+
+def _overruled_encoding(head: bytes, options: ReadOptions) -> Entries:
+    found = encoding_of(head)
+    if found and options.encoding and re.findall(r"\d+", found) != re.findall(r"\d+", options.encoding):  # 8, 16, 32
+        yield Note(f"warning: --encoding has no effect: the first bytes of the file show that it is {found}")
+
+
+def _read_text(head: bytes, stream: BinaryIO, options: ReadOptions, name: str) -> Entries:
     if options.format is None and sqlite_pairs.is_sql(head):
-        return sqlite_pairs.read_sql(stream, options)
+        return chain(options.unused("SQL", _COLUMNS | {"encoding"}), sqlite_pairs.read_sql(stream, options))
     if options.format is None and redis_commands.is_script(head):
-        return read_commands(stream)
+        return chain(options.unused("commands of Redis", {"encoding"}), read_commands(stream))
     form = options.format or _EXTENSIONS.get(_COMPRESSED.sub("", name).rpartition(".")[2].lower()) or _detect(head)
-    return read_csv(stream, options) if form in ("csv", "tsv") else read_json(head, stream, options)
+    if form in ("csv", "tsv"):
+        return read_csv(stream, options)
+    return chain(options.unused("JSON", _COLUMNS | {"format", "encoding"}), read_json(head, stream, options))
 
 
 def _detect(head: bytes) -> str:

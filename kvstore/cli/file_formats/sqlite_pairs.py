@@ -106,7 +106,8 @@ def _read_table(db: sqlite3.Connection, options: ReadOptions) -> Entries:
                 cells = [json_bytes(cell) if isinstance(cell, bytes) else cell for cell in row]
                 value = msgspec.json.encode(dict(zip(tables[fitting[0]], cells, strict=True)))
             until = None if expires is None else expiry_from(names[expires], row[expires])
-            yield Pair(number, _bytes(key, "key"), _bytes(value, "value"), until)
+            name = options.key(key) if isinstance(key, str) else _bytes(key, "key")
+            yield Pair(number, name, _bytes(value, "value"), until)
         except ValueError as error:
             yield BadLine.from_error(number, error)
 

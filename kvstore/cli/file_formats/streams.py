@@ -111,7 +111,7 @@ def _zstandard() -> Any:
     try:
         import zstandard
     except ImportError:
-        raise CommandRefused("files compressed with zstd need a library", "pip install 'kvstore[zstd]'") from None
+        raise CommandRefused("files compressed with zstd need a library", "pip install zstandard") from None
     return zstandard
 
 

@@ -5,7 +5,7 @@ import os
 import shutil
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from itertools import zip_longest
@@ -26,6 +26,7 @@ from kvstore.core.limits import REQUEST_BYTES_MAX, TTL_MS_MAX
 
 if TYPE_CHECKING:
     from kvstore.cli.file_formats.streams import CountingReader
+    from kvstore.client.distinct_keys import DistinctKeys
     from kvstore.client.records import KeyspaceInfo, Record
     from kvstore.client.sync.space import Space
     from kvstore.client.sync.transaction import TransactionSpace
@@ -53,7 +54,11 @@ class ImportSummary:
     """Counts the results of an import's lines."""
 
     context: Context
+    seen: "DistinctKeys"
     written: int = 0
+    """Distinct keys."""
+    repeated: int = 0
+    """Lines with the key of an earlier line, which they replace."""
     size: int = 0
     """Bytes of the keys and values."""
     unchanged: int = 0
@@ -66,6 +71,11 @@ class ImportSummary:
     examples: list[Pair] = field(default_factory=list)
     notes: set[str] = field(default_factory=set)
     _causes: dict[str, _Cause] = field(default_factory=dict)
+
+    def count_written(self, pairs: list[Pair]) -> None:
+        new = self.seen.add((pair.keyspace, pair.key) for pair in pairs)
+        self.written += new
+        self.repeated += len(pairs) - new
 
     def report_refused(self, line: int, text: str, cause: str | None = None) -> None:
         """Count a refused line. Lines with the same cause share one message; without one, the text is the cause."""
@@ -178,22 +188,23 @@ class ImportWriter:
         for keyspace in dict.fromkeys(pair.keyspace for pair in good):
             self._write(keyspace, [pair for pair in good if pair.keyspace == keyspace])
 
-    def write_together(self, pairs: Iterable[Pair]) -> int:
-        """Write all pairs in one transaction, and return their number."""
-        count = 0
+    def write_together(self, pairs: list[Pair]) -> None:
+        """Write all pairs in one transaction."""
         with self._context.db.transaction() as tx:
             for pair in pairs:
                 space = _as_stored(tx.keyspace(pair.keyspace) if pair.keyspace else tx)
                 space.put(pair.key, pair.value, ttl=_remaining_ttl(pair))
-                count += 1
-        return count
 
-    def can_write_together(self, checked: ImportSummary) -> bool:
-        """Return whether one transaction can write all pairs that were checked."""
+    def obstacle_to_transaction(self) -> str:
+        """Return why one transaction cannot write all pairs that were checked; empty if it can."""
         from kvstore.core.transaction_messages import OPERATIONS_MAX
 
-        has_leaders = all(info is not None and not info.is_leaderless for info in self._infos.values())
-        return has_leaders and checked.written <= OPERATIONS_MAX and checked.size <= REQUEST_BYTES_MAX // 2
+        checked = self._summary
+        if any(info is None or info.is_leaderless for info in self._infos.values()):
+            return "a keyspace without a leader has no transactions"
+        if checked.written + checked.repeated > OPERATIONS_MAX or checked.size > REQUEST_BYTES_MAX // 2:
+            return "too large for one transaction"
+        return ""
 
     def _write(self, keyspace: str, good: list[Pair]) -> None:
         view, info = self.view(keyspace), self._info(keyspace)
@@ -206,7 +217,7 @@ class ImportWriter:
             _send(view, changed, existing if info is not None and info.is_leaderless else {})
         except KvError as error:
             good = _report_failed(good, error, self._summary)
-        self._summary.written += len(good)
+        self._summary.count_written(good)
         beside = [pair.siblings for pair in {pair.key: pair for pair in good}.values() if pair.siblings]
         for layer in zip_longest(*beside):
             siblings = [one for one in layer if one is not None]
@@ -300,6 +311,8 @@ EXAMPLES = 3
 
 
 def import_keys(context: Context, parsed: Parsed) -> CliResult:
+    from kvstore.client.distinct_keys import DistinctKeys
+
     name = str(parsed.word("file"))
     options = ReadOptions(
         format=parsed.text("format"), separator=parsed.text("separator"), encoding=parsed.text("encoding"),
@@ -310,20 +323,24 @@ def import_keys(context: Context, parsed: Parsed) -> CliResult:
         raise CommandRefused("--whole-rows and --value-column exclude each other")
     is_dry_run, is_atomic = parsed.flag("dry_run"), parsed.flag("all_or_nothing")
     context.creates_database = not is_dry_run
-    began, summary = time.perf_counter(), ImportSummary(context)
+    began = time.perf_counter()
+    summary = ImportSummary(context, DistinctKeys())
     try:
-        with _opened(context, name, is_read_twice=is_atomic) as file:
+        with closing(summary.seen), _opened(context, name, is_read_twice=is_atomic) as file:
             if is_dry_run or is_atomic:
                 writer = _check_all(file, options, name, summary)
                 if is_dry_run or summary.refused:
                     return _checked_result(summary, is_dry_run)
                 file.seek(0)
-                checked, summary = summary, ImportSummary(context, notes=summary.notes)
-                if writer.can_write_together(checked):
-                    pairs = (pair for batch in _batches(file, options, name, summary) for pair in batch)
-                    summary.written = writer.write_together(pairs)
+                obstacle = writer.obstacle_to_transaction()
+                summary.seen.clear()
+                summary = ImportSummary(context, summary.seen, notes=summary.notes)
+                if not obstacle:
+                    pairs = [pair for batch in _batches(file, options, name, summary) for pair in batch]
+                    writer.write_together(pairs)
+                    summary.count_written(pairs)
                     return _result(summary, time.perf_counter() - began)
-                summary.report_note("too large for one transaction: all lines were checked and are written in batches")
+                summary.report_note(f"{obstacle}: all lines were checked and are written in batches")
             _write_all(file, options, name, summary)
     except KeyboardInterrupt:
         what = f"interrupted after {format_count(summary.written, 'key')}, in or before line {summary.last_line}"
@@ -338,7 +355,7 @@ def _check_all(file: BinaryIO, options: ReadOptions, name: str, summary: ImportS
     writer = ImportWriter(summary)
     for batch in _batches(file, options, name, summary):
         good = writer.check(batch)
-        summary.written += len(good)
+        summary.count_written(good)
         summary.size += sum(len(pair.key) + len(pair.value) for pair in good)
         summary.examples += good[: EXAMPLES - len(summary.examples)]
     return writer
@@ -363,6 +380,8 @@ def _result(summary: ImportSummary, spent: float) -> CliResult:
         facts["unchanged"] = summary.unchanged
     if summary.expired:
         facts["expired"] = summary.expired
+    if summary.repeated:
+        facts["repeated"] = summary.repeated
     exit_code = summary.exit_code or (REFUSED if summary.refused else 0)
     return DoneResult(message=message + _others(summary), facts=facts, exit_code=exit_code)
 
@@ -378,6 +397,8 @@ def _checked_result(summary: ImportSummary, is_dry_run: bool) -> CliResult:
     count = format_count(summary.written, "key")
     message = f"would import {count}{_others(summary)}" if is_dry_run else f"imported nothing{_others(summary)}"
     facts = {"imported": 0, "refused": summary.refused, "valid": summary.written}
+    if summary.repeated:
+        facts["repeated"] = summary.repeated
     return DoneResult(
         message=f"{message}; nothing was written", facts=facts, exit_code=REFUSED if summary.refused else 0
     )
@@ -386,7 +407,12 @@ def _checked_result(summary: ImportSummary, is_dry_run: bool) -> CliResult:
 def _others(summary: ImportSummary) -> str:
     """Return the part of the message about lines that are not imported."""
     expired = f"; {format_count(summary.expired, 'key')} had expired" if summary.expired else ""
-    return expired + (f"; {format_count(summary.refused, 'line')} refused, see above" if summary.refused else "")
+    repeated = f"; {format_count(summary.repeated, 'line')} replaced by a later one with the same key"
+    return (
+        (repeated if summary.repeated else "")
+        + expired
+        + (f"; {format_count(summary.refused, 'line')} refused, see above" if summary.refused else "")
+    )
 
 
 def _batches(file: BinaryIO, options: ReadOptions, name: str, summary: ImportSummary) -> Iterator[list[Pair]]:

@@ -16,7 +16,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from kvstore.client.keys import Key, Token, encode_key
-from kvstore.client.options import Acks, Options, Ttl, ttl_ms_of
+from kvstore.client.options import Options, Ttl, ttl_ms_of
 from kvstore.client.records import KeyspaceInfo, Record
 from kvstore.client.transactions.lock_turn import LockTurn
 from kvstore.core.errors import (
@@ -88,7 +88,7 @@ class AsyncLock:
     """
 
     def __init__(self, view: "AsyncSpace[Any]", name: Key, ttl: Ttl, timeout: float | str | None) -> None:
-        options = Options(timeout_s=view._options.timeout_s, acks=Acks.MAJORITY)
+        options = Options(timeout_s=view._options.timeout_s, acks=view._options.acks_for("locks"))
         self._keys = view._raw_space(options)
         self._runtime = view._runtime
         self._clock, self._rng = view._runtime.clock, view._runtime.rng

@@ -385,6 +385,7 @@ def begin_attempt(
     if seconds > DURATION_S_MAX:
         raise InvalidRequest(f"a transaction lasts {DURATION_S_MAX:.0f} s at most, not {seconds:g}")
     chosen = None if strategy is None else STRATEGIES[strategy]
+    acks = view._options.acks_for("transactions")
     attempt = kind(view._runtime, chosen, LEVELS[level], seconds, earlier)
-    attempt.waits_for_all_replicas = view._options.acks == Acks.ALL
+    attempt.waits_for_all_replicas = acks is Acks.ALL
     return attempt

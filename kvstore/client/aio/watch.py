@@ -5,8 +5,10 @@ only replicas that have reached these positions serve it. Changes are returned c
 need not be kept until the scan ends. The scan skips keys that have already changed, because its rows may be older.
 """
 
+from asyncio import get_running_loop
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
@@ -14,6 +16,7 @@ from typing import Final, Self, TypeVar
 
 from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.deadlines import seconds_of
+from kvstore.client.ignored_options import warn_once
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.records import expiry_time
 from kvstore.client.results import Event, EventKind
@@ -24,7 +27,7 @@ from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.causality import Versions
 from kvstore.core.change_feed import Cursor, FeedChange, RecentWrites, Source, session_position
-from kvstore.core.errors import FeedCompacted, InvalidRequest
+from kvstore.core.errors import FeedCompacted, InvalidRequest, KvError
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import ClientId, GroupId, OperationId
 from kvstore.core.ranges import range_after
@@ -44,9 +47,12 @@ class AsyncWatch(KeyspaceView[V]):
                 print(event.kind, event.key, event.value)
                 remember(event.cursor)
 
-    It returns all changes that are made after the block was entered. The changes of a partition are in the order of the
-    writes; there is no order between partitions. The watch continues when nodes fail or return. A watch that starts
-    from a cursor returns each later change at least once. The stream does not end: leave the loop, or call `close`.
+    It returns all changes that are made after it has begun. With the blocking client it begins in `watch()`. With
+    asyncio that call cannot wait, so it begins when the block is entered.
+
+    The changes of a partition are in the order of the writes; there is no order between partitions. The watch continues
+    when nodes fail or return. A watch that starts from a cursor returns each later change at least once. The stream
+    does not end: leave the loop, or call `close`.
     """
 
     def __init__(
@@ -64,6 +70,8 @@ class AsyncWatch(KeyspaceView[V]):
         super().__init__(view._runtime, view._keyspace, view._prefix, view._codec, view._options)
         if key is not None and prefix:
             raise InvalidRequest("a watch takes either a key or a prefix")
+        if self._options.snapshot is not None:
+            raise InvalidRequest("a watch cannot begin at as_of: use a space without it, and `since` with a cursor")
         self._is_key, self._expirations = key is not None, expirations
         self._key_or_prefix = self._prefix + encode_key_part(prefix) if key is None else self._stored_key(key)
         self._since, self._snapshot = Cursor.parse(since) if since else None, snapshot
@@ -82,6 +90,12 @@ class AsyncWatch(KeyspaceView[V]):
         """Keys that the snapshot skips, because they have changed."""
         self._lagging: set[Source] = set()
         self._recent_writes = RecentWrites()
+        self._early_error: KvError | None = None
+        """The error of `begin_early`, which `begin` raises."""
+        self._is_late = False
+        """Whether the event loop has run since `watch()`, so that the program may have read or written meanwhile."""
+        with suppress(RuntimeError):  # there is no event loop on this thread
+            get_running_loop().call_soon(setattr, self, "_is_late", True)
 
     @property
     def cursor(self) -> str:
@@ -96,8 +110,25 @@ class AsyncWatch(KeyspaceView[V]):
 
     # --- start --------------------------------------------------------------------------------------------------------
 
+    @property
+    def _begins_at_present(self) -> bool:
+        """Whether the watch has yet to begin, and will not return the changes until then."""
+        return self._cursor is None and self._since is None and not self._snapshot
+
+    async def begin_early(self) -> Self:
+        """Begin within `watch()` of the blocking client. An error is raised when the watch is first used."""
+        if self._begins_at_present:
+            try:
+                await self.begin()
+            except KvError as error:
+                self._early_error = error
+        return self
+
     async def begin(self) -> None:
         """Determine the start position; `async with` does this first. Raises the errors of reads."""
+        if (error := self._early_error) is not None:
+            self._early_error = None
+            raise error
         client, self._is_closed = self._runtime.operation_ids.client, False
         if self._polls is not None and self._client == client:
             return
@@ -133,6 +164,10 @@ class AsyncWatch(KeyspaceView[V]):
         self._runtime.check_loop()
         if self._is_closed:
             return False
+        if self._is_late and self._begins_at_present:
+            warn_once(
+                "a watch begins only now and lacks the changes since watch() was called: enter it with `async with`"
+            )
         await self.begin()
         polls = self._polls
         assert polls is not None, "it has begun"

@@ -16,7 +16,7 @@ from kvstore.client import codecs
 from kvstore.client.arrow import require
 from kvstore.core.errors import CodecError, InvalidRequest
 
-pa: Final = require("pyarrow", "arrow")
+pa: Final = require("pyarrow")
 VALUE: Final = "value"
 """The column of values that have no fields."""
 COLUMNS_MAX: Final = 1_000
@@ -131,19 +131,30 @@ def _with_zone(moment: datetime) -> datetime:
 
 def rows_of(batch: Any) -> Any:
     """Return the rows of a record batch as dicts. Times with nanoseconds, which Python's types lack, become text."""
+    names = batch.schema.names
+    return [dict(zip(names, row, strict=True)) for row in zip(*map(_cells_of, batch.columns), strict=True)]
 
-    def exact(field: Any) -> Any:
-        if "[ns" not in str(kind := field.type):
-            return field
-        if pa.types.is_struct(kind):
-            return field.with_type(pa.struct(map(exact, kind)))
-        if pa.types.is_map(kind):
-            return field.with_type(pa.map_(exact(kind.key_field), exact(kind.item_field)))
-        if hasattr(kind, "value_field"):
-            return field.with_type(pa.large_list(exact(kind.value_field)))
-        return field.with_type(pa.duration("us") if pa.types.is_duration(kind) else pa.string())
 
-    return batch.cast(pa.schema(map(exact, batch.schema))).to_pylist(maps_as_pydicts="strict")
+def _cells_of(array: Any) -> list[Any]:
+    """Return the cells of an array. Only the times themselves are cast: pyarrow's cast of a list view loses items."""
+    kind = array.type
+    if "[ns" not in str(kind):
+        return list(array.to_pylist(maps_as_pydicts="strict"))
+    if pa.types.is_struct(kind):
+        rows = rows_of(pa.RecordBatch.from_arrays(array.flatten(), [field.name for field in kind]))
+        return [row if cell.is_valid else None for row, cell in zip(rows, array, strict=True)]
+    if pa.types.is_map(kind):
+        return [_dict_of(cell.values) if cell.is_valid else None for cell in array]
+    if hasattr(kind, "value_field"):
+        return [_cells_of(cell.values) if cell.is_valid else None for cell in array]
+    return _cells_of(array.cast(pa.duration("us") if pa.types.is_duration(kind) else pa.string()))
+
+
+def _dict_of(entries: Any) -> dict[Any, Any]:
+    found = dict(zip(*map(_cells_of, entries.flatten()), strict=True))
+    if len(found) < len(entries):
+        raise KeyError("a map has the same key twice")
+    return found
 
 
 # ── values without a type ─────────────────────────────────────────────────────────────────────────────────────────────

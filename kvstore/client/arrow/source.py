@@ -57,8 +57,8 @@ class ArrowSource:
 
     def to_dask(self) -> Any:
         """Return a Dask DataFrame with one task for each partition. Its columns have Arrow types."""
-        frames, empty = require("dask.dataframe", "dask"), _to_pandas(self.schema.empty_table())
-        with require("dask", "dask").config.set({"dataframe.convert-string": False}):
+        frames, empty = require("dask.dataframe"), _to_pandas(self.schema.empty_table())
+        with require("dask").config.set({"dataframe.convert-string": False}):
             return frames.from_map(_read_frame, self.partitions(), meta=empty, label="kvstore", enforce_metadata=False)
 
     def __dask_tokenize__(self) -> Any:
@@ -101,7 +101,7 @@ def _at_key(key: bytes, error: object) -> CodecError:
 
 
 def _to_pandas(table: Any) -> Any:
-    return table.to_pandas(types_mapper=require("pandas", "dask").ArrowDtype)
+    return table.to_pandas(types_mapper=require("pandas").ArrowDtype)
 
 
 def _read_frame(source: ArrowSource, columns: list[str] | None = None) -> Any:

@@ -1,6 +1,7 @@
 """Writes the rows of a table as keys: the reverse of `source.py`."""
 
 from collections.abc import Callable
+from contextlib import closing
 from typing import Any, Final
 
 import msgspec
@@ -10,6 +11,8 @@ from kvstore.client import codecs
 from kvstore.client.arrow import require
 from kvstore.client.arrow.columns import AS_JSON, VALUE, columns_of, fields_of, rows_of, type_of_codec
 from kvstore.client.arrow.portable import PortableSpace
+from kvstore.client.distinct_keys import DistinctKeys
+from kvstore.client.ignored_options import log
 from kvstore.client.keys import encode_key
 from kvstore.client.options import Ttl
 from kvstore.client.sync.space import Space
@@ -22,22 +25,38 @@ BATCH_ROWS: Final = 2_000
 def write_table(space: Space[Any], table: Any, key_column: str, ttl: Ttl | None) -> int:
     """See `write_arrow`."""
     if hasattr(table, "to_delayed"):
-        dask, portable = require("dask", "dask"), PortableSpace(space)
+        dask, portable = require("dask"), PortableSpace(space)
         space.info()  # the tasks get the addresses of all nodes
         write = dask.delayed(lambda part: write_table(portable.open(), part, key_column, ttl))
         return sum(dask.compute(*map(write, table.to_delayed())))
     try:
         if hasattr(table, "reset_index"):  # pandas would add an index without a name as a column
             table = pa.Table.from_pandas(table, preserve_index=any(table.index.names))
-        reader, count = pa.RecordBatchReader.from_stream(table), 0
+        reader = pa.RecordBatchReader.from_stream(table)
     except (AttributeError, TypeError, ValueError) as error:
         raise InvalidRequest(f"this {type(table).__name__} is no Arrow table: {error}") from None
     pair_of = _pair_function(type_of_codec(space._inner._codec), reader.schema, key_column)
-    for batch in reader:
-        for start in range(0, len(batch), BATCH_ROWS):
-            _replace(space, dict(map(pair_of, rows_of(batch.slice(start, BATCH_ROWS)))), ttl)
-        count += len(batch)
-    return count
+    rows = keys = 0
+    with closing(DistinctKeys()) as seen:
+        for batch in reader:
+            for start in range(0, len(batch), BATCH_ROWS):
+                values = dict(map(pair_of, _rows_of(batch.slice(start, BATCH_ROWS))))
+                _replace(space, values, ttl)
+                keys += seen.add(("", key) for key in values)
+            rows += len(batch)
+    if keys < rows:
+        log.warning("column %r is not unique: %d rows have %d keys; the last row of each stays", key_column, rows, keys)
+    return rows
+
+
+def _rows_of(batch: Any) -> Any:
+    """Return the rows as dicts. Raises CodecError for a cell that Python's types cannot hold exactly."""
+    try:
+        return rows_of(batch)
+    except (pa.ArrowException, OverflowError, KeyError, ValueError) as error:
+        raise CodecError(
+            f"a cell cannot be converted ({error}); earlier rows may be written: cast its column"
+        ) from None
 
 
 def _pair_function(kind: Any, schema: Any, key_column: str) -> Callable[[dict[str, Any]], tuple[bytes, Any]]:

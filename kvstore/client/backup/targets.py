@@ -134,7 +134,7 @@ class FsspecTarget(Target):
             import fsspec
         except ImportError:
             raise InvalidRequest(
-                f"{self} is a URL, which needs the package fsspec: pip install 'kvstore[fsspec]', and for S3 also s3fs"
+                f"{self} is a URL, which needs the package fsspec: pip install fsspec, and for S3 also s3fs"
             ) from None
         try:
             found = fsspec.url_to_fs(location)

@@ -911,15 +911,17 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         """
         if group is None:
             return Watch(
-                AsyncWatch(
-                    self._inner,
-                    key,
-                    prefix,
-                    since=since,
-                    snapshot=snapshot,
-                    progress=progress,
-                    outage=outage,
-                    expirations=expirations,
+                self._thread.run(
+                    AsyncWatch(
+                        self._inner,
+                        key,
+                        prefix,
+                        since=since,
+                        snapshot=snapshot,
+                        progress=progress,
+                        outage=outage,
+                        expirations=expirations,
+                    ).begin_early()
                 ),
                 self._thread,
             )

@@ -66,7 +66,7 @@ class SpaceHandle(Handle, Generic[V]):
         values once to find them. In leader mode the table is a snapshot, of the present or `as_of`. In the other modes,
         and with `snapshot=False`, it is read like `scan`. `snapshot=True` raises WrongMode in the other modes.
         """
-        require("pyarrow", "arrow")
+        require("pyarrow")
         from kvstore.client.arrow.source import open_source
 
         return open_source(cast("Space[V]", self).with_options(as_of=as_of), prefix, columns, key_column, snapshot)
@@ -77,7 +77,7 @@ class SpaceHandle(Handle, Generic[V]):
         The columns are those that `to_arrow` returns. Rows replace existing values, also siblings, so after an error,
         which may leave a part written, the call can be repeated. Dask writes each of its partitions in one task.
         """
-        require("pyarrow", "arrow")
+        require("pyarrow")
         from kvstore.client.arrow.writing import write_table
 
         return write_table(cast("Space[V]", self), table, key_column, ttl)

@@ -18,9 +18,12 @@ class Watch(Handle, Generic[V]):
                 print(event.kind, event.key, event.value)
                 remember(event.cursor)
 
-    It returns all changes that are made after the block was entered. The changes of a partition are in the order of the
-    writes; there is no order between partitions. The watch continues when nodes fail or return. A watch that starts
-    from a cursor returns each later change at least once. The stream does not end: leave the loop, or call `close`.
+    It returns all changes that are made after it has begun. With the blocking client it begins in `watch()`. With
+    asyncio that call cannot wait, so it begins when the block is entered.
+
+    The changes of a partition are in the order of the writes; there is no order between partitions. The watch continues
+    when nodes fail or return. A watch that starts from a cursor returns each later change at least once. The stream
+    does not end: leave the loop, or call `close`.
     """
 
     _inner: AsyncWatch[V]

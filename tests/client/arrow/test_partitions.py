@@ -174,5 +174,5 @@ def test_the_other_modes_have_no_snapshot(mode):
 
 def test_without_pyarrow_the_error_names_the_extra(monkeypatch):
     monkeypatch.setitem(sys.modules, "pyarrow", None)
-    with kvstore.Client("kv://127.0.0.1:1") as db, pytest.raises(errors.InvalidRequest, match=r"kvstore\[arrow\]"):
+    with kvstore.Client("kv://127.0.0.1:1") as db, pytest.raises(errors.InvalidRequest, match="pip install pyarrow"):
         db.to_arrow()

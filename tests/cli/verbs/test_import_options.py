@@ -1,0 +1,47 @@
+"""import counts distinct keys, and applies, reports or refuses its options for every kind of file."""
+
+import json
+
+import pytest
+
+from kvstore.cli.verbs import import_keys
+from kvstore.testing import SimCluster
+from tests.cli.fake_client import CommandLine
+from tests.cli.real_client import command_line_on
+
+SQL = b"BEGIN TRANSACTION;\nCREATE TABLE t(key, value);\nINSERT INTO t VALUES('61', 'b');\nCOMMIT;\n"
+
+
+@pytest.mark.parametrize("options", [[], ["--all-or-nothing"], ["--dry-run"]])
+def test_repeated_keys_count_once_also_across_batches(options, monkeypatch):
+    monkeypatch.setattr(import_keys, "BATCH_KEYS", 4)
+    table = b"key,value\n" + b"".join(b"k%d,%d\n" % (row % 3, row) for row in range(10))
+    with SimCluster(nodes=1) as cluster:
+        line = command_line_on(db := cluster.client())
+        message = line("import", "-", *options, stdin=table).text
+        assert " 3 keys" in message and "7 lines replaced" in message
+        assert json.loads(line("import", "-", "-o", "json", *options, stdin=table).text)["repeated"] == 7
+        assert db.get("k0") == (None if "--dry-run" in options else b"9")
+
+
+@pytest.mark.parametrize(
+    ("file", "options"),
+    [
+        (b'{"key": "a", "value": "b"}', "--separator ;"),
+        (b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\nb\r\n", "--whole-rows"),
+        (SQL, "--separator ; --key-format hex"),
+        ("key,value\na,b\n".encode("utf-16"), "--encoding cp1252"),
+    ],
+)
+def test_an_option_for_another_kind_of_file_gets_a_warning(file, options):
+    line = CommandLine()
+    done = line("import", "-", *options.split(), stdin=file)
+    assert f"{options.split()[0]} has no effect" in done.err and done.err.count("warning") == 1
+    assert done.code == 0 and line.client.get(b"a") == b"b"
+
+
+@pytest.mark.parametrize("file", [b'{"users": [{"id": "a"}]}', b",name\n0,Ada\n", b",value,age\n0,Ada,36\n"])
+def test_a_key_column_that_does_not_exist_is_refused(file):
+    line = CommandLine()
+    done = line("import", "-", "--key-column", "id", stdin=file)
+    assert done.code == 1 and " id" in done.err and not line.client.rows
