@@ -41,6 +41,7 @@ from chaos.mutations import (
     transactions,
     users,
     wall_clocks,
+    write_attempts,
 )
 from chaos.mutations.patching import Rule
 
@@ -58,6 +59,7 @@ RULES: dict[str, Rule] = {
         leaderless,
         multileader,
         multileader_changes,
+        write_attempts,
         tombstone_gc,
         leaderless_moves,
         moved_feeds,

@@ -80,6 +80,8 @@ class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):
     timeline: TimelineId = TimelineId(0)
     """The timeline of the sender's cluster; 0 if it is not known."""
     disk_condition: DiskCondition = DiskCondition.GOOD
+    monotonic: int = 0
+    """The sender's monotonic clock, on which forwarded writes expire; 0 if its release does not send it."""
 
 
 class Forward(msgspec.Struct, frozen=True, gc=False):

@@ -23,6 +23,7 @@ from kvstore.node.requests import (
     Failure,
     FeedRequest,
     Request,
+    WriteRequest,
 )
 from kvstore.node.step_output import StepOutput
 
@@ -56,6 +57,11 @@ class Forwarded(NamedTuple):
     request: Request
     hops: int
     sent_at: Millis
+
+    @property
+    def expires_at(self) -> int:
+        """Until when the peer may begin a write that expires (`replication/attempts.py`); 0 for other requests."""
+        return self.request.expires_at if isinstance(self.request, WriteRequest) else 0
 
 
 class Forwards:
@@ -102,6 +108,10 @@ class Forwards:
                 self._sharing.setdefault(first, []).append(self._number)
                 return
             self._polls[to, request] = self._number
+        if isinstance(request, WriteRequest) and request.expires_at:
+            expires_at = min(request.expires_at, self._open_requests.deadline_of(handle))
+            on_peers_clock = self._liveness.peers[to].monotonic_clock.at(expires_at)
+            request = msgspec.structs.replace(request, expires_at=on_peers_clock)
         left = self._open_requests.remaining_ms(handle, out.now.monotonic)
         out.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request))
 
@@ -126,18 +136,35 @@ class Forwards:
 
     def fail_requests_to(self, out: StepOutput, to: NodeId) -> None:
         """Answer all requests that were forwarded to a node that is down. It is unknown whether they were executed."""
-        for number in [number for number, forwarded in self._open.items() if forwarded.to == to]:
-            handle = self._open.pop(number).handle
-            out.reply(handle, Failure.of(OutcomeUnknown(f"the connection to {to} was lost before it answered")))
+        for number, forwarded in list(self._open.items()):
+            if forwarded.to == to:
+                self._fail(out, number)
+
+    def on_peer_silent(self, out: StepOutput, peer: NodeId) -> None:
+        """Do the same for a node that may only be paused. Writes wait until they expire, since their answer would
+        cause a retry.
+        """
+        for number, forwarded in list(self._open.items()):
+            if forwarded.to == peer and not forwarded.expires_at:
+                self._fail(out, number)
+
+    def _fail(self, out: StepOutput, number: int) -> None:
+        forwarded = self._open.pop(number)
+        error = OutcomeUnknown(f"the connection to {forwarded.to} was lost before it answered")
+        out.reply(forwarded.handle, Failure.of(error))
 
     def expire(self, out: StepOutput) -> None:
-        """Drop requests that have been answered in another way, as by their deadline, and fail lost long polls."""
+        """Drop requests that have been answered in another way, as by their deadline. Fail lost long polls, and
+        the expired writes at silent peers.
+        """
         while self.held and self.held[0][0] < out.now.monotonic - HELD_MS_MAX:
             self.held.popleft()
         lost_before = out.now.monotonic - FEED_ANSWER_MS_MAX
         for number, forwarded in list(self._open.items()):
             if not self._open_requests.is_open(forwarded.handle):
                 del self._open[number]
+            elif 0 < forwarded.expires_at <= out.now.monotonic and not self._liveness.is_up(forwarded.to):
+                self._fail(out, number)
             elif forwarded.sent_at <= lost_before and isinstance(forwarded.request, FeedRequest):
                 del self._open[number]
                 out.reply(forwarded.handle, Failure.of(NoLeader(f"{forwarded.to} has not answered a long poll")))

@@ -42,6 +42,7 @@ from typing import Final
 from kvstore.core import format_levels
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId, TimelineId
+from kvstore.core.remote_clock import RemoteClock
 from kvstore.node.effects import REPLACED, ClusterFormation, DiskCondition, DiskSeen, NodeHeartbeat
 from kvstore.node.peer_clocks import PeerClocks
 from kvstore.placement.member_list import MemberList
@@ -153,6 +154,7 @@ class Peer:
     """Earlier incarnations: their disks are lost, with everything that they acknowledged."""
     clock_ahead_ms: int = 0
     """Milliseconds by which its wall clock is ahead of this node's, at its last heartbeat (network delay included)."""
+    monotonic_clock: RemoteClock = field(default_factory=RemoteClock)
     disks: dict[int, DiskSeen] = field(default_factory=dict)
     """The last known state of its disk, by incarnation."""
     first_seen_at: dict[int, int] = field(default_factory=dict)
@@ -280,6 +282,7 @@ class Liveness:
             has_recovered=self.has_recovered,
             timeline=self.timeline,
             disk_condition=self.disk_condition,
+            monotonic=now.monotonic,
         )
 
     def is_stale(self, sender: NodeId, incarnation: Incarnation) -> bool:
@@ -334,6 +337,7 @@ class Liveness:
         peer.newest_level, peer.holds_level = heartbeat.newest_level, heartbeat.holds_level
         peer.members_epoch = heartbeat.members_epoch
         peer.disk_condition = heartbeat.disk_condition
+        peer.monotonic_clock.observe(heartbeat.monotonic, now.monotonic)
         self._heartbeats[sender] = heartbeat
         peer.has_checked_disk |= heartbeat.seen is None or heartbeat.seen.incarnation == self.identity.incarnation
         if self.history is not None and heartbeat.incarnation not in peer.disks:

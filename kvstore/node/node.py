@@ -489,7 +489,7 @@ class Node:
         due, silent = self.liveness.check_timeouts(out.now)
         for peer in silent:
             self.groups.on_peer_down(out, peer)
-            self.forwards.fail_requests_to(out, peer)
+            self.forwards.on_peer_silent(out, peer)
         if self._position_report_at <= now:
             self._position_report_at = NEVER
             if not due:

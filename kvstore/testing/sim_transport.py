@@ -213,6 +213,8 @@ class SimTransport(InProcessAdmin):
         """Send a message of the node. The welcome and the ring are exempt from faults, since no session works
         without them.
         """
+        if isinstance(message, pb.SessionReply):
+            message.clock_ms = self._machine.clock.monotonic(self._machine.now)
         size = message.ByteSize if isinstance(message, pb.SessionReply) and message.replies else None
         self._from_node.send(message, size)
 

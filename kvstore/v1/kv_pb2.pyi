@@ -606,16 +606,18 @@ class SessionHello(_message.Message):
     def __init__(self, client: _Optional[int] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., software: _Optional[str] = ..., wants_framed: _Optional[bool] = ..., wants_ring_deltas: _Optional[bool] = ...) -> None: ...
 
 class SessionReply(_message.Message):
-    __slots__ = ("welcome", "ring", "replies", "refused")
+    __slots__ = ("welcome", "ring", "replies", "refused", "clock_ms")
     WELCOME_FIELD_NUMBER: _ClassVar[int]
     RING_FIELD_NUMBER: _ClassVar[int]
     REPLIES_FIELD_NUMBER: _ClassVar[int]
     REFUSED_FIELD_NUMBER: _ClassVar[int]
+    CLOCK_MS_FIELD_NUMBER: _ClassVar[int]
     welcome: SessionWelcome
     ring: _ring_pb2.Ring
     replies: _containers.RepeatedCompositeFieldContainer[Reply]
     refused: Failure
-    def __init__(self, welcome: _Optional[_Union[SessionWelcome, _Mapping]] = ..., ring: _Optional[_Union[_ring_pb2.Ring, _Mapping]] = ..., replies: _Optional[_Iterable[_Union[Reply, _Mapping]]] = ..., refused: _Optional[_Union[Failure, _Mapping]] = ...) -> None: ...
+    clock_ms: int
+    def __init__(self, welcome: _Optional[_Union[SessionWelcome, _Mapping]] = ..., ring: _Optional[_Union[_ring_pb2.Ring, _Mapping]] = ..., replies: _Optional[_Iterable[_Union[Reply, _Mapping]]] = ..., refused: _Optional[_Union[Failure, _Mapping]] = ..., clock_ms: _Optional[int] = ...) -> None: ...
 
 class SessionWelcome(_message.Message):
     __slots__ = ("node", "cluster", "timeline", "framed")
@@ -686,7 +688,7 @@ class Reply(_message.Message):
     def __init__(self, id: _Optional[int] = ..., receipt: _Optional[_Union[Receipt, _Mapping]] = ..., failure: _Optional[_Union[Failure, _Mapping]] = ..., results: _Optional[bytes] = ..., versions: _Optional[bytes] = ..., page: _Optional[_Union[PageReply, _Mapping]] = ..., outcome: _Optional[bytes] = ..., feed: _Optional[_Union[FeedReply, _Mapping]] = ...) -> None: ...
 
 class Write(_message.Message):
-    __slots__ = ("commands", "acks", "write_quorum", "sloppy", "after", "spans", "divisible")
+    __slots__ = ("commands", "acks", "write_quorum", "sloppy", "after", "spans", "divisible", "expires_at", "age_ms")
     COMMANDS_FIELD_NUMBER: _ClassVar[int]
     ACKS_FIELD_NUMBER: _ClassVar[int]
     WRITE_QUORUM_FIELD_NUMBER: _ClassVar[int]
@@ -694,6 +696,8 @@ class Write(_message.Message):
     AFTER_FIELD_NUMBER: _ClassVar[int]
     SPANS_FIELD_NUMBER: _ClassVar[int]
     DIVISIBLE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRES_AT_FIELD_NUMBER: _ClassVar[int]
+    AGE_MS_FIELD_NUMBER: _ClassVar[int]
     commands: bytes
     acks: Acks
     write_quorum: int
@@ -701,7 +705,9 @@ class Write(_message.Message):
     after: bytes
     spans: bool
     divisible: bool
-    def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ...) -> None: ...
+    expires_at: int
+    age_ms: int
+    def __init__(self, commands: _Optional[bytes] = ..., acks: _Optional[_Union[Acks, str]] = ..., write_quorum: _Optional[int] = ..., sloppy: _Optional[_Union[Sloppy, str]] = ..., after: _Optional[bytes] = ..., spans: _Optional[bool] = ..., divisible: _Optional[bool] = ..., expires_at: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
 
 class Read(_message.Message):
     __slots__ = ("keys", "level", "max_staleness_ms", "read_quorum", "after", "as_of", "lock", "spans", "divisible")

@@ -338,7 +338,7 @@ class RecoveryReply(_message.Message):
     def __init__(self, term: _Optional[int] = ..., nonce: _Optional[int] = ..., commit: _Optional[int] = ...) -> None: ...
 
 class NodeHeartbeat(_message.Message):
-    __slots__ = ("incarnation", "boot", "wall", "formed", "recorded", "position", "starts", "seen", "extra", "newest_level", "holds_level", "members_epoch", "member_list", "has_recovered", "timeline", "disk_condition")
+    __slots__ = ("incarnation", "boot", "wall", "formed", "recorded", "position", "starts", "seen", "extra", "newest_level", "holds_level", "members_epoch", "member_list", "has_recovered", "timeline", "disk_condition", "monotonic")
     INCARNATION_FIELD_NUMBER: _ClassVar[int]
     BOOT_FIELD_NUMBER: _ClassVar[int]
     WALL_FIELD_NUMBER: _ClassVar[int]
@@ -355,6 +355,7 @@ class NodeHeartbeat(_message.Message):
     HAS_RECOVERED_FIELD_NUMBER: _ClassVar[int]
     TIMELINE_FIELD_NUMBER: _ClassVar[int]
     DISK_CONDITION_FIELD_NUMBER: _ClassVar[int]
+    MONOTONIC_FIELD_NUMBER: _ClassVar[int]
     incarnation: int
     boot: int
     wall: int
@@ -371,7 +372,8 @@ class NodeHeartbeat(_message.Message):
     has_recovered: bool
     timeline: int
     disk_condition: int
-    def __init__(self, incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., wall: _Optional[int] = ..., formed: _Optional[bool] = ..., recorded: _Optional[int] = ..., position: _Optional[int] = ..., starts: _Optional[_Iterable[int]] = ..., seen: _Optional[_Union[DiskSeen, _Mapping]] = ..., extra: _Optional[bool] = ..., newest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ..., members_epoch: _Optional[int] = ..., member_list: _Optional[bytes] = ..., has_recovered: _Optional[bool] = ..., timeline: _Optional[int] = ..., disk_condition: _Optional[int] = ...) -> None: ...
+    monotonic: int
+    def __init__(self, incarnation: _Optional[int] = ..., boot: _Optional[int] = ..., wall: _Optional[int] = ..., formed: _Optional[bool] = ..., recorded: _Optional[int] = ..., position: _Optional[int] = ..., starts: _Optional[_Iterable[int]] = ..., seen: _Optional[_Union[DiskSeen, _Mapping]] = ..., extra: _Optional[bool] = ..., newest_level: _Optional[int] = ..., holds_level: _Optional[bool] = ..., members_epoch: _Optional[int] = ..., member_list: _Optional[bytes] = ..., has_recovered: _Optional[bool] = ..., timeline: _Optional[int] = ..., disk_condition: _Optional[int] = ..., monotonic: _Optional[int] = ...) -> None: ...
 
 class DiskSeen(_message.Message):
     __slots__ = ("incarnation", "boot", "position")

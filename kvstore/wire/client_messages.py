@@ -42,9 +42,17 @@ def decode_request(call: pb.Call) -> DataRequest:
     match call.WhichOneof("body"):
         case "write":
             write = call.write
-            quorum, sloppy = write.write_quorum, write.sloppy
             return WriteRequest(
-                group, write.commands, write.acks, quorum, sloppy, write.after, write.spans, write.divisible
+                group,
+                write.commands,
+                write.acks,
+                write.write_quorum,
+                write.sloppy,
+                write.after,
+                write.spans,
+                write.divisible,
+                write.expires_at,
+                write.age_ms,
             )
         case "read":
             read = call.read
@@ -107,6 +115,8 @@ def encode_call(number: int, deadline_ms: int, request: DataRequest) -> pb.Call:
             call.write.write_quorum = request.write_quorum
             call.write.sloppy = request.sloppy  # type: ignore[assignment]
             call.write.after, call.write.spans, call.write.divisible = request.after, request.spans, request.divisible
+            call.write.expires_at = request.expires_at
+            call.write.age_ms = request.age_ms
         case ReadRequest():
             call.read.SetInParent()
             call.read.keys.extend(request.keys)

@@ -254,6 +254,7 @@ def _put_node_heartbeat(addressed: pb.Addressed, message: NodeHeartbeat) -> None
     to.extra, to.newest_level, to.holds_level = message.extra, message.newest_level, message.holds_level
     to.members_epoch, to.has_recovered, to.timeline = message.members_epoch, message.has_recovered, message.timeline
     to.disk_condition = message.disk_condition
+    to.monotonic = message.monotonic
     if message.member_list is not None:
         to.member_list = msgspec.msgpack.encode(message.member_list)
     if message.seen is not None:
@@ -280,6 +281,7 @@ def _node_heartbeat_of(it: pb.NodeHeartbeat) -> NodeHeartbeat:
         it.has_recovered,
         TimelineId(it.timeline),
         DiskCondition(it.disk_condition) if it.disk_condition <= DiskCondition.STALLED else DiskCondition.DOUBTFUL,
+        monotonic=it.monotonic,
     )
 
 

@@ -22,7 +22,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, RequestBatch
 from kvstore.client.rpc.transport import DirectNode, NetworkTransport, Transport, decode_error
+from kvstore.client.rpc.write_attempts import SlowCoordinator, attempt_s
 from kvstore.core.errors import InvalidRequest, KvError, WrongCluster, WrongTimeline
+from kvstore.core.remote_clock import RemoteClock
 from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:
@@ -91,6 +93,8 @@ class NodeConnection:
         """Requests in flight, by call id."""
         self._hedged: dict[int, _HedgedRequest] = {}
         self.latency = _LatencyEstimator()
+        self.slowness = SlowCoordinator()
+        self._node_clock = RemoteClock()
         self.connecting_since = -inf
         """When the last attempt to connect began."""
         self.transport: Transport | None = None
@@ -199,6 +203,11 @@ class NodeConnection:
                 continue
             batch.state, batch.call_id, batch.node = SENT, number, self.node
             batch.first_sent, batch.last_sent = batch.first_sent or now, now
+            if batch.route.is_causal:
+                if batch.is_write:
+                    self._time_attempt(batch, call, now)
+                else:
+                    self._runtime.slow_writes.add_requirement(now, call)
             self.in_flight[number] = batch
             size += batch.size
         del self._queued[:taken]
@@ -206,6 +215,18 @@ class NodeConnection:
             transport.send(request)
         if self._queued and transport.writable and not self._flush_due:  # the request was full, and is written already
             self._flush_soon()
+
+    def _time_attempt(self, batch: RequestBatch, call: pb.Call, now: float) -> None:
+        """Set the age of a write, and when this attempt expires. If no timeout would send it to another node, or its
+        link is busy with large messages, it has all of its time.
+        """
+        life_s = attempt_s(batch, self.latency.upper_bound_s)
+        if batch.is_unretriable or len(self._runtime.cluster_map.nodes) == 1 or now < self.transferring_at + life_s:
+            life_s = max(life_s, call.deadline_ms / 1000)
+        batch.expires_at = now + life_s
+        call.write.expires_at = self._node_clock.at(batch.expires_at * 1000)
+        if batch.maybe_applied:
+            call.write.age_ms = max(1, int((now - batch.first_sent) * 1000))
 
     def withdraw(self, batch: RequestBatch) -> None:
         """Remove a batch that is queued or in flight; a late response to it is ignored."""
@@ -243,6 +264,7 @@ class NodeConnection:
 
     def on_reply(self, reply: pb.SessionReply) -> None:
         self.last_message_at, self.is_silent = self._clock(), False
+        self._node_clock.observe(reply.clock_ms, self.last_message_at * 1000)
         if reply.HasField("refused"):
             self.disconnect(decode_error(reply.refused))
             return
@@ -256,6 +278,8 @@ class NodeConnection:
             if batch is None:
                 self._on_late_response(answer)
                 continue
+            if batch.expires_at:
+                self._on_attempt_answered(batch, answer)
             if not batch.call_id % _LATENCY_SAMPLE_INTERVAL and not batch.poll_s:
                 self.latency.add_sample(self.last_message_at - batch.last_sent)
             answered(batch, answer)
@@ -266,7 +290,15 @@ class NodeConnection:
         late = self._hedged.pop(answer.id, None)
         if late is not None:
             self.latency.add_sample(self.last_message_at - late.as_sent.last_sent)
+            if late.as_sent.expires_at:
+                self._on_attempt_answered(late.as_sent, answer)
             self._runtime.dispatcher.on_late_response(late.batch, late.as_sent, answer)
+
+    def _on_attempt_answered(self, batch: RequestBatch, answer: pb.Reply) -> None:
+        """Record how long a write without a single leader took."""
+        waited_s = self.last_message_at - batch.last_sent
+        self.slowness.on_write_answered(self.last_message_at, waited_s)
+        self._runtime.slow_writes.on_write_answered(self.last_message_at, waited_s, answer.receipt)
 
     def _on_welcome(self, welcome: pb.SessionWelcome) -> None:
         self.node, self.state = welcome.node, ConnectionState.OPEN

@@ -124,6 +124,8 @@ class ConnectionPool:
         if not batch.any_replica:
             first = self._by_node.get(self._cluster_map.preferred_node(batch.group))
             if first is not None and first.state is OPEN and not first.is_silent and first.node not in batch.avoid:
+                if batch.route.is_causal and first.slowness.diverts(self._clock(), is_write=batch.is_write):
+                    return self._faster_replica(batch, first) or first
                 return first
         order = self._cluster_map.nodes_to_try(
             batch.group, any_replica=batch.any_replica, avoid=batch.avoid, rng=self._rng
@@ -132,6 +134,16 @@ class ConnectionPool:
         if isinstance(batch.last_error, NotConnected):  # connected nodes know more about the cause
             candidates.sort(key=lambda one: one is None or one.state is not ConnectionState.OPEN)
         return self._first_usable(candidates)
+
+    def _faster_replica(self, batch: RequestBatch, slow: NodeConnection) -> NodeConnection | None:
+        """Return the first replica that is not known to be as slow, silent or unreachable."""
+        replicas = self._cluster_map.replicas_of(batch.group)
+        order = self._cluster_map.nodes_to_try(batch.group, any_replica=False, avoid=(), rng=self._rng)
+        others = [self._connection_to(node) for node in order if node in replicas and node not in batch.avoid]
+        found = self._first_usable(
+            [each for each in others if each and each.slowness.is_much_faster_than(slow.slowness)]
+        )
+        return None if found is None or found.is_silent or found.failures else found
 
     def _find_for_one_node(self, batch: RequestBatch) -> NodeConnection | None:
         """Another node forwards the poll of a watch if necessary: a replica may be behind a balancer or a firewall."""

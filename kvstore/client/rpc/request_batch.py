@@ -62,6 +62,7 @@ class RequestBatch:
         "connection",
         "deadline",
         "deadlines",
+        "expires_at",
         "failed_attempts",
         "failed_sessions",
         "first_sent",
@@ -125,6 +126,8 @@ class RequestBatch:
         """When it was first sent; 0: never."""
         self.last_sent = 0.0
         """When it was last sent."""
+        self.expires_at = 0.0
+        """No timeout sends it to another node before this time (`write_attempts.py`)."""
         self.node = ""
         """The node to which it was last sent."""
         self.avoid: tuple[str, ...] = ()

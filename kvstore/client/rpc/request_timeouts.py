@@ -10,6 +10,8 @@ wrong when the whole cluster is overloaded. Therefore the timeout doubles with e
 limited by a budget (`RetryBudget`). Requests to a node that was silent for long do not count: the node does
 not execute them, so a retry is no additional load.
 
+A write without a single leader is not idempotent. It stays at its node until its attempt expires (`write_attempts.py`).
+
 No response is overdue while a large message crosses the connection: on a slow link a duplicate would only delay it.
 
 All deadlines of a client share one timer (`DeadlineTimer`), instead of one for each operation.
@@ -157,8 +159,8 @@ class TimeoutMonitor:
         return late, nearest
 
     def _can_retry(self, batch: RequestBatch, connection: NodeConnection, now: float) -> bool:
-        """Return whether there is time for another attempt, and another node for it."""
-        return max(batch.deadlines) - now >= _RETRY_S_MIN and self._pool.has_alternative(connection)
+        """Return whether another attempt is allowed, and there is time and another node for it."""
+        return batch.expires_at <= now <= max(batch.deadlines) - _RETRY_S_MIN and self._pool.has_alternative(connection)
 
     def _unaccepted(self, connection: NodeConnection, now: float) -> list[RequestBatch]:
         """Remove and return the queued batches if the node does not accept them. A stopped process accepts

@@ -41,6 +41,7 @@ from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.request_timeouts import TimeoutMonitor
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.client.rpc.transport import DirectNode, Transport
+from kvstore.client.rpc.write_attempts import SlowWrites
 from kvstore.client.rpc.write_requests import OperationIdAllocator
 from kvstore.core.errors import (
     ClientClosed,
@@ -144,6 +145,7 @@ class ClientRuntime:
         self.target: Target | None = None
         """The addresses, TLS files and login of this client; None if other processes cannot connect in that way."""
         self.closed = False
+        self.slow_writes = SlowWrites()
         self.latest_stamp = 0
         """The largest stamp in any receipt. A snapshot that begins now must include it."""
         self.scan_bytes = 0

@@ -59,6 +59,7 @@ from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import REPLICAS_MAX
 from kvstore.placement.replica_change import Progress, ReplicaChange
 from kvstore.placement.ring import Ring
+from kvstore.replication.attempts import Attempt
 from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ExchangeResult
 from kvstore.replication.leaderless.configuration import ChangeStep
@@ -226,7 +227,8 @@ class LeaderlessPartition(CausalPartition):
         self.state.check_age(batch)
         commands = batch if isinstance(batch, PutBatch) else batch.commands
         sloppy = self._is_sloppy(request)
-        event = WriteRequested(handle, batch.client, commands, needed, deadline, sloppy, batch.atomic)
+        attempt = Attempt.arriving(out.now, request.expires_at, request.age_ms)
+        event = WriteRequested(handle, batch.client, commands, needed, deadline, sloppy, batch.atomic, attempt)
         self._collected_writes.append((event, len(request.commands)))
 
     def _check_coordinates(self) -> None:

@@ -65,6 +65,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, majority_of
 from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
+from kvstore.replication.attempts import Attempt
 from kvstore.replication.events import PeerDown, Received
 from kvstore.replication.multileader.effects import (
     Answer,
@@ -282,7 +283,10 @@ class MultileaderPartition(CausalPartition):
         self.state.check_age(batch)
         commands = batch if isinstance(batch, PutBatch) else batch.commands
         needed = self._required_disks(request)
-        event = WriteRequested(handle, batch.client, commands, needed, deadline, batch.atomic, request.divisible)
+        attempt = Attempt.arriving(out.now, request.expires_at, request.age_ms)
+        event = WriteRequested(
+            handle, batch.client, commands, needed, deadline, batch.atomic, request.divisible, attempt
+        )
         self._collected_writes.append((event, len(request.commands)))
 
     @property

@@ -11,6 +11,7 @@ from kvstore.core.dropped_values import DroppedValue
 from kvstore.core.errors import KvError
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.log_entries import Entry
+from kvstore.replication.attempts import Attempt
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ExchangeResult
 from kvstore.replication.leaderless.configuration import Configuration
@@ -34,6 +35,7 @@ class WriteRequested(NamedTuple):
     """Whether hints that fallback nodes store for missing replicas count towards `needed`."""
     atomic: bool = False
     """Whether nothing is written if one of the commands is refused."""
+    attempt: Attempt = Attempt()
 
 
 class WritesRequested(NamedTuple):

@@ -492,7 +492,7 @@ class LeaderlessReplica:
 
         `new_writes` are the writes in `theirs` that are new to this replica.
         """
-        if self.settings.lww:  # A retry that got another dot has its own stamp, too, and competes like any other write.
+        if self.settings.lww:  # A retry that got another dot competes by its stamp, like any other write.
             return keep_newest(key, merged(theirs, known), self.step_log.lost)
         # The operations of a damaged row are remembered, but the writes that replaced them may not have been seen. For
         # CRDTs see `crdt_updates.py`.

@@ -74,11 +74,14 @@ def put_all(
     puts, table = request.commands, replica.table
     if not isinstance(puts, PutBatch) or replica.row_repair or not table.is_new(request.client, puts.first):
         return None
+    if replica.settings.lww and request.attempt.is_retry:
+        return None
     keys, most, client, sequence = puts.keys, 1, request.client, puts.first
     latest: dict[bytes, bytes] = {}
     rewritten: list[tuple[bytes, bytes]] = []
     try:
         replica.check_writable(request.needed, sloppy=request.sloppy)
+        request.attempt.check_not_expired(now)
         before = table.records(keys)
         may_merge = replica.settings.merger is not None
         if may_merge and (len(set(keys)) < len(keys) or not have_single_sibling(filter(None, before))):
@@ -307,6 +310,7 @@ def _execute(
     commands = request.commands.commands if isinstance(request.commands, PutBatch) else request.commands
     try:
         replica.check_writable(request.needed, sloppy=request.sloppy)
+        request.attempt.check_not_expired(now)
         contexts = [_context_of(replica, command) for command in commands]
         known = _known_before(replica, commands)
         if replica.settings.merges:
@@ -409,6 +413,8 @@ def _decide_all(
     decisions: list[CommandEffect] = []
     for stamp, (command, context, before) in enumerate(zip(commands, contexts, known, strict=True), first):
         before = latest.get(command.key, before)
+        if replica.settings.lww:
+            stamp = request.attempt.lww_stamp(now, Stamp(stamp), before, context, (request.client, command.sequence))
         decision = _decide(replica, request.client, command, context, before, Stamp(stamp), counter)
         sibling = decision.sibling
         if sibling is not None and not was_taken and _exceeds_limits(replica, before, decision.after):
@@ -453,7 +459,7 @@ def _decide(
         value, context, expires = replacement
     sibling = Sibling(replica.actor, counter + 1, stamp, value, client, command.sequence, expires)
     if replica.settings.lww:
-        is_newest = all(each.stamp < stamp for each in known.siblings)  # as the clock ensures
+        is_newest = all(each.stamp < stamp for each in known.siblings)  # only a retry may be older
         after = after_write(known, sibling, known.context if is_newest else {})  # decided by the stamps alone
         after = keep_newest(key, after, lost)
     else:

@@ -33,6 +33,7 @@ from kvstore.core.causality import (
     covers,
     descends,
     encode,
+    fully_expired_at,
     joined,
     write_order,
 )
@@ -126,7 +127,15 @@ class LastWriterWins:
     """
 
     def change(self, known: Versions, intent: ProposedWrite, bytes_max: int) -> Change:
-        return Change(intent.command.key, intent.sibling, known.context)
+        """A retry may be older than the row, and then overwrites nothing. If the row is a tombstone or expires, other
+        leaders may have removed it already. So the retry is sent as a tombstone, which cannot take its place there.
+        """
+        key, sibling = intent.command.key, intent.sibling
+        if not known.siblings or write_order(known.siblings[0]) < write_order(sibling):
+            return Change(key, sibling, known.context)
+        if fully_expired_at(known) is not None:
+            sibling = msgspec.structs.replace(sibling, value=None, expires=0)
+        return Change(key, sibling, {})
 
     def after(self, known: Versions, change: Change) -> Versions:
         if known.siblings and write_order(known.siblings[0]) >= write_order(change.sibling):

@@ -11,6 +11,7 @@ from kvstore.core.dropped_values import DroppedValue
 from kvstore.core.errors import KvError
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.log_entries import Entry
+from kvstore.replication.attempts import Attempt
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
 from kvstore.replication.multileader.change_sets import Record
 from kvstore.replication.multileader.membership import Membership
@@ -30,6 +31,7 @@ class WriteRequested(NamedTuple):
     atomic: bool = False
     """Whether nothing is written if one of the commands is refused."""
     divisible: bool = False
+    attempt: Attempt = Attempt()
 
     @property
     def rows(self) -> list[Command]:

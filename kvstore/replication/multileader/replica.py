@@ -274,6 +274,8 @@ class MultileaderReplica:
         """Handle one event and return the effects to carry out."""
         out = Effects()
         before, self._applies_left = self.vector, COMMITS_PER_STEP
+        if self.state_transfer is not None or len(self.row_repair):
+            self.tombstone_collector.on_copying_records(now.wall, self.clock.latest)
         match event:
             case Received(sender=sender, message=message):
                 if sender in self.links:

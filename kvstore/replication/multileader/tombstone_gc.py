@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.core.causality import Context, Versions, covers, descends, joined
 from kvstore.core.errors import Corruption
+from kvstore.core.hybrid_clock import Stamp, stamp_at
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.replication.multileader.conflict_policies import build_versions, encode_record
 from kvstore.replication.multileader.effects import Effects
@@ -32,6 +33,10 @@ class TombstoneCollector:
 
     def __init__(self, replica: "MultileaderReplica") -> None:
         self.tombstones = Tombstones(replica.table, replica.settings.collect_after_ms, _first_expiry)
+        self.removed_stamp: int = replica.clock.latest
+        """No tombstone that this leader has applied and lacks now has a larger stamp. Its writes must have larger ones,
+        also retries: they would win here, and lose at the leaders that still have the tombstone.
+        """
         self._waiting: list[bytes] = []
         """Keys that are due but not stable. They are tried again when all leaders have applied more."""
         self._next_at = Millis(0)
@@ -91,6 +96,7 @@ class TombstoneCollector:
         gone = [each for each in siblings if each.value is None or 0 < each.expires <= wall]
         left = [each for each in siblings if each not in gone or not covers(self._stable, each.dot)]
         if len(left) < len(siblings):
+            self.removed_stamp = max(self.removed_stamp, *(each.stamp for each in gone))
             replica.step_log.replace(replica, key, encode_record(build_versions(left)))
         if len(siblings) - len(left) < len(gone):
             return False
@@ -119,6 +125,10 @@ class TombstoneCollector:
         ):
             self._update_stable(replica)
         return self._stable
+
+    def on_copying_records(self, wall: Millis, latest: Stamp) -> None:
+        """Handle a step that may copy records of another leader, which has removed tombstones of its own."""
+        self.removed_stamp = max(self.removed_stamp, latest, stamp_at(wall) - 1)
 
     def require_new_vectors(self, replica: "MultileaderReplica") -> None:
         """Handle the end of a change of leaders: earlier vectors may lack the last writes of a dead leader."""

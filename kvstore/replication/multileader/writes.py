@@ -29,7 +29,7 @@ from kvstore.core.causality import (
 )
 from kvstore.core.commands import Command, Kind, PutBatch, StampRun, Status
 from kvstore.core.crdt.state import Refusal
-from kvstore.core.dropped_values import DroppedValue, Reason, dropped_by_merge
+from kvstore.core.dropped_values import DroppedValue, Reason, dropped_by, dropped_by_merge
 from kvstore.core.errors import Corruption, InvalidRequest, KvError, NotReady, QuorumNotMet, WrongPartition
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index, Instant, Millis
@@ -65,11 +65,12 @@ def put_all(
     if not isinstance(puts, PutBatch) or not are_plain(replica.settings) or len(replica.row_repair):
         return None
     keys, client, sequence = puts.keys, request.client, puts.first
-    if not table.is_new(client, sequence):
+    if not table.is_new(client, sequence) or _is_backdated(replica, request):
         return None
     try:
         replica.check_serving()
         replica.check_reachable(request.needed)
+        request.attempt.check_not_expired(now)
         before = table.records(keys)
         seen = puts.contexts or [b""] * len(keys)
         if replica.settings.policy is LAST_WRITER_WINS and not puts.contexts:  # such a put replaces everything
@@ -102,6 +103,11 @@ def put_all(
     replica.step_log.write_all(replica, changes, rows)
     table.remember_all(client, sequence, len(keys), first)
     return StampRun(first, len(keys), client_contexts), most
+
+
+def _is_backdated(replica: "MultileaderReplica", request: WriteRequested) -> bool:
+    """Return whether the writes get the time of an earlier attempt (`replication/attempts.py`)."""
+    return request.attempt.is_retry and replica.settings.policy is LAST_WRITER_WINS
 
 
 def row_after(record: bytes, change: Change) -> bytes | None:
@@ -198,6 +204,7 @@ class OpenWrites:
         try:
             replica.check_serving()
             replica.check_reachable(request.needed)
+            request.attempt.check_not_expired(now)
             contexts = [_context_of(replica, command) for command in request.rows]
             if all(includes(replica.vector, context) for context in contexts):
                 _check_rows(replica, request, contexts)
@@ -228,10 +235,10 @@ class OpenWrites:
             return
         extent = {replica.actor: replica.counter}
         answers: list[Result] | StampRun = results
-        if replica.counter - counter == len(results):
-            answers = StampRun(results[0][1], len(results), [context for *_, context in results])
-        else:  # some were written before, perhaps by another leader
+        if replica.counter - counter != len(results):  # some were written before, perhaps by another leader
             extent = {**replica.vector, **extent}
+        elif not _is_backdated(replica, request):
+            answers = StampRun(results[0][1], len(results), [context for *_, context in results])
         if replica.settings.merger is not None:
             _merge_siblings(replica, replica.settings.merger, {command.key for command in request.rows}, now.wall)
         self._unpersisted.append(Write(request, answers, siblings, replica.log_index, extent))
@@ -360,6 +367,9 @@ def _decide_all(
     decisions: list[CommandEffect] = []
     for stamp, (command, context) in enumerate(zip(request.rows, contexts, strict=True), first):
         known = latest[command.key] if command.key in latest else table.known(command.key)
+        if _is_backdated(replica, request):
+            stamp = request.attempt.lww_stamp(now, Stamp(stamp), known, context, (request.client, command.sequence))
+            stamp = max(stamp, replica.tombstone_collector.removed_stamp + 1)
         decision = _decide(replica, request.client, command, context, known, Stamp(stamp), counter)
         change = decision.change
         if change is not None and not was_taken and _exceeds_limits(replica, known, decision.after):
@@ -409,6 +419,8 @@ def _decide(
     if not covers(seen, sibling.dot):  # nothing of the write is left, yet its client has seen it
         seen = {**seen, -sibling.actor: sibling.counter}
     lost = dropped_by_merge(command.key, known, after) if settings.merger is not None else []
+    if settings.policy is LAST_WRITER_WINS and after is known:
+        lost = dropped_by(known.siblings[0], [sibling], command.key)
     return CommandEffect((_WRITTEN, stamp, stamp, encode_context(seen)), after, change, lost)
 
 

@@ -7,7 +7,7 @@ import asyncio
 import logging
 import secrets
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
 from typing import Any, TypeVar
@@ -52,7 +52,7 @@ from kvstore.server.grpc_api.admission import current_call
 from kvstore.server.grpc_api.cross_partition import Scan, TransactCall
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms, write_error
 from kvstore.server.grpc_api.record_encoding import KeyState, RecordEncoder, decode_update, split_messages
-from kvstore.server.grpc_api.retry import first_known, retry
+from kvstore.server.grpc_api.retry import WriteAttempts, first_known, retry
 from kvstore.server.grpc_api.unread_replies import UnreadReplies
 from kvstore.server.grpc_api.watch import WatchBackend, WatchCall
 from kvstore.server.runtime import NodeRuntime
@@ -314,7 +314,7 @@ class KvService(kv_pb2_grpc.KvServicer):
         arrived, metrics, kind = time.perf_counter(), self._runtime.metrics, _METRIC_LABELS[type(request)]
         runtime = self._runtime
         answer = await retry(
-            lambda left: self._submit(request, left),
+            self._sender_of(request),
             remaining_ms(context),
             lambda: runtime.node.open_requests.stopping,
             once=once,
@@ -325,6 +325,14 @@ class KvService(kv_pb2_grpc.KvServicer):
         return answer
 
     # ── requests to the node ──────────────────────────────────────────────────────────────────────────────────────────
+
+    def _sender_of(self, request: DataRequest) -> Callable[[int], Awaitable[Answer]]:
+        """Return the function that makes one attempt of a request, given the remaining milliseconds."""
+        if isinstance(request, WriteRequest):
+            place = self._ring().place_of(request.group)
+            if place is not None and place.keyspace.settings.mode != "leader":
+                return WriteAttempts(request, self._submit, self._runtime.clock.monotonic).send
+        return partial(self._submit, request)
 
     async def _submit(self, request: DataRequest, deadline_ms: int) -> Answer:
         call = current_call()

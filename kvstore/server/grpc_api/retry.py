@@ -28,8 +28,8 @@ from kvstore.core.errors import (
     Unavailable,
     reason_of,
 )
-from kvstore.core.ids import GroupId
-from kvstore.node.requests import Answer, ChangeRequest, Failure, OutcomeFound, OutcomeRequest
+from kvstore.core.ids import GroupId, Millis
+from kvstore.node.requests import Answer, ChangeRequest, Failure, OutcomeFound, OutcomeRequest, WriteRequest
 from kvstore.server.clock import seconds
 
 if TYPE_CHECKING:
@@ -76,6 +76,37 @@ def _as_unknown_outcome(failure: Failure, maybe_applied: bool) -> Failure:
         return failure
     reason = reason_of(failure.message)
     return Failure.of(OutcomeUnknown(f"an earlier attempt may have been applied; the last one failed: {reason}"))
+
+
+class WriteAttempts:
+    """Sends the attempts of one write without a single leader, each with its expiry and age
+    (`replication/attempts.py`).
+    """
+
+    def __init__(
+        self,
+        request: WriteRequest,
+        submit: Callable[[WriteRequest, int], Awaitable[Answer]],
+        clock: Callable[[], Millis],
+    ) -> None:
+        self._request = request
+        self._submit = submit
+        self._clock = clock
+        self._began_at = clock()
+        self._maybe_applied = False
+
+    async def send(self, left_ms: int) -> Answer:
+        """Make an attempt. It expires after half of the call's time, so that another replica can get the rest."""
+        now = self._clock()
+        age_ms = now - self._began_at
+        request = msgspec.structs.replace(
+            self._request,
+            expires_at=now + min(left_ms, (age_ms + left_ms) // 2),
+            age_ms=max(1, age_ms) if self._maybe_applied else 0,
+        )
+        answer = await self._submit(request, left_ms)
+        self._maybe_applied |= isinstance(answer, Failure) and not answer.definite
+        return answer
 
 
 # ── changes of the cluster metadata ───────────────────────────────────────────────────────────────────────────────────

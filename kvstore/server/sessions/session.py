@@ -305,7 +305,7 @@ class ServerSession:
         if not self._replies and ring is None and self._welcome is None:
             refusal, self._refusal = self._refusal, None
             return None if refusal is None else pb.SessionReply(refused=encode_failure(Failure.of(refusal)))
-        message = pb.SessionReply()
+        message = pb.SessionReply(clock_ms=self._runtime.clock.monotonic())
         if self._welcome is not None:
             message.welcome.CopyFrom(self._welcome)
             self._welcome = None

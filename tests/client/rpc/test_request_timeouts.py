@@ -30,16 +30,19 @@ def play(scenario: Callable[[FakeLeaderlessCluster, AsyncClient], Awaitable[Any]
     virtual_client.play(with_cluster, FakeLeaderlessCluster(conflicts))
 
 
-def test_an_unresponsive_coordinator_is_replaced_at_once() -> None:
+def test_an_unresponsive_coordinator_is_replaced_at_once_except_for_the_writes_that_it_has() -> None:
     async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         await db.put("a", b"0")
         cluster.coordinator_of(b"a").paused = True
         began = now()
-        await asyncio.gather(db.put("a", b"1"), db.get("a"))
+        write = asyncio.create_task(db.put("a", b"1", timeout=4))
+        await db.get("a")
         assert TIMEOUT_S_MIN <= now() - began < NOTICED_S
         began = now()
         await db.put("a", b"2")
         assert now() - began < 0.01, "it is not asked while it is silent"
+        await write
+        assert now() - began == pytest.approx(2, abs=NOTICED_S)
         executed = cluster.group(b"a").executed
         assert len(executed) == len(set(executed)) == 3
 
@@ -71,7 +74,9 @@ def test_the_first_answer_counts_even_from_a_node_that_timed_out() -> None:
         for name in others:
             cluster.nodes[name].paused = True
         began = now()
-        left, written = await asyncio.gather(db.put("a", b"1", timeout=0.3), db.put("a", b"2"), return_exceptions=True)
+        left, written = await asyncio.gather(
+            db.put("a", b"1", timeout=0.3), db.put("a", b"2", timeout=0.5), return_exceptions=True
+        )
         assert now() - began == pytest.approx(0.4, abs=0.02)
         assert isinstance(left, DeadlineExceeded) and written == (await db.read("a")).version
         assert not db._runtime.dispatcher.pending and db._runtime.in_flight_limit.operations_free == 10_000
@@ -88,7 +93,7 @@ def test_a_write_that_was_sent_to_several_nodes_is_reported_as_repeated() -> Non
         cluster.nodes[slow].latency_s = 0.2
         for name in others:
             cluster.nodes[name].latency_s = 1.0
-        written = await db.write("a", b"1")
+        written = await db.write("a", b"1", timeout=0.5)
         assert written.receipt.node == slow and written.receipt.repeated
 
     play(scenario)

@@ -1,0 +1,74 @@
+"""Rules that keep the attempts of one write from undoing later writes, in the modes without a single leader."""
+
+from collections.abc import Callable
+from typing import Any
+
+from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
+from kvstore.client.rpc.connection import NodeConnection
+from kvstore.client.rpc.write_attempts import SlowWrites
+from kvstore.node.forwards import Forwards
+from kvstore.replication import attempts
+from kvstore.replication.attempts import Attempt
+from kvstore.replication.multileader import conflict_policies
+from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
+
+
+def _forget_removed_stamp(collect: Callable[..., bool]) -> Callable[..., bool]:
+    def broken(self: TombstoneCollector, *arguments: Any) -> bool:
+        is_removed = collect(self, *arguments)
+        self.removed_stamp = 0
+        return is_removed
+
+    return broken
+
+
+RULES = (
+    Rule(
+        "writes-are-not-hedged",
+        "Without a single leader, a write stays at a slow node until its attempt has expired.",
+        replace_with(NodeConnection, "_time_attempt", do_nothing),
+        mode="leaderless",
+    ),
+    Rule(
+        "reads-wait-for-slow-writes",
+        "A client that leaves a slow leader reads the write which that leader has just acknowledged.",
+        replace_with(SlowWrites, "add_requirement", do_nothing),
+        mode="multileader",
+    ),
+    Rule(
+        "attempts-expire",
+        "A replica refuses an attempt after the time at which its sender may make another one.",
+        replace_with(Attempt, "check_not_expired", do_nothing),
+        mode="multileader",
+    ),
+    Rule(
+        "forwarded-writes-wait",
+        "A write that was forwarded to a silent node is not answered before it expires.",
+        replace_with(Forwards, "on_peer_silent", Forwards.fail_requests_to),
+        mode="multileader",
+    ),
+    Rule(
+        "retries-keep-their-time",
+        "Where the last writer wins, a retry is stamped with the time of the first attempt.",
+        replace_with(Attempt, "lww_stamp", lambda self, now, fresh, *others: fresh),
+        mode="leaderless",
+    ),
+    Rule(
+        "retries-beat-older-values",
+        "A retry wins against what its client has seen or written before, whatever the clocks show.",
+        replace_with(attempts, "_is_older", return_false),
+        mode="leaderless",
+    ),
+    Rule(
+        "retries-follow-removed-tombstones",
+        "A leader stamps a retry after the tombstones that it has removed, which other leaders may still have.",
+        wrap_with(TombstoneCollector, "_collect", _forget_removed_stamp),
+        mode="multileader",
+    ),
+    Rule(
+        "deleted-retries-have-no-value",
+        "A retry that loses against a tombstone is sent without its value: other leaders may have removed that one.",
+        replace_with(conflict_policies, "fully_expired_at", do_nothing),
+        mode="multileader",
+    ),
+)

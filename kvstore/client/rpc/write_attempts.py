@@ -1,0 +1,89 @@
+"""The client's rules for writes without a single leader, where two nodes may each execute an attempt.
+
+Such a write is never duplicated as a guess. It goes to another node after an error, after a broken connection, or when
+its attempt has expired, which the node enforces (`replication/attempts.py`). New requests avoid a slow node instead.
+"""
+
+from math import inf
+from typing import Final
+
+from kvstore.client.rpc.request_batch import RequestBatch
+from kvstore.v1 import kv_pb2 as pb
+
+ATTEMPT_S_MIN: Final = 0.1
+ATTEMPT_S_MAX: Final = 5.0
+"""Shortest and longest life of a first attempt in seconds. The longest doubles with each attempt that times out."""
+SLOW_S_MIN: Final = 0.1
+SLOW_FACTOR: Final = 4
+"""A write is slow if it takes this many seconds, and this many times as long as usual at its node."""
+AVOID_FACTOR: Final = 10
+AVOID_S_MAX: Final = 30.0
+"""A slow node is avoided for this many times the duration of its write, up to this many seconds."""
+READS_RETURN_S: Final = 1.0
+"""Reads return to the node this many seconds later than writes, unless a write has returned."""
+WAITING_READ_MS_MIN: Final = 2_000
+"""A read with less time does not wait for slow writes: a leader that never gets them holds it for a second."""
+
+
+def attempt_s(batch: RequestBatch, usual_latency_s: float) -> float:
+    """Return the seconds after which an attempt expires: half of the write's timeout, or more at a distant node."""
+    half_s = (max(batch.deadlines) - batch.first_sent) / 2
+    return max(min(half_s, ATTEMPT_S_MAX * 2.0**batch.timeouts), 2 * usual_latency_s, ATTEMPT_S_MIN)
+
+
+class SlowCoordinator:
+    """Decides whether requests avoid a node that has answered a write late.
+
+    Reads move only after a write has, in both directions: the node of the last write may be the only one that has it.
+    """
+
+    __slots__ = ("_last_s", "_reads_return_at", "_usual_s", "_writes_return_at")
+
+    def __init__(self) -> None:
+        self._writes_return_at = self._reads_return_at = -inf
+        self._last_s = self._usual_s = 0.0
+
+    def on_write_answered(self, now: float, waited_s: float) -> None:
+        self._last_s = waited_s
+        if waited_s <= max(SLOW_S_MIN, SLOW_FACTOR * self._usual_s):
+            self._usual_s += (waited_s - self._usual_s) / 4
+        else:
+            self._writes_return_at = now + min(AVOID_FACTOR * waited_s, AVOID_S_MAX)
+
+    def is_much_faster_than(self, other: "SlowCoordinator") -> bool:
+        """Compare the last writes. If all nodes are distant or busy, a move gains nothing."""
+        return 2 * self._last_s < other._last_s
+
+    def diverts(self, now: float, *, is_write: bool) -> bool:
+        """Return whether a request should go to another replica."""
+        if is_write:
+            self._reads_return_at = self._writes_return_at + READS_RETURN_S if now < self._writes_return_at else -inf
+        return now < self._reads_return_at
+
+
+class SlowWrites:
+    """The writes that a slow leader of a multileader keyspace has just acknowledged.
+
+    The client moves away from that leader while they are on their way to the others. So for a short time its reads
+    wait for them, as those of a session do. Otherwise a delete would find nothing, and the value would appear later.
+    """
+
+    __slots__ = ("_positions",)
+
+    def __init__(self) -> None:
+        self._positions: dict[int, tuple[bytes, float]] = {}
+        """By partition: the leader's vector after the write, and until when reads wait for it."""
+
+    def on_write_answered(self, now: float, waited_s: float, receipt: pb.Receipt) -> None:
+        if waited_s > SLOW_S_MIN and receipt.position:
+            self._positions[receipt.group] = receipt.position, now + 2 * waited_s
+
+    def add_requirement(self, now: float, call: pb.Call) -> None:
+        """Let a read wait for these writes, unless it has a session or too little time."""
+        if call.group not in self._positions:
+            return
+        position, until = self._positions[call.group]
+        if now >= until:
+            del self._positions[call.group]
+        elif call.HasField("read") and not call.read.after and call.deadline_ms > WAITING_READ_MS_MIN:
+            call.read.after = position

@@ -1,0 +1,64 @@
+"""Keeps the attempts of one write from undoing later writes, in the modes without a single leader.
+
+A replica recognises a retry only if it has received the first attempt. So two replicas may each execute one attempt,
+with a dot and a stamp of its own. Two rules limit the harm:
+
+* An attempt *expires*. Its sender names a time on the node's clock (`core/remote_clock.py`), and while the connection
+  lasts, it makes no other attempt before that time. A node that was paused or cut off refuses what it finds in its
+  sockets afterwards. An estimate of the clock that is too low costs a retry, and loses nothing.
+* Where the last writer wins, a retry is stamped with the time of the first attempt, and so loses against what was
+  written since. The sender gives that time as an age, so its wall clock does not matter. The result is too late by the
+  time that the retry was on its way, and never earlier than the call.
+"""
+
+from typing import NamedTuple
+
+from kvstore.core.causality import Context, Sibling, Versions, covers
+from kvstore.core.errors import NotReady
+from kvstore.core.hybrid_clock import Stamp, stamp_at, wall_of
+from kvstore.core.ids import Instant, Millis
+
+
+class Attempt(NamedTuple):
+    """The timing of one attempt of a write request, on this node's monotonic clock."""
+
+    expires_at: int = 0
+    """From this time on it is refused; 0: never."""
+    first_sent_at: int | None = None
+    """When the first attempt was sent, if an earlier one than this may have been executed."""
+
+    @classmethod
+    def arriving(cls, now: Instant, expires_at: int, age_ms: int) -> "Attempt":
+        """Return the timing of a request that arrives now with these fields."""
+        return cls(expires_at, now.monotonic - age_ms if age_ms else None)
+
+    @property
+    def is_retry(self) -> bool:
+        return self.first_sent_at is not None
+
+    def check_not_expired(self, now: Instant) -> None:
+        """Raise NotReady if the sender may have made another attempt by now."""
+        if 0 < self.expires_at <= now.monotonic:
+            raise NotReady("the write was delayed for too much of its timeout; nothing was written: raise the timeout")
+
+    def lww_stamp(
+        self, now: Instant, fresh: Stamp, known: Versions, seen: Context, operation: tuple[int, int]
+    ) -> Stamp:
+        """Return the stamp of a write where the last writer wins. `fresh` is the one that a first attempt gets.
+
+        Clocks differ, so a retry is still stamped after a value that is known to be older.
+        """
+        if self.first_sent_at is None:
+            return fresh
+        first_wall = now.wall - (now.monotonic - self.first_sent_at)
+        after_older = [each.stamp + 1 for each in known.siblings if _is_older(each, now.wall, seen, operation)]
+        return Stamp(min(fresh, max([stamp_at(Millis(max(0, first_wall) + 1)), *after_older])))
+
+
+def _is_older(value: Sibling, wall: Millis, seen: Context, operation: tuple[int, int]) -> bool:
+    """Return whether the client has seen the value or has written it earlier. A stamp in the future shows a wrong
+    clock, and must not beat the write either.
+    """
+    client, sequence = operation
+    is_own = value.client == client and value.sequence < sequence
+    return is_own or covers(seen, value.dot) or wall_of(Stamp(value.stamp)) > wall
