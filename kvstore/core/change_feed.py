@@ -87,6 +87,8 @@ class ChangeBatch(NamedTuple):
     """Whether so much of the log was read up to here that a request is answered."""
 
 
+UNKNOWN_CHANGE = msgspec.Raw(b"\xc0")
+"""The row of a write of which it is not known any more whether it happened. It is never sent."""
 _ENCODER = msgspec.msgpack.Encoder()
 _CHANGES = msgspec.msgpack.Decoder(list[tuple[bytes, list[FeedChange]]])
 _RECORDS = msgspec.msgpack.Decoder(list[tuple[bytes, list[tuple[bytes, bytes]]]])

@@ -6,7 +6,8 @@ from typing import Any, Final, Protocol
 from msgspec import Raw
 
 from kvstore.core.causality import Context, encode_context
-from kvstore.core.change_feed import FEED_BYTES_MAX, ChangeBatch, encode_feed
+from kvstore.core.change_feed import FEED_BYTES_MAX, UNKNOWN_CHANGE, ChangeBatch, encode_feed
+from kvstore.core.errors import FeedCompacted
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Millis
 from kvstore.core.session_token import decode_position
@@ -87,8 +88,10 @@ class FoundChanges:
         """The work of the search, in writes."""
 
     def add(self, together: ChangeBatch, rows: list[Raw]) -> None:
-        """Add the matching rows of a batch, unless the answer has ended."""
+        """Add the matching rows of a batch, unless the answer has ended. Raises FeedCompacted."""
         if self.last is None:
+            if UNKNOWN_CHANGE in rows:
+                raise FeedCompacted("it is not known any more whether a conditional write of a watched key happened")
             self.batches.append((together.position, rows))
             self._size_bytes += sum(map(len, rows))
             if self._size_bytes >= FEED_BYTES_MAX:

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from kvstore.core.causality import Context, decode_context, encode_context
-from kvstore.core.change_feed import EXPIRY_MARK, ChangeBatch, FeedChange, encode_row
+from kvstore.core.change_feed import EXPIRY_MARK, UNKNOWN_CHANGE, ChangeBatch, FeedChange, encode_row
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NotYetAvailable
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import Millis
@@ -90,6 +90,8 @@ class ExpiryFeed(LogFeed):
 
     def _expired_before(self, row: msgspec.Raw, mark: Mark) -> Iterator[tuple[bytes, msgspec.Raw]]:
         """Yield the expiration of the version that a write has replaced, if it had expired after the mark."""
+        if row is UNKNOWN_CHANGE:
+            return
         change = _CHANGES.decode(row)
         stamp, _, expires = self._state.version_before(change.key, change.stamp) or (0, None, 0)
         if 0 < expires <= change.stamp >> COUNTER_BITS and Mark(expires, change.key) > mark:

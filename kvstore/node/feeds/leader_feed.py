@@ -5,23 +5,25 @@ A log entry has the writes that clients requested. Whether they were executed is
 (`kvstore/node/leader/client_table.py`), where no retry changes a result. (A write that was delayed by a prepared
 transaction has its result from a later entry.) When results are not kept any more, the rows decide about plain writes:
 a write did not happen if its key has an older row. If the row is newer, the write may have been a retry of an earlier
-one; then it is sent once more, followed by the write that replaced it. Anything else that cannot be determined any more
-ends with FeedCompacted: no change is ever left out silently.
+one; then it is sent once more, followed by the write that replaced it. A put whose key has no row is sent if it has
+expired, or if a later command has removed the key; otherwise it was a retry after a delete. Any other write that cannot
+be determined any more ends the watches of its key with FeedCompacted: no change is ever left out silently.
 
 A value that expires has an event only in the feed of `expiry_feed.py`.
 """
 
 from collections.abc import Iterator
 
+from msgspec import Raw
+
 from kvstore.core.causality import Context, encode_context
-from kvstore.core.change_feed import COMMANDS_OF_NEXT, ChangeBatch, FeedChange, encode_row, log_position
+from kvstore.core.change_feed import COMMANDS_OF_NEXT, UNKNOWN_CHANGE, ChangeBatch, FeedChange, encode_row, log_position
 from kvstore.core.commands import Command, Condition, Kind, Status, WriteBatch
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NoLeader, NotLeader
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES
-from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import (
     PLAIN_BATCHES,
     Decision,
@@ -29,9 +31,11 @@ from kvstore.core.transaction_messages import (
     PrepareRequest,
     TransactionBatch,
     decode_logged,
+    keys_written,
 )
 from kvstore.node.feeds.decoded_entries import DecodedEntries, LogReader, StretchEnd
 from kvstore.node.feeds.examined_keys import LogPlace
+from kvstore.node.feeds.later_removals import LaterRemovals
 from kvstore.node.leader.client_table import WINDOW_STAMPS, Answer
 from kvstore.node.leader.log_retention import archived_writes_after
 from kvstore.node.leader.partition import LeaderPartition
@@ -42,6 +46,7 @@ from kvstore.storage.feed_archive import LoggedWrites
 
 _WRITTEN = Status.WRITTEN.value
 
+Rows = list[tuple[bytes, Raw]]
 CountedChanges = tuple[int, ChangeBatch]
 """The number of the entry's commands up to and including this batch of changes, and the batch."""
 
@@ -55,6 +60,7 @@ class LogFeed:
         self.partition, self._me, self._partition_place = partition, me, where
         self.decoded: DecodedEntries[list[CountedChanges]] = DecodedEntries()
         self._has_lease = False
+        self._removals = LaterRemovals()
 
     # ── the partition ────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -159,29 +165,31 @@ class LogFeed:
         for share in logged.shares:
             stamp, wall = share.first_stamp, wall_of(Stamp(share.first_stamp))
             for data in share.batches:
-                for count, changes in self._changes_of_batch(decode_logged(data), stamp, wall):
+                for count, rows in self._rows_of_batch(decode_logged(data), logged.position, stamp, wall):
                     stamp += count
                     position = encode_context(log_position(logged.position - 1, stamp - first))
-                    yield (
-                        stamp - first,
-                        ChangeBatch(position, stamp - 1, [(each.key, encode_row(each)) for each in changes]),
-                    )
+                    yield stamp - first, ChangeBatch(position, stamp - 1, rows)
 
-    def _changes_of_batch(self, batch: LogBatch, stamp: int, wall: Millis) -> Iterator[tuple[int, list[FeedChange]]]:
+    def _rows_of_batch(self, batch: LogBatch, position: int, stamp: int, wall: Millis) -> Iterator[tuple[int, Rows]]:
         """Yield the changes of a batch, in parts that must be delivered whole, and how many stamps each part took."""
         if not isinstance(batch, PLAIN_BATCHES):
-            yield len(batch), list(self._changes_of_transaction(batch, stamp, wall))
+            try:
+                rows = [(each.key, encode_row(each)) for each in self._changes_of_transaction(batch, stamp, wall)]
+            except FeedCompacted:
+                rows = [(key, UNKNOWN_CHANGE) for key in keys_written(batch)]
+            yield len(batch), rows
             return
-        written = [
-            [self._change(command, own, wall, batch.client, command.sequence)]
-            if self._was_executed(batch, command, own)
-            else []
-            for own, command in enumerate(batch.commands, stamp)
-        ]
+        written = [self._rows_of(batch, each, position, own, wall) for own, each in enumerate(batch.commands, stamp)]
         if batch.atomic:
-            yield len(batch), [change for changes in written for change in changes]
+            yield len(batch), [row for rows in written for row in rows]
         else:
-            yield from ((1, changes) for changes in written)
+            yield from ((1, rows) for rows in written)
+
+    def _rows_of(self, batch: WriteBatch, command: Command, position: int, stamp: int, wall: Millis) -> Rows:
+        was_executed = self._was_executed(batch, command, position, stamp)
+        if was_executed:
+            return [(command.key, encode_row(self._change(command, stamp, wall, batch.client, command.sequence)))]
+        return [(command.key, UNKNOWN_CHANGE)] if was_executed is None else []
 
     def _changes_of_transaction(self, batch: TransactionBatch, stamp: int, wall: Millis) -> Iterator[FeedChange]:
         """Yield the changes of a transaction. If it is only prepared there are none: its decision has them.
@@ -201,20 +209,33 @@ class LogFeed:
 
     # ── results of writes ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _was_executed(self, batch: WriteBatch, command: Command, stamp: int) -> bool:
-        """Return whether this command wrote its value in this entry. Raises FeedCompacted if that is not known any
-        more.
-        """
+    def _was_executed(self, batch: WriteBatch, command: Command, position: int, stamp: int) -> bool | None:
+        """Return whether this command wrote its value in the entry at `position`; None: that is not known any more."""
         answer = self._state.client_table.recorded(batch.client, command.sequence)
         if not self._may_be_removed(answer, stamp):
             return answer is not None and answer[0] == _WRITTEN and answer[1] == stamp
         newest = next((version[0] for version in self._state.versions_of(command.key)), 0)
         if newest == stamp or 0 < newest < stamp:
             return newest == stamp
-        is_conditional = batch.atomic or command.condition != Condition.NONE or command.kind == Kind.EDIT
-        if is_conditional or (not newest and command.kind != Kind.DELETE):
-            raise FeedCompacted(f"it is not known any more whether a write of {quoted(command.key)} happened")
-        return True
+        if batch.atomic or command.condition != Condition.NONE or command.kind == Kind.EDIT:
+            return None
+        if newest or not command.is_put:  # without a row, an update is sent as a delete
+            return True
+        has_expired = 0 < command.expiry(wall_of(Stamp(stamp))) <= wall_of(Stamp(self.stamp))
+        return has_expired or self._is_removed_later(command.key, position, stamp)
+
+    def _is_removed_later(self, key: bytes, position: int, stamp: int) -> bool:
+        """Return whether the feed has a change after this stamp by which the key may have ended."""
+        for removal in self._removals.of(key, position - 1, self._writes_after):
+            if removal.stamp > stamp:
+                answer = self._state.client_table.recorded(removal.client, removal.sequence)
+                was_written = answer is not None and answer[0] == _WRITTEN and answer[-1] > stamp
+                if was_written or self._may_be_removed(answer, removal.stamp):
+                    return True
+        return False
+
+    def _writes_after(self, position: int) -> Iterator[LoggedWrites]:
+        return (self._writes_in(each) for each in self.logged_after(position) if not isinstance(each, StretchEnd))
 
     def _was_committed(self, share: PrepareRequest, stamp: int) -> bool:
         answer = self._state.client_table.recorded(share.client, share.sequence)

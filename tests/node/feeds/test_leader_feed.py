@@ -12,6 +12,7 @@ from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import GroupId, Index, NodeId, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.core.transaction_messages import Decision, DecisionQuery, LogBatch, PrepareRequest
+from kvstore.node.feeds.change_search import FoundChanges
 from kvstore.node.feeds.decoded_entries import LogReader
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.leader.client_table import WINDOW_STAMPS
@@ -56,11 +57,10 @@ def reported(
         ),
     )
     feed = LogFeed(cast(Any, host), NodeId("n1"), cast(Any, None), LogReader(host.carrier.group))
-    return [
-        [(key, msgspec.msgpack.decode(row)[1]) for key, row in together.rows]
-        for together in feed.after(log_position(0))
-        if together.rows
-    ]
+    found = [together for together in feed.after(log_position(0)) if together.rows]
+    for together in found:
+        FoundChanges().add(together, [row for _, row in together.rows])
+    return [[(key, msgspec.msgpack.decode(row)[1]) for key, row in together.rows] for together in found]
 
 
 def share(anchor: int = 0, participants: tuple[int, ...] = ()) -> PrepareRequest:
@@ -113,7 +113,7 @@ def test_rows_identify_plain_writes_whose_outcomes_have_expired() -> None:
 @pytest.mark.parametrize(
     ("batch", "newest"),
     [
-        (batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1")]), {}),
+        (batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1", Condition.ABSENT.value)]), {}),
         (batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1", Condition.ABSENT.value)]), {b"a": FIRST + 5}),
         (CommandBatch(CLIENT, 0, True, [Command(1, PUT, b"a", b"1")]), {b"a": FIRST + 5}),
         (share(), {b"a": FIRST + 5}),
@@ -122,3 +122,9 @@ def test_rows_identify_plain_writes_whose_outcomes_have_expired() -> None:
 def test_changes_that_cannot_be_reconstructed_are_reported(batch: LogBatch, newest: dict[bytes, int]) -> None:
     with pytest.raises(FeedCompacted):
         reported(batch, newest=newest, now=FIRST + 2 * WINDOW_STAMPS)
+
+
+def test_an_old_put_without_a_row_is_sent_unless_it_is_a_retry_after_the_delete() -> None:
+    put = batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1")])
+    delete = batch_of(CLIENT, 0, [Command(2, DELETE, b"a")])
+    assert reported(put, delete, put, now=FIRST + 2 * WINDOW_STAMPS) == [[(b"a", FIRST)], [(b"a", FIRST + 1)]]
