@@ -294,6 +294,12 @@ class TransactionKeys(_LocalKeys):
     def takes_locks(self) -> bool:
         return self.transaction._attempt.strategy is Strategy.PESSIMISTIC
 
+    @property
+    def may_hide_a_key(self) -> bool:
+        """Whether it may have created a key and deleted it again. Its commit would leave no trace of that key."""
+        changes = self.transaction._attempt.read_write_set
+        return any(write.kind == Kind.DELETE and not changes.checks.get(key) for key, write in changes.writes.items())
+
     def within(self, database: Database) -> "TransactionKeys":
         """Return the keys of a database in the same transaction."""
         if database is self.database:

@@ -6,7 +6,8 @@ One round trip for each command would be slow. So adjacent commands with keys ta
     otherwise     one attempt of a transaction without locks
 
 If that is refused, for a conflict, a limit or a missing right, nothing was written. The commands then run in smaller
-parts, and at last one by one, so that an error reaches only its own command.
+parts, and at last one by one, so that an error reaches only its own command. So do commands that create a key and
+delete it again, because WATCH has to notice that.
 """
 
 import logging
@@ -84,7 +85,11 @@ async def _run_together(session: Session, commands: Sequence[Pending], finish: F
             async with database.transaction(strategy="optimistic") as transaction:
                 access = TransactionKeys(database, transaction, writes)
                 await count_existing(access, keys_to_read([(each.command, each.words) for each in commands]))
-                replies, is_committing = await _replies(Call(session, access), commands), True
+                replies = await _replies(Call(session, access), commands)
+                if access.may_hide_a_key:
+                    await transaction.rollback()
+                    return False
+                is_committing = True
             database.written.update(access.written)
         else:
             return False

@@ -262,6 +262,15 @@ def test_exec_fails_if_a_watched_key_of_another_database_has_changed(nodes, redi
     assert replies[4:] == ([[b"OK"], b"1"] if commits else [None, None])
 
 
+@pytest.mark.parametrize(
+    ("create", "remove"), [("SET w 1", "DEL w"), ("SADD w 1", "SREM w 1"), ("INCR w", "RENAME w x")]
+)
+def test_exec_fails_if_a_pipeline_has_created_and_removed_a_watched_key(nodes, redis, create, remove):
+    redis("WATCH w")
+    nodes.connect("n2").pipeline([create, "SET other 1", remove])
+    assert redis.pipeline(["MULTI", "SET a 1", "EXEC", "GET other"])[2:] == [None, b"1"]
+
+
 def test_exec_fails_after_a_watch_that_failed(redis):
     replies = redis.pipeline([("WATCH", "a", "k" * 481), "MULTI", "SET a 1", "EXEC", "GET a"])
     assert "at most 480" in replies[0] and replies[3:] == [None, None]
