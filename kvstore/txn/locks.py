@@ -114,6 +114,10 @@ class PreparedLocks:
         places = range(bisect_left(keys, start), bisect_left(keys, end) if end else len(keys))
         return any(self._written[keys[place]].stamp <= until for place in places)
 
+    def is_read(self, key: bytes) -> bool:
+        """Return whether a prepared transaction has read the key, or a range with it."""
+        return key in self._read or key in self._ranges
+
     def blocks_write(self, key: bytes) -> bool:
         """Return whether the key is locked against writes."""
         return key in self._written or key in self._read or key in self._ranges

@@ -14,6 +14,7 @@ from kvstore.core.errors import Corruption, RequestTooLarge
 from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.core.ranges import is_within
 from kvstore.node.leader.mvcc_store import ROW_EFFORT, Row
 from kvstore.node.leader.row_format import Version
 from kvstore.node.leader.state_machine import PartitionState
@@ -61,19 +62,25 @@ def finds_unlogged_expiry(state: PartitionState, keys: Iterable[bytes] | None, t
 def finds_undecided(
     state: PartitionState, request: ReadRequest | PageRequest | HistoryRequest, as_of: int = STAMP_MAX
 ) -> bool:
-    """Return whether a prepared transaction may have changed what the request reads, at a stamp up to `as_of`."""
+    """Return whether a prepared transaction may have changed what the request reads, at a stamp up to `as_of`, or
+    depends on one of its values that has expired.
+    """
     holds = state.open.locks
     if not holds.prepared:
         return False
     if isinstance(request, PageRequest):
-        return holds.writes_in(request.start, request.end, as_of)
+        return holds.writes_in(request.start, request.end, as_of) or any(
+            is_within(key, request.start, request.end) for key in state.expired_reads()
+        )
     keys = [request.key] if isinstance(request, HistoryRequest) else request.keys
     return any(are_undecided(state, keys, as_of))
 
 
 def are_undecided(state: PartitionState, keys: list[bytes], as_of: int) -> list[bool]:
     """Return `finds_undecided` for each key."""
-    return [writer is not None and writer.stamp <= as_of for writer in map(state.open.locks.writer_of, keys)]
+    holds = state.open.locks
+    expired = state.expired_reads() if state.is_expiring and any(map(holds.is_read, keys)) else ()
+    return [key in expired or ((writer := holds.writer_of(key)) is not None and writer.stamp <= as_of) for key in keys]
 
 
 def read_page(

@@ -346,7 +346,8 @@ class LeaderPartitionReads:
     def can_lock_at_once(self, state: PartitionState, key: bytes, lock: LockRequest) -> bool:
         """Return whether a read with this lock would neither wait, nor fail, nor wound another transaction."""
         is_changing = state.open.locks.writer_of(key) is not None or self.will_write(frozenset((key,)))
-        return not is_changing and self.admission.locks.is_free(lock, key)
+        may_have_expired = state.is_expiring and state.open.locks.is_read(key)
+        return not (is_changing or may_have_expired) and self.admission.locks.is_free(lock, key)
 
     def take_free_lock(self, out: StepOutput, state: PartitionState, key: bytes, lock: LockRequest) -> int:
         """Take a lock after `can_lock_at_once`. Return the first stamp of its transaction."""

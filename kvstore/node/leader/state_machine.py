@@ -323,6 +323,24 @@ class PartitionState(PartitionRows):
         """Return the answer to an operation; None if it is unknown or forgotten. Raises Corruption."""
         return self.client_table.find(client, sequence, self.stamp)
 
+    def expired_reads(self) -> set[bytes]:
+        """Return the keys that have expired since prepared transactions have read them. Raises Corruption.
+
+        A reader that found one missing would be ordered after the transaction, and could still miss its writes.
+        """
+        locks = self.open.locks
+        if not (self.is_expiring and locks.prepared):
+            return set()
+        since = min(each.stamp for each in locks.prepared.values()) >> COUNTER_BITS
+        return {key for _, key, _ in self.expired_after(since, b"") if locks.is_read(key)}
+
+    def _may_remove_expired(self) -> bool:
+        """Return whether no reader needs the row of an expired value to find out that it has to wait."""
+        try:
+            return not self.expired_reads()
+        except Corruption:  # reported when it is read
+            return True
+
     def takes_at_once(self, batch: WriteBatch | PrepareRequest) -> bool:
         """Return whether no operation of the batch was applied before, and no prepared transaction can delay it."""
         return batch.first > self.client_table.new_after(batch.client) and not self.open.locks.prepared
@@ -336,7 +354,8 @@ class PartitionState(PartitionRows):
         if self.seal is not None:
             return False
         self.collect(batch, everything=everything)
-        self.remove_expired(batch, everything=everything)
+        if self._may_remove_expired():
+            self.remove_expired(batch, everything=everything)
         return wall is not None and self.waits_for_time(wall)
 
     @property
@@ -417,7 +436,8 @@ class PartitionState(PartitionRows):
         """
         assert self._flush is not None, "no flush is in progress"
         self._collect_from = self.collect(batch, COLLECTED_ROWS_MIN + 2 * rows_max, start=self._collect_from)
-        self.remove_expired(batch, rows_max)
+        if self._may_remove_expired():
+            self.remove_expired(batch, rows_max)
         self.client_table.sweep(batch, self._replay_stamp, self.client_table.rows_to_sweep(rows_max))
         self.replies.sweep(batch, self._replay_stamp, rows_max)
         rows = self.replies.flush_slice(batch, rows_max)
