@@ -17,6 +17,7 @@ these results.
     multileader.py        causal order, logs and state transfer; run in mode multileader
     client_guarantees.py  sessions in each mode, change feeds, locks
     transactions.py       validation, locks, decisions and visibility of transactions
+    transaction_states.py limits, expiries before a decision, shared lock objects
     drops.py              dropping a keyspace beside transactions
     shared_groups.py      groups that carry many partitions
     hand_over.py          moving a partition to another group

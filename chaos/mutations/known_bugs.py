@@ -38,8 +38,8 @@ def _wait_at_future_cursors(after: Function) -> Function:
 
 async def _renew_unconditionally(self: AsyncLock, *, timeout: float | str | None = None) -> None:
     requested_at = self._clock()
-    self._version = await self._keys.put(self._name, self._owner, ttl=self._ttl_s, timeout=timeout)
-    self._expires_at = requested_at + self._ttl_s
+    self._latest.version = await self._keys.put(self._name, self._latest.owner, ttl=self._ttl_s, timeout=timeout)
+    self._latest.expires_at = requested_at + self._ttl_s
 
 
 def _end_the_log_at_damage(load: Function) -> Function:

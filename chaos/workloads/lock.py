@@ -89,6 +89,6 @@ async def _answer(request: Any) -> CallResult:
 
 def _end_of(lock: AsyncLock, ttl_ms: int) -> Millis:
     """Return when the lock expires by the time of the log: that of its latest version."""
-    version = lock._version
+    version = lock._latest.version
     assert version is not None, "the lock was just acquired or renewed"
     return Millis(wall_of(Stamp(version.stamp)) + ttl_ms)

@@ -9,10 +9,11 @@ from kvstore.client.aio.view import KeyspaceView, check_size, combined_error
 from kvstore.client.keys import Key, Token, WriteCondition, delete_condition_of, write_condition_of
 from kvstore.client.options import Options, Ttl, ttl_ms_of
 from kvstore.client.rpc.bulk import Bulk, BulkWrite, Ended, WriteColumns, check_atomic_size, in_slices
+from kvstore.client.rpc.request_batch import copy_error
 from kvstore.client.rpc.routing import Route
 from kvstore.core.causality import Versions, encode_context
 from kvstore.core.commands import Kind
-from kvstore.core.errors import ClientClosed, Corruption, InvalidRequest, KvError, RequestTooLarge
+from kvstore.core.errors import ClientClosed, Corruption, InvalidRequest, KeyTooLarge, KvError, RequestTooLarge
 from kvstore.core.versions import Version
 
 V = TypeVar("V")
@@ -67,6 +68,8 @@ class AsyncBatch(KeyspaceView[V]):
         self._buffered: dict[bytes, _BufferedWrite] = {}
         self._size = 0
         self._sent = False
+        self._refusal: KvError | None = None
+        """The error of a write that exceeded a limit. An atomic batch is not sent without it."""
         self.versions: dict[Key, Version | None] = {}
         """Versions of the successful writes, by key; None for a delete of a key that did not exist."""
         self.failed: dict[Key, KvError] = {}
@@ -92,7 +95,11 @@ class AsyncBatch(KeyspaceView[V]):
         ttl: Ttl | None = None,
     ) -> None:
         """Add a put. Key, value and ttl are validated now; conditions, contexts and sizes when the batch is sent."""
-        write = BulkWrite(Kind.PUT, self._stored_key(key), self._encode(value), ttl_ms=ttl_ms_of(ttl))
+        try:
+            write = BulkWrite(Kind.PUT, self._stored_key(key), self._encode(value), ttl_ms=ttl_ms_of(ttl))
+        except KeyTooLarge as error:
+            self._refusal = copy_error(error)
+            raise
         self._buffer(_BufferedWrite(key, write, if_absent, if_version, context))
 
     def delete(self, key: Key, *, if_version: Token | None = None, context: Token | None = None) -> None:
@@ -111,7 +118,11 @@ class AsyncBatch(KeyspaceView[V]):
             )
         if self._atomic:
             size = self._size + item.write.weight - (earlier.write.weight if earlier is not None else 0)
-            check_atomic_size(len(self._buffered) + (earlier is None), size)
+            try:
+                check_atomic_size(len(self._buffered) + (earlier is None), size)
+            except KvError as error:
+                self._refusal = copy_error(error)
+                raise
             self._size = size
         self._buffered[item.write.key] = item
 
@@ -133,6 +144,8 @@ class AsyncBatch(KeyspaceView[V]):
         self._sent = True
         if self._runtime.closed:
             raise ClientClosed()
+        if self._atomic and self._refusal is not None:
+            raise copy_error(self._refusal)
         if not self._buffered:
             return
         deadline = self._deadline(self._send_timeout)

@@ -18,7 +18,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.core import edits, typed_values
 from kvstore.core.commands import EDIT_OVERHEAD_BYTES, EDITS_LEVEL, Kind, StoredValue, edits_unavailable
 from kvstore.core.edits import Edit, EditResult
-from kvstore.core.errors import InvalidRequest, Overloaded
+from kvstore.core.errors import InvalidRequest, KeyTooLarge, KvError, Overloaded, ValueTooLarge
 
 if TYPE_CHECKING:
     from kvstore.client.aio.documents import AsyncDocuments
@@ -50,13 +50,20 @@ class AsyncEditableSpace(KeyspaceView[V]):
         `ttl` takes the place of the keyspace's default ttl: it applies to a key that the edit creates, and to one that
         an `Assign` replaces without a time of its own or `keeps_expiry`.
         """
-        stored, deadline, data = self._stored_key(key), self._deadline(timeout), edits.encode(edit)
-        route = await self._route(deadline)
-        if route.is_causal or self._runtime.cluster_map.level < EDITS_LEVEL:
-            raise edits_unavailable(route.info.mode)
-        if len(data) > route.info.value_bytes_max + EDIT_OVERHEAD_BYTES:
-            check_size(route, stored, data)
-        return await self._apply_edit(route, stored, edit, data, ttl_ms_of(ttl), deadline)
+        try:
+            stored, deadline, data = self._stored_key(key), self._deadline(timeout), edits.encode(edit)
+            route = await self._route(deadline)
+            if route.is_causal or self._runtime.cluster_map.level < EDITS_LEVEL:
+                raise edits_unavailable(route.info.mode)
+            if len(data) > route.info.value_bytes_max + EDIT_OVERHEAD_BYTES:
+                check_size(route, stored, data)
+            return await self._apply_edit(route, stored, edit, data, ttl_ms_of(ttl), deadline)
+        except (KeyTooLarge, ValueTooLarge) as error:
+            self._on_limit(error)
+            raise
+
+    def _on_limit(self, error: KvError) -> None:
+        """Handle that a write is too large. A transaction must not commit without it."""
 
     async def _apply_edit(
         self, route: Route, key: bytes, edit: Edit, data: bytes, ttl_ms: int, deadline: float

@@ -27,7 +27,7 @@ from kvstore.core.commands import Command, Kind, StoredValue, command_for
 from kvstore.core.crdt.maps import value_at
 from kvstore.core.crdt.updates import Type
 from kvstore.core.edits import Edit, EditResult, apply_edit
-from kvstore.core.errors import ClientClosed, InvalidRequest
+from kvstore.core.errors import ClientClosed, InvalidRequest, KeyTooLarge, KvError, ValueTooLarge
 from kvstore.core.ids import OperationId
 from kvstore.core.ranges import range_after
 
@@ -46,6 +46,7 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
     Its reads include its own writes, which other clients do not see before the commit. Every call can raise
     TransactionConflict if the transaction cannot succeed any more, TransactionTooLarge if the call would exceed its
     limits, TransactionExpired, and WrongMode in a keyspace without a leader. In all these cases nothing was written.
+    After TransactionTooLarge, or a write whose key or value is too large, the commit raises the same error.
     """
 
     def __init__(
@@ -107,9 +108,14 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
 
     async def put(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: float | str | None = None) -> None:
         """Write a value at the commit. Its `ttl` starts then."""
-        stored, deadline = self._stored_key(key), self._deadline(timeout)
-        route = self._known_route() or await self._route(deadline)
-        data, ttl_ms = self._encode_checked(value, stored, route), 0 if ttl is None else ttl_ms_of(ttl)
+        try:
+            stored, deadline = self._stored_key(key), self._deadline(timeout)
+            route = self._known_route() or await self._route(deadline)
+            data = self._encode_checked(value, stored, route)
+        except (KeyTooLarge, ValueTooLarge) as error:
+            self._on_limit(error)
+            raise
+        ttl_ms = 0 if ttl is None else ttl_ms_of(ttl)
         await self._attempt.write(route, Command(0, _PUT, stored, data, 0, 0, b"", ttl_ms), deadline)
 
     async def delete(self, key: Key, *, timeout: float | str | None = None) -> None:
@@ -117,6 +123,9 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
         await self._attempt.write(route, Command(0, Kind.DELETE, stored), deadline)
+
+    def _on_limit(self, error: KvError) -> None:
+        self._attempt.read_write_set.refuse(error)
 
     async def _read_stored(self, key: bytes, deadline: float, for_update: bool) -> StoredValue | None:
         route, attempt = self._known_route() or await self._route(deadline), self._attempt
@@ -248,7 +257,11 @@ class AsyncTransactionCounter:
     async def add(self, amount: int = 1, *, timeout: float | str | None = None) -> None:
         """Add an integer, which may be negative, at the commit."""
         space = self._space
-        stored, deadline = space._stored_key(self._key), space._deadline(timeout)
+        try:
+            stored, deadline = space._stored_key(self._key), space._deadline(timeout)
+        except KeyTooLarge as error:
+            space._on_limit(error)
+            raise
         await space._attempt.add(await space._route(deadline), stored, amount, deadline)
 
     async def value(self, *, timeout: float | str | None = None) -> int:
@@ -328,11 +341,16 @@ class AsyncTransaction(AsyncTransactionSpace[V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        try:
+            if kind is None and not self._attempt.end_state:
+                await self.commit()
+        except BaseException:  # an interrupt or a deadline may have come before the commit began
+            with suppress(ClientClosed):
+                await self.rollback()
+            raise
         if kind is not None:
             with suppress(ClientClosed):
                 await self.rollback()
-        elif not self._attempt.end_state:
-            await self.commit()
 
     def __repr__(self) -> str:
         attempt = self._attempt

@@ -1,10 +1,12 @@
 """Generated from kvstore/client/aio/lock.py by tests/conventions/regenerate.py: do not edit."""
 
+from contextlib import suppress
 from types import TracebackType
 from typing import Self
 
 from kvstore.client.aio.lock import AsyncLock
 from kvstore.client.sync.loop_thread import Handle, acquire_lock
+from kvstore.client.transactions.acquisition import current_caller
 from kvstore.core.errors import KvError
 
 
@@ -16,7 +18,7 @@ class Lock(Handle):
             lock.renew()  # another 30 seconds
 
     The lock is released at the end of the block. This raises LockLost if it had expired before, unless the block itself
-    raises an exception.
+    raises an exception. Threads or tasks may share the object: each waits until the one before has released it.
     """
 
     _inner: AsyncLock
@@ -45,19 +47,31 @@ class Lock(Handle):
         self._thread.run(self._inner.renew(timeout=timeout))
 
     def release(self, *, timeout: float | str | None = None) -> None:
-        """Release the lock, even if this call is cancelled. Raises LockLost if it had expired."""
+        """Release the lock, even if this call is cancelled. Raises LockLost if it had expired.
+
+        After any other error the lock is no longer held, and can be acquired again. The client goes on releasing it in
+        the background; another call waits for that.
+        """
         self._thread.run(self._inner.release(timeout=timeout))
 
     def __enter__(self) -> Self:
         self.acquire()
+        self._inner._in_blocks.append(current_caller())
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        own = self._inner._latest
+        if not self._inner._leave_block(own):
+            return
+        was_held = self._inner._is_held
         try:
-            if self._inner._is_held:
-                self.release()
+            self.release()
         except KvError:
-            if kind is None:
+            if kind is None and was_held:
                 raise
+        except BaseException:
+            with suppress(KvError):
+                self._thread.run(self._inner._release_unless_ended(own))
+            raise

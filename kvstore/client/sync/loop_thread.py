@@ -107,8 +107,13 @@ class _CoroutineCall(Generic[T]):
         self.done.release()
 
     def cancel(self) -> None:
-        if self._task is not None:
+        """Cancel it after its first step. Without that, a commit, a rollback or a release would leave its locks."""
+        if self._task is None:
+            return
+        if getattr(self._work, "cr_suspended", True):
             self._task.cancel()
+        else:
+            self._task.get_loop().call_soon(self._task.cancel)
 
     def discard(self) -> None:
         self._work.close()
@@ -194,8 +199,8 @@ class LoopThread:
         except BaseException:
             call.discard()
             raise
-        running.loop.call_soon_threadsafe(call.start)
         try:
+            running.loop.call_soon_threadsafe(call.start)
             call.done.acquire()  # a signal handler may raise here
         except BaseException:
             self.post(call.cancel)
@@ -302,10 +307,9 @@ class Handle:
 
 def acquire_lock(lock: "AsyncLock", thread: Runner) -> int:
     """Acquire a lock. Releases it if an exception, such as KeyboardInterrupt, arrives after it was acquired."""
-    was_held = lock._is_held
+    own = lock._new_acquisition()
     try:
-        return thread.run(lock.acquire())
+        return thread.run(lock._acquire(own))
     except BaseException:
-        if not was_held:
-            thread.post(lock._release_in_background)
+        thread.post(lambda: lock._abandon(own))
         raise

@@ -34,6 +34,7 @@ class TransactionSpace(EditableSpace[V]):
     Its reads include its own writes, which other clients do not see before the commit. Every call can raise
     TransactionConflict if the transaction cannot succeed any more, TransactionTooLarge if the call would exceed its
     limits, TransactionExpired, and WrongMode in a keyspace without a leader. In all these cases nothing was written.
+    After TransactionTooLarge, or a write whose key or value is too large, the commit raises the same error.
     """
 
     _inner: AsyncTransactionSpace[V]
@@ -231,8 +232,13 @@ class Transaction(TransactionSpace[V]):
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
+        try:
+            if kind is None and (not self._inner._attempt.end_state):
+                self.commit()
+        except BaseException:
+            with suppress(ClientClosed):
+                self.rollback()
+            raise
         if kind is not None:
             with suppress(ClientClosed):
                 self.rollback()
-        elif not self._inner._attempt.end_state:
-            self.commit()

@@ -9,6 +9,7 @@
    Commits, TransactionEnd              requests.py        sent by the dispatcher, as are LockBatch and LockedReads
 
 `lock_turn.py` uses the locks of transactions to queue the clients that wait for a distributed lock.
+`acquisition.py` has the state of one of them.
 
 Nothing is written before the commit, so a client that stops in the middle leaves no partial writes. The transaction
 still sees its own writes: `read_write_set.apply_own_write` applies them to the rows that the nodes return, and

@@ -171,7 +171,8 @@ class Attempt:
 
     @property
     def is_open(self) -> bool:
-        return not self.end_state and self._error is None and self.runtime.clock() < self.expires_at
+        has_failed = self._error is not None or self.read_write_set.refusal is not None
+        return not self.end_state and not has_failed and self.runtime.clock() < self.expires_at
 
     def check(self, route: Route | None = None) -> None:
         """Raise an error if the transaction cannot continue: InvalidRequest, TransactionExpired, WrongMode or the
@@ -183,6 +184,8 @@ class Attempt:
             raise copy_error(self._error)
         if self.end_state:
             raise InvalidRequest(f"this transaction {self.end_state}: begin another one")
+        if self.read_write_set.refusal is not None:
+            raise self._fail(copy_error(self.read_write_set.refusal))
         if self.runtime.clock() >= self.expires_at:
             raise self._fail(self._expired_error())
         if route is None:
@@ -318,6 +321,9 @@ class Attempt:
 
     def _lock(self, route: Route, key: bytes, deadline: float, weight: int, exclusive: bool) -> "Future[LockedRows]":
         """Send a read that locks its key."""
+        if self.end_state or self._error is not None:  # since this read began; nothing would release the lock
+            self.runtime.in_flight_limit.release(1, weight)
+            self.check()
         lock, left_s = self._lock_request(exclusive)
         runtime, group = self.runtime, route.group_of(key)
         self._locked[group] = route
@@ -451,10 +457,13 @@ class Attempt:
         error = answer.exception()
         if error.definite if isinstance(error, KvError) else answer.result().status != Status.WRITTEN:
             self.end_state = "was not committed"
+        elif error is None:
+            self.end_state = "was committed"
         self._end_locks()
 
     def _end_locks(self) -> None:
-        is_released_by_commit = self.read_write_set.writes and self.end_state != "was not committed"
+        """Release the locks, also if the commit may not have arrived. If it still does, the log validates it."""
+        is_released_by_commit = self.read_write_set.writes and self.end_state == "was committed"
         if not is_released_by_commit:
             self._release()
         self._finish()
@@ -551,7 +560,7 @@ class Attempt:
         named = self.operation
         if named is not None:
             for group, route in locked.items():
-                release_locks(self.runtime, route, group, named)
+                release_locks(self.runtime, route, group, named, self.expires_at)
 
     def _finish(self) -> None:
         """Stop the timer and mark the operation number as unused."""

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, NamedTuple
 from kvstore.client.aio.crdt_values import updated_value
 from kvstore.client.options import Options
 from kvstore.client.rpc.read_requests import PageRow
-from kvstore.client.rpc.request_batch import OPERATION_BYTES
+from kvstore.client.rpc.request_batch import OPERATION_BYTES, copy_error
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import PartitionPages, Range, ScanCursor
 from kvstore.core.commands import Command, Condition, Kind, StoredValue
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.updates import Type, Update, Verb
-from kvstore.core.errors import HistoryGone, TransactionConflict, TransactionTooLarge
+from kvstore.core.errors import HistoryGone, KvError, TransactionConflict, TransactionTooLarge
 from kvstore.core.ids import GroupId
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.ranges import is_within
@@ -41,7 +41,7 @@ class Remaining(NamedTuple):
 class ReadWriteSet:
     """Collects the reads that must still be valid at the commit, and the writes."""
 
-    __slots__ = ("checks", "operations", "ranges", "size", "writes")
+    __slots__ = ("checks", "operations", "ranges", "refusal", "size", "writes")
 
     def __init__(self) -> None:
         self.checks: dict[RoutedKey, int] = {}
@@ -51,6 +51,12 @@ class ReadWriteSet:
         self.operations = 0
         self.size = 0
         """Approximate size in bytes."""
+        self.refusal: KvError | None = None
+        """The error of an operation that exceeded a limit. The others must not be committed without it."""
+
+    def refuse(self, error: KvError) -> KvError:
+        self.refusal = copy_error(error)  # the frames of the original refer to this object
+        return error
 
     def read(self, route: Route, key: bytes, stamp: int) -> None:
         """Record the version of a key that was read. Raises TransactionConflict if it differs from an earlier read,
@@ -94,14 +100,19 @@ class ReadWriteSet:
 
     def _grow(self, operations: int, size: int) -> None:
         if self.operations + operations > OPERATIONS_MAX:
-            raise TransactionTooLarge(
-                f"a transaction has at most {OPERATIONS_MAX:,} operations (keys read, keys written, and each partition "
-                "of a scan), and this would be one more; nothing was written: split it into several transactions"
+            raise self.refuse(
+                TransactionTooLarge(
+                    f"a transaction has at most {OPERATIONS_MAX:,} operations (keys read, keys written, and each "
+                    "partition of a scan), and this would be one more; nothing was written: split it into several "
+                    "transactions"
+                )
             )
         if self.size + size > REQUEST_BYTES_MAX:
-            raise TransactionTooLarge(
-                f"a transaction has at most {REQUEST_BYTES_MAX:,} bytes, and with this it would have "
-                f"{self.size + size:,}; nothing was written: split it into several transactions"
+            raise self.refuse(
+                TransactionTooLarge(
+                    f"a transaction has at most {REQUEST_BYTES_MAX:,} bytes, and with this it would have "
+                    f"{self.size + size:,}; nothing was written: split it into several transactions"
+                )
             )
         self.operations += operations
         self.size += size

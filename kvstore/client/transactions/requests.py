@@ -47,8 +47,8 @@ if TYPE_CHECKING:
     from kvstore.client.transactions.attempt import Attempt
 
 T = TypeVar("T")
-RELEASE_S_MAX: Final = 5.0
-"""Seconds for which the client tries to release locks."""
+RELEASE_S_MIN: Final = 5.0
+"""Seconds for which the client tries to release locks, even if they expire earlier."""
 LockedRows = tuple[Sequence[StoredValue | None], int]
 """The row of a locked key, and the first stamp of its transaction."""
 
@@ -240,9 +240,12 @@ def _send(runtime: ClientRuntime, batch: RequestBatch) -> "Future[Any]":
     return future
 
 
-def release_locks(runtime: ClientRuntime, route: Route, group: GroupId, operation: OperationId) -> None:
+def release_locks(
+    runtime: ClientRuntime, route: Route, group: GroupId, operation: OperationId, expires_at: float = 0.0
+) -> None:
     """Release a transaction's locks in one partition, without waiting for the response. If that fails, they expire."""
-    batch = TransactionEnd(route, group, runtime.clock() + RELEASE_S_MAX, operation, encode(Release(*operation)))
+    deadline = max(runtime.clock() + RELEASE_S_MIN, expires_at)
+    batch = TransactionEnd(route, group, deadline, operation, encode(Release(*operation)))
     runtime.in_flight_limit.acquire_now(1, 0)
     runtime.await_on_close(batch.create_future(runtime.loop))
     runtime.dispatcher.enqueue(batch)

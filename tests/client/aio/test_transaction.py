@@ -274,8 +274,10 @@ def test_limits_are_reported_and_enforced(monkeypatch: pytest.MonkeyPatch) -> No
         with pytest.raises(TransactionTooLarge, match="at most 3 operations"):
             await tx.put("d", b"1")
         monkeypatch.setattr(read_write_set, "REQUEST_BYTES_MAX", 1_000)
-        with pytest.raises(TransactionTooLarge, match="at most 1,000 bytes, and with this it would have 1,195"):
+        tx = db.transaction()
+        with pytest.raises(TransactionTooLarge, match="at most 1,000 bytes, and with this it would have 1,065"):
             await tx.put("b", b"x" * 1_000)
+        tx = db.transaction(timeout=10)
         await asyncio.sleep(10)
         with pytest.raises(TransactionExpired, match="exceeded its time limit"):
             await tx.commit()

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -167,3 +168,21 @@ def test_a_waiter_that_loses_a_race_keeps_its_delay(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(AsyncLock, "_wait_until_free", lose_race)
     play(scenario)
     assert bounds == [0.02, 0.04, 0.08]
+
+
+def test_a_thread_that_gives_up_leaves_a_shared_lock_to_its_holder(db: kvstore.Client) -> None:
+    shared = db.lock("shared", ttl=300, timeout=60)
+
+    def give_up() -> None:
+        with pytest.raises((LockHeld, kvstore.errors.DeadlineExceeded)), kvstore.timeout(0.2):
+            shared.acquire()
+
+    with ThreadPoolExecutor() as pool:
+        with shared:
+            fence = shared.fence
+            patient = pool.submit(shared.acquire)
+            pool.submit(give_up).result()
+            shared.renew()
+            assert not patient.done()
+        assert patient.result() > fence
+        shared.release()

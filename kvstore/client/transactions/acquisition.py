@@ -1,0 +1,58 @@
+"""One acquisition of a distributed lock (`aio/lock.py`), from the call that waits for it until its release."""
+
+from asyncio import Event, Task, current_task
+from math import inf
+from threading import Thread, current_thread
+from typing import Any
+
+from kvstore.client.transactions.lock_turn import LockTurn
+from kvstore.core.versions import Version
+
+Caller = Task[Any] | Thread
+
+
+def current_caller() -> Caller:
+    try:
+        return current_task() or current_thread()
+    except RuntimeError:  # this thread has no event loop
+        return current_thread()
+
+
+class Acquisition:
+    """Each call of `acquire` has its own, so that its failure or a late response changes no other."""
+
+    def __init__(self, client: int) -> None:
+        self.caller = current_caller()
+        self.client = client
+        """The client id. A forked process has another one, and the lock remains its parent's."""
+        self.owner = b""
+        """The value of the lock's key: host, process, and a random number that makes it unique."""
+        self.fence = 0
+        """0 while it waits."""
+        self.version: Version | None = None
+        """The version of the key that it has written last; None once that is known to be gone."""
+        self.expires_at = -inf
+        self.turn: LockTurn | None = None
+        self.ended = Event()
+        """Set when it has failed, or its release has begun."""
+        self.is_release_unconfirmed = False
+        """Whether a release has failed, so that the caller may repeat it."""
+
+    @property
+    def is_held(self) -> bool:
+        return self.version is not None and not self.ended.is_set()
+
+    def blocks(self, other: "Acquisition") -> bool:
+        """Return whether another acquisition of the same lock object has to wait for the end of this one.
+
+        A lost lock still blocks other callers: its own would take their lock for the lost one, and release it.
+        """
+        if self.ended.is_set() or self.client != other.client:
+            return False
+        is_lost = self.fence and self.version is None
+        is_running = self.caller.is_alive() if isinstance(self.caller, Thread) else not self.caller.done()
+        return not is_lost or (is_running and self.caller is not other.caller)
+
+    def leave_queue(self) -> None:
+        if self.turn is not None:
+            self.turn.close()
