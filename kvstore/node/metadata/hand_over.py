@@ -118,10 +118,10 @@ class HandOverCoordinator:
             replicas = partition.replicas
             if all(len(group.replicas) != len(replicas) for group in metadata.groups):
                 return CreateGroups(plan_groups(metadata.nodes, len(replicas)))
-            target = choose_target(metadata.groups, keyspace, partition)
-            if target is None:
-                continue
             if self._may_begin(out, partition):
+                target = choose_target(metadata.groups, keyspace, partition)
+                if target is None:  # a hand-over copies no rows, so it needs a group on the same nodes
+                    return CreateGroups((replicas,))
                 return BeginHandOver(partition.group, target.id)
             is_finished = False
         self._finished_epoch = metadata.epoch if is_finished else 0
