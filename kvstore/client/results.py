@@ -209,7 +209,7 @@ class LostValue(Generic[V]):
     """
     loser: LostVersion[V]
     winner: LostVersion[V] | None
-    """The write that the key kept; None if the dropped write was refused."""
+    """The write that the key kept; None if the dropped write was refused, or may have lost to a collected delete."""
     noted: datetime
     """When the value was dropped, in UTC."""
     keyspace: str

@@ -34,7 +34,7 @@ class Reason(StrEnum):
 
 
 class DroppedValue(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """A dropped value, and the value that won; None if it was refused. Either may be a delete."""
+    """A dropped value, and the value that won; None if it was refused or is unknown. Either may be a delete."""
 
     key: bytes
     reason: Reason

@@ -28,6 +28,7 @@ status of the command line.
     │   ├── UnknownKeyspace · KeyspaceExists · WrongMode · NotYetAvailable · WrongType · UnknownMergeFunction
     │   ├── NotANumber · NumberOutOfRange                      increments of decimal text, sums of vectors
     │   ├── WrongCluster · WrongTimeline · OperationExpired · MalformedFrame
+    │   ├── DivergedLeader                                     an offline leader has writes that the cluster lost
     │   └── ForgottenLeader · ClonedLeader · OutsidePrefix     offline leaders: `kvstore.open(…, join=…)`
     ├── CodecError                      (also ValueError)
     ├── ConfigError                     (also ValueError)
@@ -331,6 +332,10 @@ class ClonedLeader(InvalidRequest, definite=True, exit_code=2):
     """Two copies of one offline leader exist, and the cluster accepts the other one; the data of this one is
     unchanged.
     """
+
+
+class DivergedLeader(InvalidRequest, definite=True, exit_code=2):
+    """This offline leader has writes that its cluster has lost, and cannot send them; its own data is unchanged."""
 
 
 class OutsidePrefix(InvalidRequest, definite=True, exit_code=2):

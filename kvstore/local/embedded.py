@@ -390,7 +390,8 @@ class AsyncDatabase(AsyncClient):
 
         Calling it is optional: synchronization runs in the background whenever the cluster can be reached. Raises
         DeadlineExceeded after `timeout` seconds, or the error with which the cluster refuses this database:
-        WrongCluster, WrongTimeline, ForgottenLeader or ClonedLeader. Local writes are kept in every case.
+        WrongCluster, WrongTimeline, ForgottenLeader or ClonedLeader. Raises DivergedLeader if the cluster has lost
+        writes that it cannot get from here. Local writes are kept in every case.
         """
         await self.embedded.transport.sync(keyspace or self._target.keyspace, timeout)
 
@@ -422,7 +423,8 @@ class Database(Client):
 
         This is optional: it happens in the background whenever the cluster can be reached. Raises DeadlineExceeded if
         it took too long, and the error of the cluster if it refuses this database: WrongCluster, WrongTimeline,
-        ForgottenLeader or ClonedLeader. Whatever happens, everything that was written here stays here.
+        ForgottenLeader or ClonedLeader. Raises DivergedLeader if the cluster has lost writes that it cannot get from
+        here. Whatever happens, everything that was written here stays here.
         """
         self._thread.run(self.embedded.transport.sync(keyspace or self._default_keyspace, timeout))
 

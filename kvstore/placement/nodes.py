@@ -164,6 +164,11 @@ class HomeCluster(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.structs.replace(home, epoch=table.epoch, nodes=table.nodes, replicas=table.replicas)
 
     @property
+    def awaits_admission(self) -> bool:
+        """Whether its first join has not succeeded. Joins of commit 2c0d979 succeeded without an admission."""
+        return not self.before and bool(self.keyspace_id)
+
+    @property
     def replica_nodes(self) -> set[NodeId]:
         """The nodes that hold a replica of the keyspace."""
         return {node for replicas in self.replicas for node in replicas}

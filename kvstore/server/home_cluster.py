@@ -24,6 +24,7 @@ from kvstore.core.errors import (
     ClockTooFarAhead,
     ClonedLeader,
     ConfigError,
+    DivergedLeader,
     InvalidRequest,
     KvError,
     NotConnected,
@@ -34,6 +35,7 @@ from kvstore.core.errors import (
     WrongCluster,
 )
 from kvstore.core.ids import NodeId
+from kvstore.core.text_format import format_count
 from kvstore.node.effects import (
     OfflineLeaderConnected,
     PeerRefused,
@@ -41,6 +43,7 @@ from kvstore.node.effects import (
 from kvstore.node.requests import ChangeHomeRequest
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster
+from kvstore.replication.multileader.divergence import count_unsendable_writes
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.server.grpc_api.retry import commit_change
 from kvstore.server.joining import error_of
@@ -64,6 +67,10 @@ CHANGE_MS_MAX = 10_000
 SYNC_POLL_S = 0.02
 LOOK_UP_AFTER_S = 1.0
 """Seconds that the known replicas get before the table is requested from other nodes."""
+DIVERGED_AFTER_S = 3.0
+"""Seconds for which all nodes must lack writes that cannot be sent from here. Their vectors may be outdated, or another
+offline leader may send the writes.
+"""
 REFUSALS: Final = (InvalidRequest, Unauthenticated, PermissionDenied)
 """Errors after which the cluster is not dialled again."""
 STREAM_ERRORS: Final = (grpc.aio.AioRpcError, asyncio.InvalidStateError)
@@ -362,6 +369,7 @@ class HomeClusterClient:
 
         For each partition, at least one of its nodes must be connected, and all connected ones must be in sync. Raises
         KvError if the cluster refuses this leader, or TLS fails at all nodes. Waits forever if it cannot be reached.
+        Raises DivergedLeader if the cluster has lost writes that it cannot get from here.
         """
         if self._is_offline:
             raise NotConnected("the database is set offline; local writes are kept and sent later")
@@ -381,6 +389,7 @@ class HomeClusterClient:
     async def _wait_in_sync(self, name: str, barriers: "list[SyncBarrier]") -> None:
         queried: set[NodeId] = set()
         former = list(self._dial_errors.values())
+        sendable_at = self._runtime.loop.time()
         while True:
             _, home = self._keyspace(name)
             errors = [
@@ -398,8 +407,13 @@ class HomeClusterClient:
                     *(OfflineLeaderConnected(peer) for peer in up - queried)
                 )  # requests its current version vector
                 queried |= up
+            elif lost := sum(barrier.count_unsendable_writes() for barrier in barriers):
+                if self._runtime.loop.time() - sendable_at > DIVERGED_AFTER_S:
+                    raise _diverged(home, lost)
             elif all(barrier.is_in_sync() for barrier in barriers):
                 return
+            else:
+                sendable_at = self._runtime.loop.time()
             await asyncio.sleep(SYNC_POLL_S)
 
     async def go_offline(self) -> None:
@@ -432,6 +446,11 @@ class SyncBarrier:
         if replica.log.may_lack_former_actors:  # any applied write may be a local one
             self._local_vector = replica.vector | self._local_vector
         self._peer_vectors: dict[NodeId, Context] = {}
+        self._applied = replica.vector
+
+    def count_unsendable_writes(self) -> int:
+        """Return how many writes from before the call the cluster lacks, and cannot get from here."""
+        return count_unsendable_writes(self.replica, self._applied)
 
     def is_in_sync(self) -> bool:
         """Return whether at least one replica is connected, all connected ones have the local writes, and theirs are
@@ -447,6 +466,15 @@ class SyncBarrier:
             and descends(self.replica.vector, self._peer_vectors[link.peer])
             for link in links
         )
+
+
+def _diverged(home: HomeCluster, lost: int) -> DivergedLeader:
+    return DivergedLeader(
+        f"{home.name} has {format_count(lost, 'write')} that the cluster has lost with a disk, and cannot send these "
+        "or its own later writes; its data is kept. Join from an empty folder, put there what only this one has, and "
+        f"run `kvstore cluster forget {home.name}`",
+        node=home.name,
+    )
 
 
 def _as_accepted(home: HomeCluster) -> HomeCluster:

@@ -1,7 +1,7 @@
 """Metadata of a group on this node: the data id of its state, the start of its log, and a snapshot being received.
 
     row g(group) := record(msgpack [data, [term, index], voter_status, staging, [term, index], cursor, disk, joined,
-                                    configuration, missing_keys])
+                                    configuration, missing_keys, collected_stamp])
 
 A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the group
 at it; the former state is marked in the `d` table and deleted in slices. After a restart, an incomplete snapshot
@@ -158,6 +158,8 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     """The members of a Raft group at `log_start` (`replication/raft/configuration_log.py`); empty: its first ones."""
     missing_keys: tuple[bytes, ...] = ()
     """Multileader mode: keys that are refused until they are repaired (`replication/multileader/row_repair.py`)."""
+    collected_stamp: int = 0
+    """Multileader mode: the largest stamp of a collected tombstone (`replication/multileader/kept_log.py`)."""
 
     def with_voter_status(self, voter_status: int) -> "GroupMetadata":
         return msgspec.structs.replace(self, voter_status=int(voter_status))
@@ -174,6 +176,9 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
 
     def with_missing_keys(self, keys: Iterable[bytes]) -> "GroupMetadata":
         return msgspec.structs.replace(self, missing_keys=tuple(sorted(keys)))
+
+    def with_collected_stamp(self, stamp: int) -> "GroupMetadata":
+        return msgspec.structs.replace(self, collected_stamp=stamp)
 
     def with_log_start(self, log_start: LogPosition) -> "GroupMetadata":
         return msgspec.structs.replace(self, log_start=log_start)

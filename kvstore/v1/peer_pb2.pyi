@@ -760,7 +760,7 @@ class TreeFetched(_message.Message):
     def __init__(self, id: _Optional[int] = ..., hashes: _Optional[_Iterable[int]] = ..., vector: _Optional[bytes] = ..., catching_up: _Optional[bool] = ...) -> None: ...
 
 class StateFetched(_message.Message):
-    __slots__ = ("id", "keys", "versions", "upto", "vector", "catching_up", "damaged", "goal")
+    __slots__ = ("id", "keys", "versions", "upto", "vector", "catching_up", "damaged", "goal", "collected_stamp")
     ID_FIELD_NUMBER: _ClassVar[int]
     KEYS_FIELD_NUMBER: _ClassVar[int]
     VERSIONS_FIELD_NUMBER: _ClassVar[int]
@@ -769,6 +769,7 @@ class StateFetched(_message.Message):
     CATCHING_UP_FIELD_NUMBER: _ClassVar[int]
     DAMAGED_FIELD_NUMBER: _ClassVar[int]
     GOAL_FIELD_NUMBER: _ClassVar[int]
+    COLLECTED_STAMP_FIELD_NUMBER: _ClassVar[int]
     id: int
     keys: _containers.RepeatedScalarFieldContainer[bytes]
     versions: _containers.RepeatedScalarFieldContainer[bytes]
@@ -777,4 +778,5 @@ class StateFetched(_message.Message):
     catching_up: bool
     damaged: _containers.RepeatedScalarFieldContainer[bytes]
     goal: bytes
-    def __init__(self, id: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., versions: _Optional[_Iterable[bytes]] = ..., upto: _Optional[bytes] = ..., vector: _Optional[bytes] = ..., catching_up: _Optional[bool] = ..., damaged: _Optional[_Iterable[bytes]] = ..., goal: _Optional[bytes] = ...) -> None: ...
+    collected_stamp: int
+    def __init__(self, id: _Optional[int] = ..., keys: _Optional[_Iterable[bytes]] = ..., versions: _Optional[_Iterable[bytes]] = ..., upto: _Optional[bytes] = ..., vector: _Optional[bytes] = ..., catching_up: _Optional[bool] = ..., damaged: _Optional[_Iterable[bytes]] = ..., goal: _Optional[bytes] = ..., collected_stamp: _Optional[int] = ...) -> None: ...

@@ -93,6 +93,7 @@ def _put_state_fetched(addressed: pb.Addressed, message: StateFetched) -> None:
     to = addressed.state_fetched
     to.id, to.upto, to.vector, to.catching_up = message.id, message.upto, message.vector, message.catching_up
     to.goal = message.goal
+    to.collected_stamp = message.collected_stamp
     to.damaged.extend(message.damaged)
     to.keys.extend([key for key, _ in message.records])
     to.versions.extend([versions for _, versions in message.records])
@@ -102,7 +103,9 @@ def _state_fetched_of(it: pb.StateFetched) -> StateFetched:
     if len(it.keys) != len(it.versions):
         raise MalformedFrame(f"{len(it.versions)} versions for {len(it.keys)} keys")
     records = list(zip(it.keys, it.versions, strict=True))
-    return StateFetched(it.id, records, it.upto, it.vector, it.catching_up, list(it.damaged), it.goal)
+    return StateFetched(
+        it.id, records, it.upto, it.vector, it.catching_up, list(it.damaged), it.goal, it.collected_stamp
+    )
 
 
 ENCODERS: dict[type, Callable[[pb.Addressed, Any], None]] = {

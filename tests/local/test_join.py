@@ -12,10 +12,12 @@ import kvstore
 from kvstore.core.errors import (
     ClonedLeader,
     DeadlineExceeded,
+    DivergedLeader,
     InvalidRequest,
     KeyspaceExists,
     KvError,
     NotConnected,
+    NotReady,
     UnknownKeyspace,
     WrongCluster,
     WrongMode,
@@ -155,3 +157,48 @@ async def test_a_refused_first_join_fails_where_the_last_writer_wins(cluster: In
         await (await kvstore.open_async(tmp_path / "two", join=plans, name="laptop")).close()
     async with await kvstore.open_async(tmp_path / "two", join=plans, name="other") as db:
         await db.sync(timeout=TIMEOUT_S)
+
+
+async def test_where_the_last_writer_wins_a_leader_writes_only_after_its_admission(cluster, tmp_path):
+    plans = f"{url(cluster)}/plans"
+    async with kvstore.AsyncClient(plans, timeout=TIMEOUT_S) as client:
+        await client.create_keyspace("plans", mode="multileader", conflicts="lww", partitions=1)
+        await client.put("1", b"first")
+        with pytest.raises(InvalidRequest, match="needs another name"):
+            await kvstore.open_async(tmp_path / "laptop", join=plans, name="n1")
+        async with await kvstore.open_async(tmp_path / "laptop", keyspace="plans") as db:
+            (outcome,) = await asyncio.gather(db.put("1", b"old", timeout=1), return_exceptions=True)
+        await client.delete("1")
+        async with asyncio.timeout(TIMEOUT_S):
+            while (await client.why_not_gc("1")).state != "absent":  # noqa: ASYNC110 - there is no event to wait for
+                await asyncio.sleep(0.05)
+        async with await kvstore.open_async(tmp_path / "laptop", join=plans, name="laptop") as db:
+            await db.put("2", b"new")
+            await db.sync(timeout=TIMEOUT_S)
+        assert await client.get_many(["1", "2"]) == {"2": b"new"}
+        assert isinstance(outcome, NotReady) and "has not admitted" in str(outcome)
+
+
+async def test_sync_reports_writes_that_the_cluster_has_lost_and_cannot_get_back(cluster, tmp_path):
+    async def restart_after(action, *paths):
+        await cluster.stop("n1")
+        action(*paths)
+        await cluster.start("n1")
+        await cluster.ready()
+
+    def restore(backup, folder):
+        shutil.rmtree(folder)
+        backup.rename(folder)
+
+    notes = f"{url(cluster)}/notes"
+    async with await kvstore.open_async(tmp_path / "laptop", join=notes, prefix="ada:") as db:
+        await db.sync(timeout=TIMEOUT_S)
+        await restart_after(shutil.copytree, cluster.folder, tmp_path / "backup")
+        async with kvstore.AsyncClient(notes, timeout=TIMEOUT_S) as client:
+            await client.put("ada:1", b"lost")
+        await db.sync(timeout=TIMEOUT_S)
+        await restart_after(restore, tmp_path / "backup", cluster.folder)
+        await db.put("ada:1", b"later", context=await db.read("ada:1"))
+        with pytest.raises(DivergedLeader, match=r"1 write that the cluster has lost.*empty folder"):
+            await db.sync(timeout=TIMEOUT_S)
+        assert await db.get("ada:1") == b"later"

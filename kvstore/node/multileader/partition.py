@@ -17,11 +17,13 @@ from msgspec.msgpack import encode
 from kvstore.core.causality import Context, descends, encode_context
 from kvstore.core.change_feed import ACTOR_KEY
 from kvstore.core.commands import PutBatch, WriteBatch
+from kvstore.core.dropped_values import DroppedValue
 from kvstore.core.errors import (
     ConsistencyNotSupported,
     Corruption,
     InvalidRequest,
     KvError,
+    NotReady,
     OperationExpired,
     OutsidePrefix,
 )
@@ -67,6 +69,7 @@ from kvstore.placement.keyspaces import Keyspace, majority_of
 from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
 from kvstore.replication.attempts import Attempt
 from kvstore.replication.events import PeerDown, Received
+from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS
 from kvstore.replication.multileader.effects import (
     Answer,
     Effects,
@@ -80,6 +83,7 @@ from kvstore.replication.multileader.effects import (
     WriteRequested,
     WritesRequested,
 )
+from kvstore.replication.multileader.kept_log import without_deleted_values
 from kvstore.replication.multileader.log import decode_step
 from kvstore.replication.multileader.log_retention import log_needed_from
 from kvstore.replication.multileader.log_shipping import OfflineRelation
@@ -135,7 +139,7 @@ class MultileaderPartition(CausalPartition):
         log = open_log(engine, group, Index(group_metadata.log_start.index), self.state)
         if self.state.applied != self.state.flushed:
             self.dirty_since = Millis(0)
-        clock.observe(Stamp(self.state.stamp))
+        clock.observe(Stamp(max(self.state.stamp, group_metadata.collected_stamp)))
         observe_clocks(clock, replica_set.change)
         self.replica: MultileaderReplica = MultileaderReplica(
             me=me,
@@ -150,6 +154,7 @@ class MultileaderPartition(CausalPartition):
             is_new_actor=group_metadata.disk not in ("", disk),
             missing_keys=group_metadata.missing_keys,
         )
+        self.replica.tombstone_collector.on_collected(group_metadata.collected_stamp)
         self.replica.down.update(filter(is_down, self.replica.links))
         self._disk, self._has_checked_disk, self._is_down = disk, has_checked_disk, is_down
         self._opened_at = now
@@ -226,6 +231,9 @@ class MultileaderPartition(CausalPartition):
         missing_keys = self.replica.row_repair.missing_keys
         if (missing_keys or group_metadata.missing_keys) and missing_keys != {*group_metadata.missing_keys}:
             group_metadata = group_metadata.with_missing_keys(missing_keys)
+        collected_stamp = self.replica.tombstone_collector.collected_stamp
+        if group_metadata.collected_stamp != collected_stamp:
+            group_metadata = group_metadata.with_collected_stamp(collected_stamp)
         if group_metadata is not self.group_metadata:
             self.group_metadata = group_metadata
             put_metadata(out.batch, self.group, group_metadata)
@@ -272,7 +280,7 @@ class MultileaderPartition(CausalPartition):
     def write(self, out: StepOutput, handle: int, request: WriteRequest, batch: WriteBatch, deadline: Millis) -> None:
         """Accept a checked batch.
 
-        Raises InvalidRequest, OutsidePrefix, ConsistencyNotSupported or MergeFunctionMissing.
+        Raises InvalidRequest, OutsidePrefix, NotReady, ConsistencyNotSupported or MergeFunctionMissing.
         """
         self.check_can_serve()
         if self._defer_if_early(
@@ -280,6 +288,7 @@ class MultileaderPartition(CausalPartition):
         ):
             return
         self._check_prefix(batch.keys)
+        self._check_admitted()
         self.state.check_age(batch)
         commands = batch if isinstance(batch, PutBatch) else batch.commands
         needed = self._required_disks(request)
@@ -384,6 +393,15 @@ class MultileaderPartition(CausalPartition):
                     f"{home.name} has only keys that begin with {quoted(home.prefix)}, not {quoted(key)}", key=key
                 )
 
+    def _check_admitted(self) -> None:
+        """Raise NotReady if the cluster keeps no tombstones for this offline leader yet, and the last writer wins."""
+        home = self.keyspace.home
+        if home is not None and home.awaits_admission and self.replica.settings.policy is LAST_WRITER_WINS:
+            raise NotReady(
+                f"the cluster has not admitted {home.name} yet, so a write could undo later deletes; nothing was "
+                "written: open the database with `join=` while the cluster can be reached"
+            )
+
     def _defer_if_early(
         self,
         out: StepOutput,
@@ -486,6 +504,8 @@ class MultileaderPartition(CausalPartition):
         try:
             entries = entry_log.load(self._engine, kept, after, RESTORED_PER_STEP)
             commits = [commit.data for entry in entries for commit in decode_step(entry.payload).commits]
+            if self.replica.settings.policy is LAST_WRITER_WINS:
+                commits = self._without_deleted_values(out, commits)
         except Corruption as error:
             out.damaged.append((self.group, str(error)))
             entries = []
@@ -494,6 +514,13 @@ class MultileaderPartition(CausalPartition):
             self._restored_up_to = entries[-1].index
             self.step_replica(out, Received(self._me, Commits(0, commits)))
         return bool(entries)
+
+    def _without_deleted_values(self, out: StepOutput, commits: list[bytes]) -> list[bytes]:
+        lost: list[DroppedValue] = []
+        stamp = self.replica.tombstone_collector.collected_stamp
+        commits = [without_deleted_values(data, self.state, self.replica.vector, stamp, lost) for data in commits]
+        out.lost += [(self.group, value) for value in lost]
+        return commits
 
     # ── end ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 

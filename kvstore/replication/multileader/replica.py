@@ -551,9 +551,9 @@ class MultileaderReplica:
             self.links[sender].on_fetch(self)
         vector = encode_context(self.vector)
         goal = encode_context(joined(self.vector, self.merged_vector)) if self.is_recovering and self.vector else b""
-        out.send_after_fsync.append(
-            (sender, StateFetched(request.id, selected, upto, vector, self.is_recovering, damaged, goal))
-        )
+        collected_stamp = self.tombstone_collector.collected_stamp
+        page = StateFetched(request.id, selected, upto, vector, self.is_recovering, damaged, goal, collected_stamp)
+        out.send_after_fsync.append((sender, page))
 
     # ── state ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 

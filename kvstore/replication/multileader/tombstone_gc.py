@@ -47,6 +47,12 @@ class TombstoneCollector:
         self._floor: Context = {}
         self._floor_requires: Context | None = None
         """When this leader has applied this, `_floor` is stable."""
+        self.collected_stamp = 0
+        """The largest stamp that was collected here, or at the source of a state transfer (`kept_log.py`)."""
+
+    def on_collected(self, stamp: int) -> None:
+        """Record that the rows lack a tombstone or an expired value with this stamp."""
+        self.collected_stamp = max(self.collected_stamp, stamp)
 
     def wake_at(self, now: Instant) -> Millis | None:
         """Return when to call `tick`."""
@@ -98,6 +104,7 @@ class TombstoneCollector:
         if len(left) < len(siblings):
             self.removed_stamp = max(self.removed_stamp, *(each.stamp for each in gone))
             replica.step_log.replace(replica, key, encode_record(build_versions(left)))
+            self.on_collected(max(each.stamp for each in gone if each not in left))
         if len(siblings) - len(left) < len(gone):
             return False
         self.tombstones.record(key, build_versions(left))  # another value may expire later
