@@ -117,7 +117,7 @@ class LocalTransport(InProcessAdmin):
         if not message.HasField("welcome"):
             self._listener.on_reply(message)
             return
-        ring = self._runtime.node.ring
+        ring = self._runtime.client_ring
         for node in ring.nodes.values() if ring is not None else ():
             if node.client_address == self._address:
                 message.welcome.node = node.id  # the client files the connection under this name

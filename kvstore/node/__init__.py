@@ -16,6 +16,7 @@ of its groups, with the state that it has applied. One rule connects messages an
     config.py            configuration of a node                 config_schema.py    checks of its values
     config_sections.py   its tables and their settings           readiness.py        replicas that lack their data
     change_reports.py    progress of moves, for group 0          node_reports.py     sizes and load, for plans
+    address_book.py      addresses after a move, and in a copy
     ledger_hand_over.py  the ledger of a node that leaves        disaster_recovery.py  groups without a quorum
     backlog.py           requests that wait for a later step     client_records.py   checks of restores, offline writes
 

@@ -19,12 +19,13 @@ import msgspec
 from kvstore.core import format_levels
 from kvstore.core.ids import METADATA_GROUP, Incarnation, Millis, NodeId, TimelineId, has_same_origin
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.address_book import AddressBook
 from kvstore.node.cluster_requests import AddressReport, JoinRequest
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import NODE_LEVEL, ClusterFormation, NodeHeartbeat
 from kvstore.node.liveness import Identity, Liveness
 from kvstore.node.metadata.joining import on_address_report, with_location
-from kvstore.node.replica_factory import description_of
+from kvstore.node.replica_factory import description_of, founders_of
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.member_list import MemberList
 from kvstore.storage.engine import Engine
@@ -64,6 +65,7 @@ class MemberTracker:
         self._node, self._identity, self._liveness = node, node.identity, node.liveness
         self._open_replicas = open_replicas
         self._repeat_at = Millis(0)
+        self.addresses = AddressBook(founders_of(node.config), node.liveness)
 
     @property
     def must_ask(self) -> bool:
@@ -197,13 +199,17 @@ class MemberTracker:
             )
 
     def _report_addresses(self, out: StepOutput) -> None:
+        """Report the addresses of this node if they are new, after those of peers that moved with it and are down."""
         node = self._node
-        known = None if node.ring is None else node.ring.nodes.get(node.me)
-        if known is None or node.config.is_embedded or node.groups.metadata.level < GROUPS_LEVEL:
+        ring = node.ring
+        if ring is None or node.me not in ring.nodes or node.config.is_embedded or ring.level < GROUPS_LEVEL:
             return
-        report, group = AddressReport(description_of(node.config)), node.groups.metadata_group
-        if with_location(known, report.node) == known:
+        own = with_location(ring.nodes[node.me], description_of(node.config))
+        moved = [each for each in (*self.addresses.corrections(ring), own) if each != ring.nodes[each.id]]
+        if not moved:
             return
+        report = AddressReport(moved[0])
+        group = node.groups.metadata_group
         if group.raft.is_leader:
             node.groups.touch(METADATA_GROUP)
             on_address_report(out, group, report)

@@ -4,6 +4,7 @@ Start reading at `main.py`, which opens a node's data directory and listeners, a
 
     runtime.py           event loop: gathers events, steps the node, carries out the effects
     peer_connections.py  framed TCP between nodes
+    duplicate_nodes.py   refuses a copy of a member that runs
     joining.py           asks a member to admit this node
     garbage.py           the garbage collector, collections after replicas were removed, and the return of freed memory
     shared_machine.py    several nodes on one server

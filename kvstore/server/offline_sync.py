@@ -145,7 +145,7 @@ class SyncService(sync_pb2_grpc.SyncServicer):
         return HomeTable.of(ring.epoch, ring.nodes.values(), keyspace.rows(), keyspace.id)
 
     def _ring(self) -> Ring:
-        ring = self._runtime.node.ring
+        ring = self._runtime.client_ring
         if ring is None:
             raise NotReady("the node does not know the ring yet")
         return ring

@@ -5,7 +5,8 @@ frame that cannot leave now (no connection, a full queue) is dropped: Raft and a
 frame that fails its checksum ends its connection.
 
 A peer is dialled at the address in the member list, in `cluster.nodes` and in its own last greeting, in turn, so it is
-found after a move. A node that is no peer is not dialled: it gets the member list on its own connection.
+found after a move; but not at an address that may lead from a copy to its original (`node/address_book.py`). A node
+that is no peer is not dialled: it gets the member list on its own connection.
 
 With TLS both sides must have the certificate of a node.
 """
@@ -24,11 +25,13 @@ from aiohappyeyeballs import start_connection
 from kvstore.core.errors import MalformedFrame
 from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import Incarnation, NodeId
+from kvstore.node.address_book import AddressBook
 from kvstore.node.config import NodeConfig
 from kvstore.node.config_schema import split_address
 from kvstore.node.effects import Addressed, FrameArrived, LinkLost, MemberListArrived, NodeHeartbeat, PeerRefused
 from kvstore.node.liveness import Liveness
 from kvstore.placement.nodes import is_address
+from kvstore.server.duplicate_nodes import DuplicateDetector, Refusal
 from kvstore.server.metrics import Metrics
 from kvstore.server.name_resolver import NameResolver
 from kvstore.server.tls.listener import TlsListener
@@ -42,6 +45,7 @@ from kvstore.wire.frames import (
     decode_messages,
     encode_frames,
     encode_greeting,
+    encode_refusal,
 )
 
 log = logging.getLogger("kvstore.server.peers")
@@ -91,6 +95,7 @@ class OutgoingPeerConnection(asyncio.Protocol):
         """Without an address, the peer is not dialled until `set_addresses`."""
         self.peer, self.greeting, self._tls = peer, greeting, tls
         self.on_events: EventHandler = lambda *events: None
+        self.on_refusal: Callable[[str], None] = lambda reason: None
         self._known: list[str] = []
         self._addresses: list[str] = []
         """The known addresses and the announced one. The first is connected, or is dialled next."""
@@ -127,9 +132,16 @@ class OutgoingPeerConnection(asyncio.Protocol):
         A peer that has restarted on an older disk needs this node's heartbeat before it takes part in an election.
         """
         self._peer_runs.set()
-        if self._known and address not in self._addresses:
+        if address not in self._addresses:
             present = self._addresses[:1] if self.connected else []
             self._addresses = list(dict.fromkeys([*present, address, *self._known]))
+            self._has_address.set()
+
+    def forget_addresses(self) -> None:
+        """Stop dialling, also at an announced address."""
+        self._known = []
+        self._addresses = []
+        self.abort()
 
     def _try_next_after(self, address: str) -> None:
         if self._addresses[:1] == [address]:
@@ -216,14 +228,18 @@ class OutgoingPeerConnection(asyncio.Protocol):
         self._transport.write(self.greeting)
 
     def data_received(self, data: bytes) -> None:
-        """Read the member list with which the peer answers a node that is no member."""
+        """Read the member list with which the peer answers a node that is no member, or its refusal."""
         if self._transport is None:
             return
         try:
-            messages = [message for frame in self._reader.feed(data) for _, message in decode_messages(frame)]
+            frames = self._reader.feed(data)
+            messages = [message for frame in frames for _, message in decode_messages(frame)]
         except MalformedFrame:
             self.abort()
             return
+        for frame in frames:
+            if frame.refusal:
+                self.on_refusal(f"{self.peer} refuses this node: {frame.refusal}")
         for message in messages:
             if isinstance(message, NodeHeartbeat) and message.member_list is not None:
                 self.on_events(MemberListArrived(self.peer, message.member_list))
@@ -295,14 +311,26 @@ class IncomingPeerConnection(asyncio.Protocol):
         try:
             frames = self._reader.feed(data)
             if self._sender is None and frames:
-                greeting = frames.pop(0)
-                self._sender, self._boot = self._links.check_greeting(greeting), greeting.greeting.boot
+                self._on_greeting(frames.pop(0), self._transport)
             if self._sender is not None and frames:
                 sender = self._sender
                 self._links.on_events(*[FrameArrived(*sender, decode_messages(frame), self._boot) for frame in frames])
         except MalformedFrame as error:
             self._links.on_malformed(self._sender, error)
             self.abort()
+
+    def _on_greeting(self, frame: pb.Frame, transport: asyncio.Transport) -> None:
+        sender = self._links.check_greeting(frame)
+        refusal = self._links.admit(frame.greeting)
+        if refusal is None:
+            self._sender = sender
+            self._boot = frame.greeting.boot
+            return
+        if refusal.is_final:
+            log.warning("refused a duplicate node: %s", refusal.reason)
+            transport.write(encode_refusal(refusal.reason))
+        self._transport = None
+        transport.close()
 
     def abort(self) -> None:
         if self._transport is not None:
@@ -320,8 +348,19 @@ class PeerConnections:
     """All peer connections of one node."""
 
     def __init__(
-        self, config: NodeConfig, liveness: Liveness, on_events: EventHandler, metrics: Metrics, tls: NodeTls
+        self,
+        config: NodeConfig,
+        liveness: Liveness,
+        addresses: AddressBook,
+        on_events: EventHandler,
+        on_refusal: Callable[[str], None],
+        metrics: Metrics,
+        tls: NodeTls,
     ) -> None:
+        """`on_refusal` is called if a peer has found that this node is a copy of a running member."""
+        self._addresses = addresses
+        self._on_refusal = on_refusal
+        self._duplicates = DuplicateDetector(liveness.peers)
         self._config, self.on_events, self._metrics, self.tls = config, on_events, metrics, tls
         self._identity, self._peers = liveness.identity, liveness.peers
         self._members = sorted({self._identity.me, *(NodeId(member.id) for member in config.peers)})
@@ -376,13 +415,13 @@ class PeerConnections:
                 peer, "", b"", self._config.limits.peer_queue_bytes_max, self._metrics, self.tls
             )
             link.on_events = lambda *events: self.on_events(*events)
+            link.on_refusal = self._on_refusal
             self._links[peer] = self.transports[peer] = link
         return self._links[peer]
 
     def follow_members(self) -> None:
         """Dial the present peers, and no other nodes."""
         identity, cluster = self._identity, self._config.cluster
-        listed = {} if identity.member_list is None else identity.member_list.peers_of(identity.me)
         configured = {member.id: member.peer for member in cluster.nodes}
         for peer in dict.fromkeys([*self._peers, *self._links]):
             link = self.connection_to(peer)
@@ -396,7 +435,10 @@ class PeerConnections:
                 receiver=peer,
                 address=configured.get(identity.me, ""),
             )
-            link.set_addresses((listed.get(peer, ""), configured.get(peer, "")) if peer in self._peers else ())
+            if peer in self._peers:
+                link.set_addresses(self._addresses.to_dial(peer))
+            else:
+                link.forget_addresses()
 
     def check_greeting(self, frame: pb.Frame) -> tuple[NodeId, Incarnation]:
         """Check a greeting and return the peer's name and incarnation. Raises MalformedFrame to end the connection."""
@@ -412,8 +454,6 @@ class PeerConnections:
             raise MalformedFrame(f"{greeting.node} has dialled {greeting.receiver or 'a peer'}, but this node is {me}")
         if self._identity.member_list is None and not greeting.has_member_list:
             self._check_founder(greeting)
-        if greeting.node in self._peers and is_address(greeting.address):
-            self.connection_to(NodeId(greeting.node)).on_announced(greeting.address)
         newest_level = greeting.newest_level or FIRST_LEVEL
         if newest_level < self.level:
             log.warning(
@@ -423,6 +463,18 @@ class PeerConnections:
                 self.level,
             )
         return NodeId(greeting.node), Incarnation(greeting.incarnation)
+
+    def admit(self, greeting: pb.Greeting) -> Refusal | None:
+        """Take the address in a checked greeting, unless its sender may be a copy of a running peer."""
+        peer = NodeId(greeting.node)
+        address = greeting.address
+        if peer not in self._peers or not is_address(address):
+            return None
+        refusal = self._duplicates.check(peer, greeting.boot, address, stored=self._addresses.stored_address(peer))
+        if refusal is None:
+            self._addresses.on_greeting(peer, address)
+            self.connection_to(peer).on_announced(address)
+        return refusal
 
     def _check_founder(self, greeting: pb.Greeting) -> None:
         """Check that a node has the same founders. With a member list, the node itself refuses other senders."""

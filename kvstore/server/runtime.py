@@ -39,6 +39,7 @@ from kvstore.node.replicas import can_serve
 from kvstore.node.request_router import read_key
 from kvstore.node.requests import Answer, Request
 from kvstore.node.storage.rollback import check_rows_owner, recover_if_older
+from kvstore.placement.ring import Ring
 from kvstore.server.access.gate import Gate
 from kvstore.server.clock import Clock
 from kvstore.server.cpu_load import CpuMeter
@@ -47,6 +48,7 @@ from kvstore.server.exposure import Exposure
 from kvstore.server.metrics import Metrics
 from kvstore.server.offline_sync import SyncStreams
 from kvstore.server.peer_connections import PeerConnections
+from kvstore.server.storage.address_file import AddressFile
 from kvstore.server.storage.data_directory import DataDirectory
 from kvstore.server.storage.disk_writer import DiskWriter
 from kvstore.server.storage.journal import Journal
@@ -109,7 +111,13 @@ class NodeRuntime:
         self.node.call_durations = {
             kind: self.metrics.request_seconds.labels(kind).counts for kind in ("read", "write")
         }
-        self.peer_connections = PeerConnections(config, self.node.liveness, self.submit, self.metrics, self.tls)
+        self._addresses = self.node.member_tracker.addresses
+        self._address_file = AddressFile(directory.path)
+        self._addresses.record = self._address_file.record
+        self._follow_addresses()
+        self.peer_connections = PeerConnections(
+            config, self.node.liveness, self._addresses, self.submit, self.fail, self.metrics, self.tls
+        )
         self.peer_connections.level = manifest.format
         self.sync_streams = SyncStreams(self)
         """Streams with offline leaders; in an embedded node, with the clusters whose keyspaces it leads."""
@@ -251,6 +259,7 @@ class NodeRuntime:
         if founding.member_list is not None and self.config.cluster.join and not self.directory.manifest.is_founded:
             log.info("node %s has joined cluster %s", self.config.node.id, self.config.cluster.id)
         self.directory.record_founding(founding.members, member_list=founding.member_list)
+        self._follow_addresses()
         self.peer_connections.follow_members()
         self.identity.place = self.directory.place  # the manifest is a new file
 
@@ -320,7 +329,19 @@ class NodeRuntime:
     def unwatch_ring(self, watcher: Callable[[], None]) -> None:
         self._ring_watchers.remove(watcher)
 
+    @property
+    def client_ring(self) -> Ring | None:
+        """The ring with the addresses that clients may dial."""
+        ring = self.node.ring
+        return None if ring is None else self._addresses.for_clients(ring)
+
+    def _follow_addresses(self) -> None:
+        if not self.config.is_embedded:
+            self._addresses.follow(self.node.ring)
+            self._address_file.store(self._addresses.record)
+
     def publish_ring(self) -> None:
+        self._follow_addresses()
         self.metrics.ring_changes.inc()
         self.event_log.log_peers(self.node)
         self.event_log.log_changes(self.node)

@@ -33,7 +33,7 @@ def configs_on_machine(config: NodeConfig, count: int) -> list[NodeConfig]:
     seeds = (own.client, *config.cluster.join, *(line.client for line in config.peers))
     configs = [replace(config, cluster=replace(config.cluster, nodes=lines))]
     others = [replace(own, id=f"{own.id}-{offset + 1}", **_shifted(own, offset)) for offset in range(1, count)]
-    cluster = replace(config.cluster, nodes=(own, *others), join=seeds)  # they find each other after a change of ports
+    cluster = replace(config.cluster, nodes=(*lines, *others), join=seeds)  # they find each other after a move
     for offset, line in enumerate(others, 1):
         configs.append(
             replace(

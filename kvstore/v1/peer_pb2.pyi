@@ -8,12 +8,14 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Frame(_message.Message):
-    __slots__ = ("greeting", "messages")
+    __slots__ = ("greeting", "messages", "refusal")
     GREETING_FIELD_NUMBER: _ClassVar[int]
     MESSAGES_FIELD_NUMBER: _ClassVar[int]
+    REFUSAL_FIELD_NUMBER: _ClassVar[int]
     greeting: Greeting
     messages: _containers.RepeatedCompositeFieldContainer[Addressed]
-    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Addressed, _Mapping]]] = ...) -> None: ...
+    refusal: str
+    def __init__(self, greeting: _Optional[_Union[Greeting, _Mapping]] = ..., messages: _Optional[_Iterable[_Union[Addressed, _Mapping]]] = ..., refusal: _Optional[str] = ...) -> None: ...
 
 class Greeting(_message.Message):
     __slots__ = ("protocol", "cluster", "node", "incarnation", "members", "boot", "newest_level", "has_member_list", "receiver", "address")

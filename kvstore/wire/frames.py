@@ -94,6 +94,11 @@ def encode_greeting(
     return _encode(pb.Frame(greeting=greeting))
 
 
+def encode_refusal(reason: str) -> bytes:
+    """Encode the answer to the greeting of a process that must end."""
+    return _encode(pb.Frame(refusal=reason))
+
+
 def _encode(frame: pb.Frame) -> bytes:
     return _with_head(frame.SerializeToString())
 

@@ -138,7 +138,8 @@ class AdminApi(AccessApi, BackupApi):
             await self._wait_for_latest_ring(deadline_ms)
             check_founded(self._host.node.groups.metadata)
         encode = encode_compact if request.compact else encode_ring
-        return encode(self._ring(), self._host.node.leader_of, visible_keyspaces(self._caller))
+        ring = self._host.node.member_tracker.addresses.for_clients(self._ring())
+        return encode(ring, self._host.node.leader_of, visible_keyspaces(self._caller))
 
     async def _wait_for_latest_ring(self, deadline_ms: int) -> None:
         leader = self._host.node.leader_of(METADATA_GROUP)

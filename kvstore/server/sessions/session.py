@@ -301,7 +301,7 @@ class ServerSession:
 
     def _next_message(self) -> pb.SessionReply | None:
         """Take the welcome, the ring, and as many replies as fit. A single one may be as large as a message can be."""
-        ring = self._runtime.node.ring if self._must_send_ring and self._caller.rights is not NO_RIGHTS else None
+        ring = self._runtime.client_ring if self._must_send_ring and self._caller.rights is not NO_RIGHTS else None
         if not self._replies and ring is None and self._welcome is None:
             refusal, self._refusal = self._refusal, None
             return None if refusal is None else pb.SessionReply(refused=encode_failure(Failure.of(refusal)))

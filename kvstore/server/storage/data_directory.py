@@ -3,6 +3,7 @@
     DIR/lock                 locked with flock while a process has the directory open; contains its process id
     DIR/manifest.json        which node the data belongs to; replaced whole, never edited
     DIR/manifest.json.new    space for the next manifest, so that nodes can join when the disk is full; never read
+    DIR/addresses.json       peer addresses of the last start (see storage/address_file.py); optional
     DIR/protected            empty; with it the node needs TLS and users beyond loopback (see server/exposure.py)
     DIR/data/                the LMDB environment and its files
     DIR/data/journal         rows that are durable but not yet in the environment (see storage/journal.py)
@@ -219,7 +220,7 @@ class DataDirectory:
         if not self.is_protected:
             with _translate_errors(self.path):
                 (self.path / PROTECTED_FILE).touch(0o600)
-                _fsync(self.path)
+                fsync_folder(self.path)
 
     def record_level(self, level: int) -> None:
         """Store the format level of the cluster, unless the manifest has it. It is durable on return. Raises
@@ -402,11 +403,11 @@ def _write_manifest(path: Path, manifest: Manifest) -> None:
     with suppress(OSError):  # there is none yet, or the file system has no hard links
         old.hardlink_to(path / MANIFEST_FILE)
     new.replace(path / MANIFEST_FILE)
-    _fsync(path)
+    fsync_folder(path)
     with suppress(OSError):
         old.replace(new)
     with suppress(PermissionError):
-        _fsync(path.parent)
+        fsync_folder(path.parent)
 
 
 def _open_next_manifest(path: Path) -> BinaryIO:
@@ -427,7 +428,7 @@ def _allocate_next_manifest(path: Path) -> None:
         file.write(b" " * ((path / MANIFEST_FILE).stat().st_size + GROWTH_BYTES))
 
 
-def _fsync(folder: Path) -> None:
+def fsync_folder(folder: Path) -> None:
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)

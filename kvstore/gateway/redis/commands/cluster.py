@@ -65,9 +65,10 @@ class Members:
         await asyncio.gather(
             *(self._ask(name) for name in names if self._addresses.get(name, ("", 0))[1] < monotonic())
         )
-        ring, found = self._runtime.node.ring, []
+        ring = self._runtime.client_ring
+        found = []
         for node in ring.nodes.values() if ring is not None else ():
-            if node.id in names and (address := self._addresses.get(node.id, ("", 0))[0]):
+            if node.id in names and node.client_address and (address := self._addresses.get(node.id, ("", 0))[0]):
                 host, port = split_address(address)
                 if host in ("0.0.0.0", "::"):
                     host = split_address(node.client_address)[0]
