@@ -21,6 +21,7 @@ these results.
     drops.py              dropping a keyspace beside transactions
     shared_groups.py      groups that carry many partitions
     hand_over.py          moving a partition to another group
+    copies.py             data directories that are copied, or return
     plans.py              leaves, replacements, numbers of replicas and balancing
     keyspace_settings.py  changing the settings of a keyspace
     disaster_recovery.py  groups that have lost their quorum for good

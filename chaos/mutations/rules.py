@@ -3,6 +3,7 @@
 from chaos.mutations import (
     backup,
     client_guarantees,
+    copies,
     crdt,
     disaster_recovery,
     documents,
@@ -76,6 +77,7 @@ RULES: dict[str, Rule] = {
         hand_over,
         feed_retention,
         joining,
+        copies,
         plans,
         keyspace_settings,
         edits,

@@ -1,0 +1,32 @@
+"""Rules for data directories that are copied, that return, or that the cluster does not know yet."""
+
+from chaos.mutations.patching import Rule, do_nothing, replace_with
+from kvstore.node.address_book import AddressBook
+from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
+from kvstore.server.duplicate_nodes import DuplicateDetector
+
+RULES = (
+    Rule(
+        "copies-avoid-stored-addresses",
+        "A copy of a cluster neither dials nor advertises the addresses of the original.",
+        replace_with(AddressBook, "_peers_that_moved_too", lambda self: []),
+    ),
+    Rule(
+        "duplicates-are-refused",
+        "A copy of a member's directory is refused while that member runs.",
+        replace_with(DuplicateDetector, "check", lambda *arguments, **options: None),
+    ),
+    Rule(
+        "kept-logs-undo-no-deletes",
+        "An unsent put of an older disk is not applied if it may have lost to a collected tombstone.",
+        replace_with(TombstoneCollector, "on_collected", do_nothing),
+        mode="multileader",
+    ),
+    Rule(
+        "offline-writes-need-admission",
+        "Where the last writer wins, an offline leader writes only after the cluster has admitted it.",
+        replace_with(MultileaderPartition, "_check_admitted", do_nothing),
+        mode="multileader",
+    ),
+)
