@@ -4,7 +4,18 @@ from hashlib import blake2b
 from typing import Any
 
 from msgspec import NODEFAULT, Struct
-from msgspec.inspect import DataclassType, DictType, StructType, TypedDictType, type_info
+from msgspec.inspect import (
+    AnyType,
+    CollectionType,
+    DataclassType,
+    DictType,
+    Metadata,
+    StructType,
+    Type,
+    TypedDictType,
+    UnionType,
+    type_info,
+)
 
 from kvstore.client.codecs import json
 from kvstore.core.errors import CodecError, InvalidRequest
@@ -12,6 +23,8 @@ from kvstore.core.errors import CodecError, InvalidRequest
 DOCUMENTS, ENTRIES, CATALOG = b"doc/", b"index/", b"indexes"
 ENTRY_BYTES = len(ENTRIES) + 16 + 32  # with the id of the index and a term
 OBJECT_TYPES = StructType, DataclassType, TypedDictType, DictType
+PATHS_MARK = "p"
+"""Begins the id of an index whose entries cover nested fields. Released clients read a path as one name."""
 
 
 class Index(Struct, forbid_unknown_fields=True):
@@ -22,6 +35,10 @@ class Index(Struct, forbid_unknown_fields=True):
     unique: bool
     id: str
     ready: bool = False
+
+    @property
+    def may_lack_nested_values(self) -> bool:
+        return "." in self.field and not self.id.startswith(PATHS_MARK)
 
     def entry(self, term: bytes, key: bytes = b"") -> bytes:
         return ENTRIES + self.id.encode() + term + (b"" if self.is_unique(term) else key)
@@ -36,18 +53,62 @@ class Index(Struct, forbid_unknown_fields=True):
 
 def terms_of(value: Any) -> list[bytes]:
     """Return the hash of a JSON value, or of each element of a list. Objects and inner lists have none."""
-    scalars = (each for each in (value if isinstance(value, list) else [value]) if not isinstance(each, list | dict))
+    scalars = (each for each in _elements(value) if not isinstance(each, list | dict))
     texts = (json.encode(int(each) if type(each) is float and each.is_integer() else each) for each in scalars)
     return [blake2b(text, digest_size=16).hexdigest().encode() for text in texts]
 
 
 def stored_terms(data: bytes | None, field: str, default: Any) -> list[bytes]:
-    """Return the terms of a field of a stored document; none if that is absent or no JSON object."""
+    return terms_of(stored_values(data, field, default))
+
+
+def stored_values(data: bytes | None, field: str, default: Any) -> list[Any]:
+    """Return the values of a field of a stored document; none if that is absent or no JSON object."""
     try:
         document = data and json.decode(data)
     except CodecError:
         return []
-    return terms_of(document.get(field, default)) if isinstance(document, dict) else []
+    return _values_at(document, field, default)
+
+
+def _values_at(document: Any, path: str, default: Any) -> list[Any]:
+    """Follow a path through objects and lists of objects. A field whose own name has the dots takes precedence.
+
+    >>> _values_at({"cars": [{"plate": "A"}, {"plate": ["B", "C"]}, {}]}, "cars.plate", [])
+    ['A', 'B', 'C']
+    """
+    if not isinstance(document, dict):
+        return []
+    first, _, rest = path.partition(".")
+    if path in document or first not in document:
+        return _elements(document.get(path, default))
+    return [value for inner in _elements(document[first]) for value in _values_at(inner, rest, [])]
+
+
+def _elements(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]
+
+
+def stored_path(info: Type, path: str) -> str | None:
+    """Return a path such as `user.email` with the stored names of its fields; None if the type has no such field."""
+    match info:
+        case AnyType() | DictType(value_type=AnyType()):
+            return path
+        case Metadata(type=inner) | CollectionType(item_type=inner):
+            return stored_path(inner, path)
+        case UnionType(types=types):
+            return next(filter(None, (stored_path(each, path) for each in types)), None)
+    first, dot, rest = path.partition(".")
+    fields = {each.name: (each.encode_name, each.type) for each in getattr(info, "fields", ())}
+    if isinstance(info, DictType):
+        fields[first] = (first, info.value_type)
+    if first not in fields or not isinstance(info, OBJECT_TYPES) or getattr(info, "array_like", False):
+        return None
+    name, inner = fields[first]
+    if not dot:
+        return name
+    below = stored_path(inner, rest)
+    return f"{name}.{below}" if below else None
 
 
 def fields_of(kind: Any) -> dict[str, tuple[str, Any]]:

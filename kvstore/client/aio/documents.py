@@ -5,11 +5,14 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Generic, TypeVar
 from weakref import WeakKeyDictionary
 
+from msgspec.inspect import type_info
+
 from kvstore.client import codecs
 from kvstore.client import document_format as form
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import AsyncTransactionSpace
 from kvstore.client.document_format import CATALOG, DOCUMENTS, Index, as_json, stored_terms, terms_of
+from kvstore.client.ignored_options import warn_once
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Ttl
 from kvstore.core.commands import EDITS_LEVEL, Command, Kind
@@ -32,6 +35,7 @@ class AsyncDocuments(Generic[V]):
             raise InvalidRequest("documents cannot be used with as_of: use a view without it")
         self._space: AsyncSpace[bytes] = view.space(prefix, codec=codecs.raw)  # in a transaction it is a Tx
         self._codec, self._fields = codecs.typed_json(kind), form.fields_of(kind)
+        self._kind = kind
 
     async def get(self, key: Key) -> V | None:
         """Return a document, or None if it does not exist."""
@@ -60,12 +64,15 @@ class AsyncDocuments(Generic[V]):
     async def create_index(self, field: str, *, unique: bool = False, rebuild: bool = False) -> None:
         """Index a field, also in existing documents, while writers continue. A finished index is left as it is, unless
         `rebuild` is set. After an error, such as DuplicateValue, call this again or drop the index.
+
+        A path such as `user.email` names a field of a nested object, or of each object in a list.
         """
-        new = Index(*self._field(field), bool(unique), f"{self._space._runtime.rng.getrandbits(64):016x}")
+        index_id = f"{form.PATHS_MARK}{self._space._runtime.rng.getrandbits(60):015x}"
+        new = Index(*self._field(field), bool(unique), index_id)
         index = await self._change_catalog(lambda catalog: catalog.setdefault(new.field, new))
         if index.unique != new.unique:
             raise InvalidRequest(f"{field!r} has an index with unique={index.unique}: drop it first")
-        if rebuild or not index.ready:
+        if rebuild or not index.ready or index.may_lack_nested_values:
             keys = [key async for key in self._space.space(DOCUMENTS).scan(keys_only=True, consistency="linearizable")]
             for at in range(0, len(keys), STEP_KEYS):
                 await gather(*(self._space.run_transaction(_backfill, index, key) for key in keys[at : at + STEP_KEYS]))
@@ -77,9 +84,13 @@ class AsyncDocuments(Generic[V]):
             await self._space.delete_range(index.entry(b""))
 
     def _field(self, name: str) -> tuple[str, Any]:
-        if not isinstance(name, str) or (self._fields and name not in self._fields):
-            raise InvalidRequest(f"{name!r} is not the name of a field of {self._codec!r}")
-        return self._fields.get(name, (name, []))
+        """Return the stored name or path of a field, and its default. Nested fields have none."""
+        if isinstance(name, str):
+            if name in self._fields:
+                return self._fields[name]
+            if (path := form.stored_path(type_info(self._kind), name)) or not self._fields:
+                return path or name, []
+        raise InvalidRequest(f"{name!r} is not the name of a field of {self._codec!r}")
 
     async def _read(self, work: Callable[[Tx], Awaitable[T]]) -> T:
         if isinstance(self._space, AsyncTransactionSpace):
@@ -144,7 +155,12 @@ async def _backfill(tx: Tx, index: Index, key: bytes) -> None:
 async def _add_entries(tx: Tx, index: Index, key: bytes) -> None:
     if (row := await tx.read_stored(DOCUMENTS + key, for_update=True)) is None:
         return
-    for term in stored_terms(row.value, index.field, index.default):
+    values = form.stored_values(row.value, index.field, index.default)
+    if any(isinstance(each, list | dict) for each in values):
+        warn_once(
+            f"the index of {index.field!r} skips objects and inner lists: index a path such as {index.field}.NAME"
+        )
+    for term in terms_of(values):
         holder = await tx.get_for_update(index.entry(term), key) if index.is_unique(term) else key
         other = None if holder == key else await tx.get_for_update(DOCUMENTS + holder)
         if term in stored_terms(other, index.field, index.default):

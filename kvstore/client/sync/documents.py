@@ -34,6 +34,8 @@ class Documents(Handle, Generic[V]):
     def create_index(self, field: str, *, unique: bool = False, rebuild: bool = False) -> None:
         """Index a field, also in existing documents, while writers continue. A finished index is left as it is, unless
         `rebuild` is set. After an error, such as DuplicateValue, call this again or drop the index.
+
+        A path such as `user.email` names a field of a nested object, or of each object in a list.
         """
         self._thread.run(self._inner.create_index(field, unique=unique, rebuild=rebuild))
 
