@@ -2,6 +2,7 @@
 
     python -m bench load          one closed-loop load on a fresh local cluster of kvstore
     python -m bench compare       the same load on kvstore and on another store, in the same run, with ratios
+    python -m bench manual        every table of the manual's page on benchmarks
     python -m bench redis         the Redis port beside the kvstore client, Valkey and etcd
     python -m bench txn           the cost of transactions compared with puts: in one partition, in two, with contention
     python -m bench anti-entropy  the cost for leaderless replicas to compare and repair their data
@@ -58,6 +59,9 @@ Method, so that the figures can be compared:
     multileader_replication.py   `bench load --mode multileader`: each topology, and catching up after a partition
     replication_lag.py           replication lag, sampled during the load
     compare.py                   `bench compare`: several stores in turn
+    workers.py                   `bench compare --workers`: processes that make one call at a time
+    worker_clients.py            their synchronous client for each store
+    manual.py                    `bench manual`
     redis_port.py                `bench redis`
     redis_load.py                its load generator; a separate process
     txn.py                       `bench txn`

@@ -11,6 +11,7 @@ import click
 COMMANDS = {
     "load": ("bench.load", "Load a fresh local cluster of kvstore and measure it."),
     "compare": ("bench.compare", "Compare kvstore with another store under the same load."),
+    "manual": ("bench.manual", "Measure every table of the manual in one run."),
     "redis": ("bench.redis_port", "Measure the Redis port beside the kvstore client, Valkey and etcd."),
     "txn": ("bench.txn", "Measure the cost of transactions compared with puts."),
     "anti-entropy": ("bench.anti_entropy", "Measure how leaderless replicas compare and repair data."),

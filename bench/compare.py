@@ -30,6 +30,7 @@ from bench.report import (
     with_ratios,
 )
 from bench.store import MeasuredStore
+from bench.workers import WORKER_OPS
 from bench.workload import KEY_COUNT_DEFAULT, OPS
 
 OURS = "kvstore"
@@ -135,9 +136,12 @@ KEY_COUNTS = {"etcd": KEY_COUNT_DEFAULT, "valkey": KEY_COUNT_DEFAULT, "pouchdb":
 @click.option(
     "--outstanding",
     type=CommaList(click.IntRange(1, 65_536)),
-    default="64",
-    show_default=True,
-    help="Concurrent calls; comma list.",
+    help="Concurrent calls of one pipelining client; comma list. Default: 64.",
+)
+@click.option(
+    "--workers",
+    type=CommaList(click.IntRange(1, 256)),
+    help="Instead: processes with a synchronous client and one call at a time; comma list.",
 )
 @click.option("--seconds", type=click.FloatRange(0.1), default=8.0, show_default=True, help="The measured window.")
 @warmup_option
@@ -158,7 +162,8 @@ KEY_COUNTS = {"etcd": KEY_COUNT_DEFAULT, "valkey": KEY_COUNT_DEFAULT, "pouchdb":
 def command(
     peer: str,
     ops: list[str],
-    outstanding: list[int],
+    outstanding: list[int] | None,
+    workers: list[int] | None,
     seconds: float,
     warmup_s: float,
     key_count: int | None,
@@ -181,6 +186,10 @@ def command(
     """
     if peer == "pouchdb" and "rmw" in ops:
         raise click.BadParameter("rmw is a transaction, which PouchDB and keyspaces with several leaders do not have")
+    if workers and (outstanding or pipeline > 1):
+        raise click.UsageError("--workers make one call at a time: leave out --outstanding and --pipeline")
+    if workers and (peer == "pouchdb" or not set(ops) <= set(WORKER_OPS)):
+        raise click.UsageError(f"--workers measure {', '.join(WORKER_OPS)} beside etcd or Valkey")
     measurements = [
         Measurement(
             op=op,
@@ -190,9 +199,10 @@ def command(
             key_count=key_count or KEY_COUNTS[peer],
             partitions=partitions,
             pipeline=pipeline,
+            has_workers=bool(workers),
         )
         for op in dict.fromkeys(ops)
-        for calls in dict.fromkeys(outstanding)
+        for calls in dict.fromkeys(workers or outstanding or [64])
     ]
     with exit_on_failure("compare"), PEERS[peer](folder) as (starters, version):
         rows = compare(starters, measurements, rounds, peer, print_progress)

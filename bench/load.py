@@ -29,6 +29,7 @@ from bench.report import (
     row_of,
 )
 from bench.store import BenchError, MeasuredStore
+from bench.workers import run_workers
 from bench.workload import KEY_COUNT_DEFAULT, OPS, LoadFailed, LoadPlan, LoadResult
 from kvstore.core.errors import KvError
 from kvstore.placement.keyspaces import CONFLICTS
@@ -88,10 +89,13 @@ class Measurement:
     pipeline: int = 1
     partitions: int = 0
     rate: float = 0.0
+    has_workers: bool = False
+    """Whether each outstanding call comes from a process of its own, with a synchronous client."""
 
     def plan_for(self, store: MeasuredStore) -> LoadPlan:
         """Return the plan for this store as it runs now: its endpoints and pids change when it restarts."""
-        return LoadPlan(**asdict(self), endpoints=store.endpoints, node_pids=store.pids, settings=store.settings)
+        load = {name: value for name, value in asdict(self).items() if name != "has_workers"}
+        return LoadPlan(**load, endpoints=store.endpoints, node_pids=store.pids, settings=store.settings)
 
 
 def measure(store: MeasuredStore, measurement: Measurement) -> Row:
@@ -100,15 +104,27 @@ def measure(store: MeasuredStore, measurement: Measurement) -> Row:
     If the store provides samples of its replication lag, they are taken from the warm-up on.
     """
     with store:
-        plan = measurement.plan_for(store)
-        if measurement.op == "get" or store.loads_first:
-            run_generator(store.generator, replace(plan, seconds=0))
-            store.settle()
-            plan = replace(measurement.plan_for(store), preload=False)
-        load, samples = partial(run_generator, store.generator, plan), store.lags()
-        result, lags = (
-            (load(), None) if samples is None else asyncio.run(run_with_lag_samples(load, samples, _begins_after(plan)))
-        )
+        loads_first = measurement.op == "get" or measurement.has_workers or store.loads_first
+        if loads_first:
+            load_keys(store, measurement)
+        return measure_running(store, measurement, preload=not loads_first)
+
+
+def load_keys(store: MeasuredStore, measurement: Measurement) -> None:
+    """Write every key of the measurement once, and let the store settle. Raises BenchError."""
+    run_generator(store.generator, replace(measurement.plan_for(store), seconds=0))
+    store.settle()
+
+
+def measure_running(store: MeasuredStore, measurement: Measurement, *, preload: bool) -> Row:
+    """Measure a store that is running. With `preload` the generator first writes every key. Raises BenchError."""
+    plan = replace(measurement.plan_for(store), preload=preload)
+    generate: Callable[[str, LoadPlan], LoadResult | None] = run_workers if measurement.has_workers else run_generator
+    load = partial(generate, store.generator, plan)
+    samples = store.lags()
+    result, lags = (
+        (load(), None) if samples is None else asyncio.run(run_with_lag_samples(load, samples, _begins_after(plan)))
+    )
     if result is None:
         raise BenchError(f"the load generator of {store.name} reported nothing")
     return row_of(store.name, measurement.op, measurement.outstanding, result, lags)
