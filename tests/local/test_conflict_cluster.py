@@ -11,7 +11,7 @@ from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 
-pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.usefixtures("patient_clients")]
+pytestmark = [pytest.mark.cluster, pytest.mark.usefixtures("patient_clients")]
 
 TIMEOUT_S = 60.0
 SETTINGS = {"leaderless": {"exchange_interval_ms": 500}}

@@ -35,7 +35,7 @@ def beside(cluster: ProcessCluster, node: str) -> Client:
     return Client(f"kv://{address}", timeout=TIMEOUT_S, link=link, keyspace="baskets", write=1, read=1)
 
 
-@pytest.mark.parametrize("mode", ["leaderless", pytest.param("multileader", marks=pytest.mark.heavy)])
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
 def test_both_sides_of_a_network_partition_update_counters_and_sets(cluster: ProcessCluster, mode: str) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("baskets", mode=mode, conflicts="crdt", partitions=2)

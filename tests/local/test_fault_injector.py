@@ -128,7 +128,6 @@ def pause(trial: Trial) -> None:
     assert trial.sees(lambda: trial.counts(N1, "frames cut"))
 
 
-@pytest.mark.heavy
 def test_a_fault_that_one_node_refuses_is_applied_to_no_other() -> None:
     with ProcessCluster.create(Topology.plain(2, name="partly")) as cluster, Client(cluster.url) as client:
         file = config_file(cluster.folder, N2)
@@ -315,7 +314,6 @@ def test_every_kind_of_fault_has_a_scenario() -> None:
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=lambda scenario: scenario.__name__)
-@pytest.mark.heavy
 def test_a_fault_is_injected_observed_and_healed(trial: Trial, scenario: Scenario) -> None:
     try:
         scenario(trial)

@@ -183,7 +183,6 @@ def test_large_values_fit_into_the_space_of_scattered_small_ones(tmp_path: Path)
     run_on_a_small_disk(SCATTERED, tmp_path, "40m")
 
 
-@pytest.mark.heavy
 def test_an_embedded_database_from_which_many_small_values_are_deleted(tmp_path: Path) -> None:
     """Each delete needs a log entry. They are removed in time, and the database can be opened again."""
     run_on_a_small_disk(DELETES, tmp_path, "50m")
@@ -209,7 +208,6 @@ def test_a_node_joins_a_cluster_whose_disk_is_full(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
-@pytest.mark.heavy
 def test_a_node_that_is_two_thirds_full_catches_up_by_snapshot(tmp_path: Path) -> None:
     settings = {
         "raft": {"log_bytes_max": 1 << 20},

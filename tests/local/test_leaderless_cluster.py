@@ -62,7 +62,6 @@ def test_both_sides_of_a_network_partition_write_and_converge_afterwards(cluster
         assert all(carts.get(key) == b"both" for key in read)
 
 
-@pytest.mark.heavy
 def test_siblings_that_together_exceed_a_request_can_be_resolved(cluster: ProcessCluster) -> None:
     """Neither side of the cut knew that there would be another large value."""
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
@@ -82,7 +81,6 @@ def test_siblings_that_together_exceed_a_request_can_be_resolved(cluster: Proces
         assert carts.get("film") == record.siblings[0].value
 
 
-@pytest.mark.heavy
 def test_a_minority_cannot_reach_a_quorum_and_names_the_reachable_replicas(cluster: ProcessCluster) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as db:
         db.create_keyspace("carts", mode="leaderless", partitions=1)

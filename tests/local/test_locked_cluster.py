@@ -12,7 +12,7 @@ from kvstore.local.cluster_files import log_file
 from kvstore.local.clusters import status
 from kvstore.testing import LocalCluster
 
-pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
 
 def test_users_outlive_kills_lost_disks_and_a_recovery(tmp_path):

@@ -13,7 +13,7 @@ from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 from tests.local.test_crdt_cluster import beside
 
-pytestmark = [pytest.mark.cluster, pytest.mark.heavy]
+pytestmark = [pytest.mark.cluster]
 
 TIMEOUT_S = 60.0
 SETTINGS = {"merge": {"functions": ["our_shop:cart"]}, "leaderless": {"exchange_interval_ms": 1_000}}

@@ -53,7 +53,6 @@ def test_leaders_write_alone_and_converge_after_the_partition_heals(cluster: Pro
         assert wait_until(lambda: all(left.get(key) == b"both" for key in KEYS), TIMEOUT_S)
 
 
-@pytest.mark.heavy
 def test_a_star_works_without_its_hub(cluster: ProcessCluster) -> None:
     with near(cluster, "z1") as left, near(cluster, "z3") as right:
         made = left.create_keyspace("notes", mode="multileader", partitions=4, topology="star", hub="n2")

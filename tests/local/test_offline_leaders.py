@@ -222,7 +222,6 @@ def outside(client: Client) -> dict[str, bool]:
     }
 
 
-@pytest.mark.heavy
 def test_an_offline_leader_follows_replicas_that_move(cluster: ProcessCluster, tmp_path: Path) -> None:
     def move(node: str) -> None:
         client.cluster.move(group, [node])

@@ -10,7 +10,7 @@ from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 
-pytestmark = [pytest.mark.cluster, pytest.mark.heavy]
+pytestmark = [pytest.mark.cluster]
 
 TIMEOUT_S = 120.0
 

@@ -8,7 +8,7 @@ from kvstore.client.sync.client import Client
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
 
-pytestmark = [pytest.mark.cluster, pytest.mark.heavy]
+pytestmark = [pytest.mark.cluster]
 
 ROWS = {f"row:{number}": b"%04d" % number * 500 for number in range(1_000)}
 """More than a new replica gets from the log."""

@@ -47,7 +47,6 @@ def framed_sessions(cluster: ProcessCluster) -> int:
     return sum(b"\nkvstore_framed_sessions_total 0" not in page for page in pages)
 
 
-@pytest.mark.heavy
 def test_every_fault_in_turn(cluster: ProcessCluster, store: Client) -> None:
     """After each fault new writes succeed, and at the end every one of them is there."""
     written = rows("calm")
@@ -88,7 +87,6 @@ def test_every_fault_in_turn(cluster: ProcessCluster, store: Client) -> None:
     assert wait_until(lambda: status(cluster).is_healthy, TIMEOUT_S), status(cluster).as_json()
 
 
-@pytest.mark.heavy
 def test_values_expire_on_all_nodes_through_kills(cluster: ProcessCluster, store: Client) -> None:
     """There are no more writes, so the new leader must detect the expiry itself."""
     store.put_many(rows("brief"), ttl=3)
@@ -115,7 +113,6 @@ def test_losing_power_on_all_nodes_at_once_loses_nothing(cluster: ProcessCluster
     assert store.get_many(list(written)) == written
 
 
-@pytest.mark.heavy
 def test_a_port_that_is_taken_is_named(cluster: ProcessCluster) -> None:
     cluster.kill(2)
     http = cluster.node(2).http

@@ -9,7 +9,7 @@ import kvstore
 from kvstore.core.errors import Overloaded, PermissionDenied
 from kvstore.testing import LocalCluster
 
-pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 PASSWORD = "a-long-secret"
 ROOT = {"user": "root", "password": PASSWORD, "timeout": 30}
 

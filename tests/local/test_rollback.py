@@ -15,7 +15,7 @@ from kvstore.local.process import status_of, wait_until
 from kvstore.local.topology import Topology
 from kvstore.sim.faults import CopyDisk, RestoreDisk
 
-pytestmark = [pytest.mark.cluster, pytest.mark.heavy]
+pytestmark = [pytest.mark.cluster]
 
 TIMEOUT_S = 90.0
 MODES = ("leader", "leaderless", "multileader")

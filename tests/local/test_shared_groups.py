@@ -58,7 +58,6 @@ def test_partitions_of_a_group_survive_kills_and_restarts(cluster: ProcessCluste
         assert wait_until(lambda: all(report["healthy"] for report in db.status().nodes), TIMEOUT_S)
 
 
-@pytest.mark.heavy
 def test_a_keyspace_is_spread_and_gathered_while_a_client_counts(cluster: ProcessCluster) -> None:
     def spread(*options):
         command = [sys.executable, "-m", "kvstore", "-c", cluster.url, "keyspace", "spread", "default", *options]
@@ -115,7 +114,6 @@ def trials(cluster: ProcessCluster) -> dict[str, float]:
 
 @pytest.mark.skipif(sys.platform != "linux", reason="nodes measure their CPU only on Linux")
 @pytest.mark.parametrize(("spread_keys", "result", "shares"), [(500, "kept", [2, 3, 3]), (1, "undone", [8])])
-@pytest.mark.heavy
 def test_a_busy_keyspace_spreads_and_goes_back_if_that_is_slower(tmp_path: Path, spread_keys, result, shares) -> None:
     """The client writes 20 keys a round while one node leads all partitions, otherwise `spread_keys`."""
     command = (sys.executable, "-P", "-c", NODE_WITH_IDLE_CORES)

@@ -12,7 +12,7 @@ from kvstore.local.clusters import status
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
 
-pytestmark = [pytest.mark.cluster, pytest.mark.heavy]
+pytestmark = [pytest.mark.cluster]
 
 TIMEOUT_S = 60.0
 SETTINGS = {"leaderless": {"exchange_interval_ms": 3_600_000}}

@@ -123,7 +123,6 @@ def cluster(tmp_path: Path) -> Iterator[ProcessCluster]:
 
 
 @pytest.mark.cluster
-@pytest.mark.heavy
 def test_the_same_on_a_cluster_whose_leaders_move(cluster: ProcessCluster) -> None:
     with Client(cluster.url, timeout=TIMEOUT_S) as writer, Client(cluster.url, timeout=TIMEOUT_S) as reader:
         writer.create_keyspace("letters", history_versions=100_000)

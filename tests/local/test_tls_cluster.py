@@ -21,7 +21,7 @@ from kvstore.local.topology import Topology
 from kvstore.server.storage.data_directory import PROTECTED_FILE
 from kvstore.tls.certificate_folder import make_certificates
 
-pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 RELEASED = "2c0d979"
 TIMEOUT_S = 60

@@ -216,7 +216,7 @@ class Lists:
     ("level", "promise"),
     [
         ("serializable", "strict-serializable"),
-        pytest.param("snapshot", "strong-snapshot-isolation", marks=pytest.mark.heavy),
+        ("snapshot", "strong-snapshot-isolation"),
     ],
 )
 def test_histories_satisfy_the_isolation_level_also_when_a_node_dies(tmp_path: Path, level: str, promise: str) -> None:

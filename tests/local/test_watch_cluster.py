@@ -70,7 +70,6 @@ def test_a_watch_sees_every_write_in_order_whatever_happens_to_leaders(cluster: 
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
-@pytest.mark.heavy
 def test_without_a_leader_the_last_event_of_a_key_has_its_final_value(cluster: ProcessCluster, mode: str) -> None:
     zones = [Client(f"{cluster.url}?zone={zone}", keyspace="notes", timeout=TIMEOUT_S) for zone in ("z1", "z3")]
     with zones[0] as left, zones[1] as right:

@@ -42,7 +42,6 @@ def test_a_write_waits_only_for_the_disk_writes_before_it(mode):
 
 
 @pytest.mark.cluster
-@pytest.mark.heavy
 def test_the_same_on_real_processes():
     with LocalCluster(3) as cluster:
         assert time_of_a_write(cluster, "multileader", timeout=10) < 1

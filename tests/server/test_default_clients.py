@@ -136,7 +136,6 @@ async def test_many_values_are_refused_with_advice(cluster: InProcessCluster, kv
 
 
 @pytest.mark.parametrize("mode", MODES)
-@pytest.mark.heavy
 async def test_a_watch_on_a_node_that_is_cut_off_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str
 ) -> None:

@@ -183,7 +183,6 @@ async def test_an_invalid_watch_is_refused_by_name(cluster: InProcessCluster) ->
             await Watcher(cluster, **requested).receive()
 
 
-@pytest.mark.heavy
 async def test_a_leaderless_watch_follows_the_replicas_that_move(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 3) as cluster:
         request = admin_pb2.CreateKeyspaceRequest(name="moving", mode="leaderless", partitions=1, replicas=2)

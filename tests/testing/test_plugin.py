@@ -75,7 +75,6 @@ def test_the_plugin_costs_nothing_where_it_is_not_used(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
-@pytest.mark.heavy
 def test_real_processes_are_shared_and_keyspaces_are_not(tmp_path: Path) -> None:
     synced = _run(tmp_path, REAL, "-o", "kvstore_nodes=4")
     assert "2 passed, 1 error" in synced and "kv_db: seed" in synced, synced

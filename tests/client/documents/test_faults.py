@@ -50,7 +50,6 @@ def processes():
         yield cluster
 
 
-@pytest.mark.heavy
 @pytest.mark.cluster
 def test_indexes_agree_with_documents_after_a_process_was_killed(processes):
     async def faults():
@@ -62,7 +61,6 @@ def test_indexes_agree_with_documents_after_a_process_was_killed(processes):
     assert processes.run(check_indexes(processes.async_client(timeout=30), "u/"))
 
 
-@pytest.mark.heavy
 @pytest.mark.cluster
 def test_an_index_shows_nothing_without_the_right_to_read_the_document(processes):
     login = {"password": "a-long-secret", "timeout": 30}

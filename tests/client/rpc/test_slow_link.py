@@ -61,7 +61,6 @@ async def far(tmp_path, monkeypatch):
             each.close()
 
 
-@pytest.mark.heavy
 async def test_large_calls_are_not_repeated_while_they_are_on_their_way(far):
     db, link, _ = far
     await db.put_many(PAIRS)
@@ -69,14 +68,12 @@ async def test_large_calls_are_not_repeated_while_they_are_on_their_way(far):
     assert 2 * SIZE < link.relayed < 2.3 * SIZE
 
 
-@pytest.mark.heavy
 async def test_each_page_of_a_scan_arrives_within_the_timeout(far):
     db, link, _ = far
     assert {key: value async for key, value in db.with_options(timeout=2.5).scan()} == PAIRS
     assert SIZE < link.relayed < 1.2 * SIZE
 
 
-@pytest.mark.heavy
 async def test_a_watch_catches_up(far, monkeypatch):
     db, link, cursor = far
     monkeypatch.setattr(long_polls, "TRANSFER_S_MAX", 1.0)

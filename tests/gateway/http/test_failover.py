@@ -11,7 +11,7 @@ from kvstore.local.topology import Topology
 from tests.gateway.http.api_client import Api
 from tests.server.real_nodes import until
 
-pytestmark = [pytest.mark.heavy, pytest.mark.cluster]
+pytestmark = [pytest.mark.cluster]
 
 
 async def count_up(api, acknowledged):

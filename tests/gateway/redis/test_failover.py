@@ -74,7 +74,6 @@ def increment_until(stop, port, commands, replies):
             replies.append((time.monotonic(), reply[0] if isinstance(reply, list) else reply))
 
 
-@pytest.mark.heavy
 @pytest.mark.parametrize("strategy", ["optimistic", "pessimistic"])
 @pytest.mark.parametrize("kills_leader", [False, True])
 def test_scripts_and_multi_continue_soon_after_a_node_with_locks_is_killed(tmp_path, strategy, kills_leader):

@@ -106,7 +106,6 @@ async def test_a_long_match_delays_no_other_script(pool, monkeypatch):
         await run(pool, ENDLESS_MATCH)
 
 
-@pytest.mark.heavy
 async def test_a_long_match_ends_at_the_limit_of_cpu_time(pool):
     with pytest.raises(ScriptStopped, match="CPU time"):
         await run(pool, ENDLESS_MATCH)

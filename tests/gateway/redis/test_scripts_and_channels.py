@@ -207,7 +207,6 @@ def test_a_refused_subscription_subscribes_to_nothing(redis, monkeypatch):
     assert redis("PUBLISH x 1") == 0
 
 
-@pytest.mark.heavy
 def test_subscriptions_continue_when_the_leader_stops(nodes):
     """The last test of the module: a node stays down."""
     nodes.connect()("PUBLISH a 0")

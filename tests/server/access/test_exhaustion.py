@@ -19,7 +19,7 @@ from tests.server.access.locked_cluster import add_user, locked_cluster, may
 from tests.server.real_nodes import refused, running_cluster, until
 from tests.tls.certificate_files import Authority
 
-pytestmark = [pytest.mark.asyncio, pytest.mark.heavy]
+pytestmark = [pytest.mark.asyncio]
 MIB = 1 << 20
 
 

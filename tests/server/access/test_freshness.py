@@ -78,7 +78,6 @@ def test_a_node_that_recovers_admits_clients_once_it_has_the_metadata_of_its_pee
         assert cluster.run(cluster[wiped].admits_read("app" if is_locked else "", b"k"))
 
 
-@pytest.mark.heavy
 @pytest.mark.asyncio
 async def test_real_nodes_with_a_bound_serve_until_they_lose_the_metadata_group(tmp_path):
     async with running_cluster(tmp_path, 2, auth=AuthConfig(stale_rights_ms_max=3_000)) as cluster:

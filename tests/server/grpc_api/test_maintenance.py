@@ -7,7 +7,6 @@ import asyncio
 from pathlib import Path
 
 import grpc
-import pytest
 
 from kvstore.core import errors
 from kvstore.core.causality import Sibling
@@ -34,7 +33,6 @@ def replica(cluster: InProcessCluster, name: str) -> tuple[int, bytes]:
     return host.group_metadata.data, host.state.record(b"key")
 
 
-@pytest.mark.heavy
 async def test_a_scrub_finds_a_flipped_bit_on_a_real_disk_and_the_others_repair_it(tmp_path: Path) -> None:
     async with running_cluster(tmp_path, 3) as cluster:
         await cluster.admin("n1").CreateKeyspace(
