@@ -87,12 +87,7 @@ class Connection:
 
     def local_name(self) -> str | None:
         """Return the name of the local cluster that this is connected to, or None. All its nodes may be down by now."""
-        from kvstore.client.config import parse_url
-        from kvstore.local.clusters import list_clusters
-
-        found = [c for c in list_clusters() if set(parse_url(c.url).endpoints) & set(self.endpoints)]
-        found.sort(key=lambda cluster: -cluster.running)  # a stopped cluster may have had the same ports
-        return found[0].name if found else None
+        return local_cluster_at(self.endpoints)
 
     def http_addresses(self) -> dict[str, str]:
         """Return the HTTP address of each node that has one, by node."""
@@ -108,6 +103,16 @@ class Connection:
 
     def close(self) -> None:
         self.client.close()
+
+
+def local_cluster_at(endpoints: tuple[str, ...]) -> str | None:
+    """Return the name of the local cluster that has one of these addresses, or None."""
+    from kvstore.client.config import parse_url
+    from kvstore.local.clusters import list_clusters
+
+    found = [c for c in list_clusters() if set(parse_url(c.url).endpoints) & set(endpoints)]
+    found.sort(key=lambda cluster: -cluster.running)  # a stopped cluster may have had the same ports
+    return found[0].name if found else None
 
 
 def health_from(report: Mapping[str, Any]) -> Health:

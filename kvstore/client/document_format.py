@@ -106,7 +106,7 @@ def stored_path(info: Type, path: str) -> str | None:
         return None
     name, inner = fields[first]
     if not dot:
-        return name
+        return str(name)
     below = stored_path(inner, rest)
     return f"{name}.{below}" if below else None
 

@@ -2,12 +2,15 @@
 
 import os
 import shlex
+import shutil
+import sysconfig
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
 
+from kvstore.cli.connection import is_folder, local_cluster_at
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count, millis
 from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
@@ -50,7 +53,20 @@ def cluster_of(context: Context, name: str | None = None) -> "ProcessCluster":
     given = context.settings.cluster
     if name is None and given is not None and "/" not in given:
         name = given
+    if name is None and "cluster" in context.given:
+        name = _name_at(context.given["cluster"])
     return attach(name)
+
+
+def _name_at(address: str) -> str:
+    """Return the name of the local cluster with this URL. Raises NotConnected, so that no other one is changed."""
+    from kvstore.client.config import parse_url
+
+    endpoints = () if is_folder(address) else parse_url(address).endpoints
+    name = local_cluster_at(tuple(each.replace("localhost:", "127.0.0.1:") for each in endpoints))
+    if name is None:
+        raise NotConnected("no local cluster has the address given with -c: `kvstore local ls` shows their names")
+    return name
 
 
 def up(context: Context, parsed: Parsed) -> CliResult:
@@ -60,6 +76,8 @@ def up(context: Context, parsed: Parsed) -> CliResult:
     began = time.monotonic()
     try:
         kept = clusters.kept_nodes(parsed.text("name"), parsed.text("dir")) if not file else []
+        if kept and "nodes" in parsed.given and count != len(kept):
+            context.warn("--nodes has no effect on an existing cluster; kvstore local add adds a node")
         what = f"the nodes of {file}" if file else format_count(len(kept) or count or 0, "node")
         context.note(f"starting {what}{' of the existing cluster' if kept else ''} ...")
         cluster = clusters.up(
@@ -94,11 +112,19 @@ def up(context: Context, parsed: Parsed) -> CliResult:
 
 def _next_step(context: Context, name: str, url: str) -> str:
     if context.shell is None:
-        return "try: kvstore put hello world; kvstore get hello; kvstore status; kvstore"
+        return _path_advice() + "try: kvstore put hello world; kvstore get hello; kvstore status; kvstore"
     if context.is_connected and not _has_same_addresses(context, url):
         return f"\\c {name} connects to it"
     context.switch_cluster(replace(context.settings, cluster=name))
     return f"the shell is now connected to {context.connection.cluster_name()}; try: put hello world"
+
+
+def _path_advice() -> str:
+    """Return a line that makes `kvstore` a command of the user's shell, if it is none, as after cluster/up.sh."""
+    scripts = sysconfig.get_path("scripts")
+    if shutil.which("kvstore") or not shutil.which("kvstore", path=scripts):
+        return ""
+    return f'first: export PATH={shlex.quote(scripts)}:"$PATH"\n'
 
 
 def _has_same_addresses(context: Context, url: str) -> bool:
@@ -315,7 +341,7 @@ def logs(context: Context, parsed: Parsed) -> CliResult:
     cluster = cluster_of(context)
     node = cluster.node(str(parsed.word("node"))).id
     if parsed.flag("follow"):
-        return BytesResult(chunks=_follow_log(cluster, node, parsed.number("lines") or LINES_DEFAULT))
+        return BytesResult(chunks=_follow_log(cluster, node, parsed.number("lines") or 0))
     return TextResult(text=_last_lines(cluster.logs(node, 0), parsed.number("lines")))
 
 

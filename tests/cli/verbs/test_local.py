@@ -1,6 +1,7 @@
 """kvstore local, over a fake cluster that records the calls to it."""
 
 import json
+import subprocess
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
@@ -140,7 +141,9 @@ def test_up_prints_the_address_and_first_commands(kvstore: CommandLine, cluster:
 
 def test_up_counts_the_nodes_of_an_existing_cluster(kvstore: CommandLine, cluster: Cluster) -> None:
     run = kvstore("local", "up", "-n", "2", "--dir", "kept")
-    assert run.err == "starting 1 node of the existing cluster ...\n"
+    warning, note = run.err.splitlines()
+    assert "--nodes has no effect" in warning
+    assert note == "starting 1 node of the existing cluster ..."
 
 
 def test_zero_nodes_is_not_the_default_of_three(kvstore: CommandLine, cluster: Cluster) -> None:
@@ -250,7 +253,6 @@ def test_another_cluster_is_chosen_by_name(kvstore: CommandLine, cluster: Cluste
     assert kvstore("local", "kill", "1", "-c", "demo").code == 0
     assert kvstore("local", "kill", "1", "-c", "other").code == 8
     assert kvstore("local", "down", "other").code == 8
-    assert kvstore("local", "kill", "2", "-c", "kv://h:1").code == 0  # an address names no local cluster
 
 
 def test_down(kvstore: CommandLine, cluster: Cluster) -> None:
@@ -372,3 +374,17 @@ def test_a_removed_node_is_not_started(kvstore, cluster):
     assert "2 of 2 nodes up" in kvstore("local", "start", "-o", "table").text
     assert "n3 was removed" in kvstore("local", "start", "n3").err
     assert cluster.done == []
+
+
+def test_a_url_selects_the_cluster_with_this_address_and_no_other(kvstore, cluster, monkeypatch):
+    monkeypatch.setattr(clusters, "list_clusters", lambda: [SimpleNamespace(name="demo", url=cluster.url, running=3)])
+    assert kvstore("local", "down", "-c", "kv://h:1").code == 8
+    assert kvstore("local", "kill", "2", "-c", "kv://localhost:7401").code == 0
+    assert cluster.done == ["kill n2"]
+
+
+def test_up_tells_how_to_get_the_command_if_it_is_not_on_the_path(cluster, monkeypatch, tmp_path):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    *_, first, then = CommandLine()("local", "up", "-o", "table").text.splitlines()
+    assert then.startswith("try: kvstore")
+    subprocess.run(["/bin/sh", "-c", f"{first.removeprefix('first: ')}; kvstore version"], check=True)
