@@ -4,6 +4,8 @@ from importlib import import_module
 
 import click
 
+from kvstore.core.mode_names import MODE_ALIASES
+
 # name -> (module, click command in the module, help text)
 COMMANDS = {
     "agree": ("chaos.mutations.compare_live", "agree", "Compare broken rules in the simulator and on real nodes."),
@@ -41,7 +43,7 @@ class LazyGroup(click.Group):
             formatter.write_dl([(name, COMMANDS[name][2]) for name in self.list_commands(ctx)])
 
 
-@click.group(cls=LazyGroup)
+@click.group(cls=LazyGroup, context_settings={"token_normalize_func": lambda word: MODE_ALIASES.get(word, word)})
 def main() -> None:
     """Inject faults into kvstore and check the histories of its clients."""
 

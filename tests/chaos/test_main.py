@@ -31,3 +31,9 @@ def test_help_loads_no_command() -> None:
         "assert not any(module in sys.modules for module, _, _ in COMMANDS.values())"
     )
     subprocess.run([sys.executable, "-c", script], cwd=ROOT, check=True, capture_output=True, timeout=60)
+
+
+def test_modes_have_the_aliases_of_keyspace_create() -> None:
+    with main.make_context("chaos", ["live"]) as group:
+        live = main.get_command(group, "live").make_context("live", ["--mode", "multi-leader"], parent=group)
+    assert live.params["mode"] == "multileader"
