@@ -23,18 +23,22 @@ nav:
   - README.md
   - Start:
       - start/install.md
+      - start/shop.md
       - start/from-redis.md
       - start/from-etcd.md
   - Concepts:
+      - concepts/how-it-works.md
       - concepts/modes.md
       - concepts/leaderless.md
       - concepts/multileader.md
+      - concepts/conflicts.md
       - concepts/crdts.md
       - concepts/consistency.md
       - concepts/guarantees.md
   - Guides:
       - guides/python.md
       - guides/transactions.md
+      - guides/locks.md
       - guides/edits.md
       - guides/watch.md
       - guides/documents.md
@@ -55,9 +59,12 @@ nav:
       - operate/tls.md
       - operate/monitor.md
       - operate/console.md
+      - operate/capacity.md
       - operate/resize.md
       - operate/backup.md
       - operate/recover.md
+      - operate/upgrade.md
+      - operate/troubleshooting.md
   - Reference:
       - reference/python.md
       - reference/commands.md
@@ -67,6 +74,7 @@ nav:
       - reference/redis.md
       - reference/rights.md
       - reference/limits.md
+      - reference/data-loss.md
       - reference/benchmarks.md
       - reference/glossary.md
   - Examples:
@@ -83,6 +91,7 @@ nav:
       - internals/architecture.md
       - internals/groups.md
       - internals/placement.md
+      - internals/moves.md
       - internals/formats.md
       - internals/contributing.md
       - internals/testing.md

@@ -21,6 +21,7 @@ RUN_ELSEWHERE = ("examples/*", "start/tour.md")
 FILES = [file for file in sorted(ROOT.glob("docs/*/*.md")) if not any(map(file.match, RUN_ELSEWHERE))]
 PAGES = {f"{file.parent.name}/{file.stem}": list(examples_of(file.read_text(encoding="utf-8"))) for file in FILES}
 SLOW_PAGES = {
+    "concepts/conflicts",
     "concepts/consistency",
     "concepts/crdts",
     "concepts/leaderless",
@@ -101,7 +102,7 @@ def test_page(empty: ExampleRunner, page: str) -> None:
 def test_long_runs_have_the_options_that_pages_name() -> None:
     """Commands that would take minutes are not run, but their options are checked."""
     text = "".join(page.read_text(encoding="utf-8") for page in FILES)
-    commands = re.findall(r"python -m (chaos|bench) ([^#`\n]+)", text)
+    commands = re.findall(r"(?:python -m|^kvstore) (chaos|bench) ([a-z-][^#`\n]+)", text, re.MULTILINE)
     assert commands
     for program, words in commands:
         result = CliRunner().invoke(OUR_PROGRAMS[program], [*words.split(), "--help"])

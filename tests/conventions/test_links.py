@@ -42,6 +42,12 @@ def test_links_and_paths_exist(page: Path) -> None:
         assert (ROOT / path).exists() or (ROOT / "kvstore" / path).exists(), f"{path}: no such file"
 
 
+def test_every_column_has_a_name() -> None:
+    for page in PAGES:
+        for header in re.findall(r"^(\|.*)\n\|-", text_of(page), re.MULTILINE):
+            assert "| |" not in header, f"{page.name}: {header}"
+
+
 def test_packages_exist() -> None:
     packages = _PACKAGE.findall(text_of(DOCS / "internals" / "architecture.md"))
     assert packages

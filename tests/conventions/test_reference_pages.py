@@ -59,7 +59,7 @@ def section(page: str, heading: str) -> str:
 
 def test_limits() -> None:
     rows = re.findall(r"^\| \[?([^|\]]+?)(?:\]\([^)]*\))? \| (.+) \|$", section("limits.md", "Sizes"), re.MULTILINE)
-    assert {name: NUMBER.findall(text) for name, text in rows} == SIZES
+    assert {name: NUMBER.findall(text) for name, text in rows[1:]} == SIZES
 
 
 def test_generated_pages_are_fresh(tmp_path: Path) -> None:
