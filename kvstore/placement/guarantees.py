@@ -23,7 +23,7 @@ def guarantees_of(settings: Settings) -> list[Guarantee]:
     """Return the guarantees of settings whose `replicas` is known, the most important first.
 
     >>> [one.about for one in guarantees_of(Settings("a", "leaderless", 3, read_quorum=1)) if not one.holds]
-    ['freshness', 'going back', 'conditions', 'transactions']
+    ['freshness', 'going back', 'conditions', 'transactions', 'retries']
     """
     kinds = {"leaderless": _leaderless, "multileader": _multileader}
     return kinds.get(settings.mode, _leader)(settings)
@@ -56,8 +56,8 @@ def _leaderless(settings: Settings) -> list[Guarantee]:
             "it stale, and by comparison with the others in the background; kvstore cluster repair does that at once."
         ),
         Guarantee(
-            "deletes", True, "A deleted key stays deleted. Its tombstone is removed when all replicas are up and "
-            "have it; kvstore why-not-gc KEY shows which replica is missing."
+            "deletes", True, "A replica that was away brings no deleted key back. A tombstone is removed when all "
+            "replicas are up and have it; kvstore why-not-gc KEY shows which replica is missing."
         ),
     ]  # fmt: skip
 
@@ -166,7 +166,8 @@ def _conflicts(settings: Settings) -> Guarantee:
         )  # fmt: skip
     return Guarantee(
         "conflicts", True, "Writes at the same time are all kept, as siblings, until a put with their context replaces "
-        "them, 100 of a key at most: no write makes another one disappear that its client had not seen."
+        "them, 100 of a key at most: no write makes another one disappear that its client had not seen. A put "
+        "without a context adds a sibling, even to a value of the same client."
     )  # fmt: skip
 
 
@@ -186,21 +187,19 @@ def _conditions(settings: Settings) -> Guarantee:
     )  # fmt: skip
 
 
-RETRIES_LWW = (
-    "A write that is retried at a replica that has received the first try happens once. Another replica treats it as a "
-    "newer write, which may win over what was written in between; the loser is then among the dropped values."
-)
-
-
 def _retries(settings: Settings) -> Guarantee:
+    once = "A write that is retried at a replica that has its first attempt happens once (10 minutes at least)."
+    if settings.conflicts == "lww":
+        twice = "Another replica stamps it a little later than the first, so it may win over a write of that moment."
+    else:
+        twice = "Another replica executes it again, so a value that was replaced or removed meanwhile may return."
+    text = once if settings.replicas == 1 else f"{once} {twice}"
     if any(kind in settings.types for kind in (Type.COUNTER, Type.MAP)):
         return Guarantee(
-            "retries", False, "An add to a counter is not retried when a try may have happened, because another "
-            "replica might count it twice: the error says so, and outcome finds out. All other updates are retried."
+            "retries", False, "An add to a counter is not retried when an attempt may have happened, because another "
+            f"replica might count it twice: the error says so, and outcome finds out. {text}"
         )  # fmt: skip
-    if settings.conflicts == "lww":
-        return Guarantee("retries", False, RETRIES_LWW)
-    return Guarantee("retries", True, "A write that is retried, at any replica, happens once (10 minutes at least).")
+    return Guarantee("retries", settings.replicas == 1, text)
 
 
 # ── multileader ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -216,10 +215,7 @@ def _multileader(settings: Settings) -> list[Guarantee]:
             if n > 1
             else "A read sees every write that was acknowledged before it began: there is one replica."
         ),
-        Guarantee(
-            "causes", True, "Causal order: a client that sees a write can see everything that its writer had seen, at "
-            "every replica and at any moment."
-        ),
+        *_causal_order(settings),
         _durable(settings),
         Guarantee("staying up", n > 1, f"{reads}." if w == 1 else f"{reads}; writes that wait for {w} disks do not."),
         _conflicts(settings),
@@ -228,17 +224,27 @@ def _multileader(settings: Settings) -> list[Guarantee]:
             "coordination. Read, and put with the context that the read gave: it replaces exactly what was read."
         ),
         _NO_TRANSACTIONS,
-        Guarantee("retries", False, RETRIES_LWW) if settings.conflicts == "lww" else Guarantee(
-            "retries", True, "A write that is retried at the same replica happens once (10 minutes at least). "
-            "Retried at another one that has not received it, it shows as one value, but a client that replaced the "
-            "first try may find the second as a sibling."
-        ),
+        _retries(settings),
         Guarantee(
             "repair", True, "A replica that was down continues where it stopped; if the logs do not reach back so far, "
             "it gets the state from another one, and keeps what it wrote itself."
         ),
         *_topology(settings),
     ]  # fmt: skip
+
+
+def _causal_order(settings: Settings) -> list[Guarantee]:
+    within = Guarantee(
+        "causes", True, "Causal order within a partition: a replica that shows a write also shows everything that its "
+        "writer had seen of that partition."
+    )  # fmt: skip
+    if settings.partitions == 1 or settings.replicas == 1:
+        return [within]
+    across = Guarantee(
+        "partitions", False, f"The {settings.partitions} partitions replicate independently, so a write may be visible "
+        "before its cause in another one. A keyspace with --partitions 1 orders all its keys."
+    )  # fmt: skip
+    return [within, across]
 
 
 def _topology(settings: Settings) -> list[Guarantee]:
@@ -274,7 +280,7 @@ def _leader(settings: Settings) -> list[Guarantee]:
             "freshness", True, "Reads are linearizable: a read sees every write that was acknowledged before it began. "
             "Requests may ask for less: leader, follower."
         ),
-        Guarantee("going back", True, "Reads never go back in time, unless they go to followers."),
+        Guarantee("going back", True, "Reads never go back in time, unless they ask for less."),
         _durable_leader(settings),
         Guarantee(
             "staying up", spare > 0, f"Writes and reads go on while {stopped}." if spare

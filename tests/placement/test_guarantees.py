@@ -79,7 +79,7 @@ def test_all_valid_settings_are_explained() -> None:
         assert output["going back"].holds == (2 * settings.r > n)
         assert output["durability"].holds == (settings.w > 1)
         assert output["conflicts"].holds == (conflicts != "lww")
-        assert output["retries"].holds == (conflicts not in ("lww", "crdt"))
+        assert output["retries"].holds == (n == 1 and conflicts != "crdt")
         assert not output["conditions"].holds
         reported += 1
     assert reported > 200
@@ -119,6 +119,20 @@ def test_multileader_mode_in_words(n: int, w: int, is_fresh: bool, is_durable: b
     assert (output["freshness"].holds, output["durability"].holds) == (is_fresh, is_durable)
     assert output["causes"].holds and not output["conditions"].holds
     assert "topology" not in output
+
+
+@pytest.mark.parametrize("partitions", [1, 8])
+def test_causal_order_ends_at_a_partition(partitions: int) -> None:
+    output = {each.about: each for each in guarantees_of(Settings("k", "multileader", 3, partitions=partitions))}
+    assert "within a partition" in output["causes"].text
+    assert ("partitions" in output and not output["partitions"].holds) == (partitions > 1)
+
+
+@pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+@pytest.mark.parametrize(("conflicts", "risk"), [("siblings", "may return"), ("lww", "may win"), ("crdt", "twice")])
+def test_retries_without_a_leader_are_not_promised_to_be_exact(mode: str, conflicts: str, risk: str) -> None:
+    output = {each.about: each for each in guarantees_of(Settings("k", mode, 3, conflicts=conflicts))}
+    assert not output["retries"].holds and risk in output["retries"].text
 
 
 def test_a_topology_in_words() -> None:
