@@ -44,5 +44,6 @@ def test_a_released_extra_stays() -> None:
     assert EXTRAS["fast"] == [], "pip install kvstore[fast] must work without installing unused packages"
 
 
-def test_no_message_advises_an_extra_by_the_name_that_another_project_has_on_pypi() -> None:
-    assert [file for file in (ROOT / "kvstore").rglob("*.py") if "kvstore[" in file.read_text(encoding="utf-8")] == []
+def test_no_message_or_page_advises_an_extra_by_the_name_that_another_project_has_on_pypi() -> None:
+    files = [*ROOT.glob("kvstore/**/*.py"), *ROOT.glob("*.md"), *ROOT.glob("docs/*/*.md")]
+    assert [file for file in files if "kvstore[" in file.read_text(encoding="utf-8")] == []

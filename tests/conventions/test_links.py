@@ -43,7 +43,7 @@ def test_links_and_paths_exist(page: Path) -> None:
 
 
 def test_every_column_has_a_name() -> None:
-    for page in set(PAGES) - {DOCS / "reference" / "benchmarks.md"}:
+    for page in PAGES:
         for header in re.findall(r"^(\|.*)\n\|-", text_of(page), re.MULTILINE):
             assert "| |" not in header, f"{page.name}: {header}"
 
