@@ -6,6 +6,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
+from kvstore.client.backup.take import BackupRun
 from kvstore.core.log_entries import AlterPartition
 from kvstore.node.leader.mvcc_store import History
 from kvstore.node.leader.state_machine import PartitionState
@@ -56,6 +57,11 @@ RULES = (
         "The read quorum is lowered only after earlier writes are on all replicas.",
         replace_with(KeyspaceAlteration, "_repair", _skip),
         mode="leaderless",
+    ),
+    Rule(
+        "backups-skip-incomplete-keyspaces",
+        "A backup does not save a keyspace whose restore has not ended.",
+        replace_with(BackupRun, "_without_incomplete", lambda self, routes: routes),
     ),
     Rule(
         "drops-name-the-id",

@@ -294,6 +294,8 @@ class KeyspaceInfo:
     """The ttl of puts that have none; 0: they never expire."""
     quota_bytes: int = 0
     """The size at which only deletes are accepted; 0: none."""
+    is_incomplete: bool = False
+    """Whether it may lack keys, because its restore is running or was interrupted."""
 
     @property
     def is_leaderless(self) -> bool:
@@ -323,6 +325,7 @@ class KeyspaceInfo:
             transactions=keyspace.transactions or STRATEGIES[0],
             ttl_ms=keyspace.ttl_ms,
             quota_bytes=keyspace.quota_bytes,
+            is_incomplete=keyspace.is_incomplete,
             **_leaderless_settings(keyspace),
         )
 

@@ -78,8 +78,15 @@ def lost_partitions_problems(metadata: Metadata) -> list[str]:
         for keyspace in (metadata.keyspaces if dead else ())
         if any(dead.issuperset(each.replicas) for each in keyspace.partitions)
     ]
-    advice = "drop them, or run kvstore cluster recover"
+    advice = "drop them with --force, or run kvstore cluster recover"
     return [f"keyspaces with a partition whose replicas are all lost: {format_names(names)}; {advice}"] if names else []
+
+
+def incomplete_keyspaces_problems(metadata: Metadata) -> list[str]:
+    """Name the keyspaces whose restore has not ended."""
+    names = [keyspace.name for keyspace in metadata.keyspaces.marked if keyspace.settings.is_incomplete]
+    advice = "unless it is still running, repeat it with --replace, drop them, or run kvstore keyspace accept"
+    return [f"incomplete keyspaces, whose restore has not ended: {format_names(names)}; {advice}"] if names else []
 
 
 def _describe(ring: Ring, group: GroupId) -> str:

@@ -15,6 +15,7 @@ from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.member_status import (
     MemberStatus,
     MoveStatus,
+    incomplete_keyspaces_problems,
     lost_partitions_problems,
     members_status,
     moves_status,
@@ -550,6 +551,7 @@ def problems_of(node: "Node") -> list[str]:
         problems.append(f"{recovering} replicas are recovering from the loss of this node's disk; {RECOVERY_ADVICE}")
     if any(host.group_metadata.voter_status and host.raft.is_only_voter for host in node.groups.settled_raft_groups()):
         problems.append("the lost disk had the only replica of some partitions: kvstore cluster recover lists them")
+    problems += incomplete_keyspaces_problems(node.groups.metadata)
     problems += lost_partitions_problems(node.groups.metadata)
     if recovers_from_older_disk(node):
         problems.append(

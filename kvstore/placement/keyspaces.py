@@ -60,8 +60,8 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     (`crdt:counter` allows that type alone); with `merge:json-union@1` readers get what that merge function returns
     (`core/merge_functions`).
 
-    `is_dropping` marks a drop in progress (`server/grpc_api/drop_keyspace.py`). It changes like a setting, so that
-    older nodes can ignore it.
+    `is_dropping` marks a drop in progress (`server/grpc_api/drop_keyspace.py`), `is_incomplete` a restore
+    (`client/backup/restore.py`). They change like settings, so that older nodes can ignore them.
     """
 
     name: str
@@ -82,6 +82,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     ttl_ms: int = 0
     quota_bytes: int = 0
     is_dropping: bool = False
+    is_incomplete: bool = False
 
     @property
     def r(self) -> int:
@@ -171,8 +172,8 @@ class Keyspace(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_marked(self) -> bool:
-        """Whether a drop of it has begun and not ended."""
-        return self.settings.is_dropping
+        """Whether a drop or a restore of it has begun and not ended."""
+        return self.settings.is_dropping or self.settings.is_incomplete
 
     def partition_of(self, key: bytes) -> PartitionId:
         """Return the number of the partition that holds a key."""

@@ -51,6 +51,11 @@ class AdminStub:
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.AlterKeyspaceRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_ring__pb2.RingKeyspace.FromString,
                 _registered_method=True)
+        self.AcceptKeyspace = channel.unary_unary(
+                '/kvstore.v1.Admin/AcceptKeyspace',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.AcceptKeyspaceRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.AcceptKeyspaceReply.FromString,
+                _registered_method=True)
         self.DropKeyspace = channel.unary_unary(
                 '/kvstore.v1.Admin/DropKeyspace',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.DropKeyspaceRequest.SerializeToString,
@@ -194,6 +199,12 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def AlterKeyspace(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AcceptKeyspace(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -366,6 +377,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.AlterKeyspace,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.AlterKeyspaceRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_ring__pb2.RingKeyspace.SerializeToString,
+            ),
+            'AcceptKeyspace': grpc.unary_unary_rpc_method_handler(
+                    servicer.AcceptKeyspace,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.AcceptKeyspaceRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.AcceptKeyspaceReply.SerializeToString,
             ),
             'DropKeyspace': grpc.unary_unary_rpc_method_handler(
                     servicer.DropKeyspace,
@@ -574,6 +590,33 @@ class Admin:
             '/kvstore.v1.Admin/AlterKeyspace',
             kvstore_dot_v1_dot_admin__pb2.AlterKeyspaceRequest.SerializeToString,
             kvstore_dot_v1_dot_ring__pb2.RingKeyspace.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AcceptKeyspace(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/AcceptKeyspace',
+            kvstore_dot_v1_dot_admin__pb2.AcceptKeyspaceRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.AcceptKeyspaceReply.FromString,
             options,
             channel_credentials,
             insecure,

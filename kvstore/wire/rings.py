@@ -166,6 +166,7 @@ def _encode_settings(keyspace: Keyspace) -> pb.RingKeyspace:
         transactions=settings.transactions,
         ttl_ms=settings.ttl_ms,
         quota_bytes=settings.quota_bytes,
+        is_incomplete=settings.is_incomplete,
     )
 
 

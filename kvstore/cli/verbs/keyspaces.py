@@ -240,6 +240,13 @@ def spread(context: Context, parsed: Parsed) -> CliResult:
     return DoneResult(message=message, facts={"name": name, "leaders": sorted(leaders), "moved": len(moving)}, raw=name)
 
 
+def accept(context: Context, parsed: Parsed) -> CliResult:
+    name = str(parsed.word("name"))
+    context.confirm(f"Keep keyspace {name} as it is? Later backups will lack the keys that were not restored.")
+    context.client.accept_keyspace(name)
+    return DoneResult(message=f"OK  keyspace {name} counts as complete", facts={"name": name}, raw=name)
+
+
 def drop(context: Context, parsed: Parsed) -> CliResult:
     name = str(parsed.word("name"))
     context.confirm(f"Drop keyspace {name} and all its data? This cannot be undone.")
@@ -437,6 +444,14 @@ COMMANDS = (
         "write. Spread it when that node uses a whole core and the others have cores to spare. No data is copied,\n"
         "and each partition that moves pauses for a moment. All replicas must be up. Partitions move one after the\n"
         "other, so thousands take minutes; after an interruption, run the command again.",
+    ),
+    CliCommand(
+        ("keyspace", "accept"),
+        "keep a keyspace whose restore was interrupted, with the keys that it has",
+        accept,
+        section="keyspaces",
+        writes=True,
+        arguments=(_NAME,),
     ),
     CliCommand(
         ("keyspace", "drop"),

@@ -371,6 +371,13 @@ class AsyncClient(AsyncSpace[bytes]):
         reports = (await self.status(timeout=timeout)).nodes if info.mode == "leaderless" else ()
         return Explanation.of(info, reports)
 
+    async def accept_keyspace(self, name: str, *, timeout: float | str | None = None) -> None:
+        """Keep a keyspace whose restore was interrupted, with the keys that it has. `status` no longer reports it, and
+        backups include it again. Its ttl and quota may be missing, because a restore sets them last.
+        """
+        request = build_message(admin_pb2.AcceptKeyspaceRequest, name=name)
+        await call_admin(self._runtime, request, self._deadline(timeout), repeatable=True)
+
     async def drop_keyspace(
         self, name: str, *, if_exists: bool = False, force: bool = False, timeout: float | str | None = None
     ) -> None:

@@ -68,9 +68,11 @@ class Manifest(msgspec.Struct, frozen=True):
     base: str = ""
     """The full backup with which the chain of an incremental one begins."""
     is_partial: bool = False
-    """Whether it was taken of named keyspaces only."""
+    """Whether it was taken of named keyspaces only, or without incomplete ones."""
     boots: list[int] = []
     """The boot numbers of the nodes that answered. Only these processes continue the logs for the next backup."""
+    incomplete: list[str] = []
+    """The keyspaces that were left out because their restore had not ended."""
 
     def keyspace(self, keyspace_id: int) -> KeyspaceCopy | None:
         return next((each for each in self.keyspaces if each.id == keyspace_id), None)

@@ -1,4 +1,8 @@
-"""Restores a backup: creates its keyspaces, and writes their rows as they were at one instant."""
+"""Restores a backup: creates its keyspaces, and writes their rows as they were at one instant.
+
+The keyspaces are created as incomplete, and accepted when all have their rows. So the cluster knows of a restore whose
+process was killed: status reports its keyspaces, and backups leave them out.
+"""
 
 from asyncio import Lock, create_task, to_thread
 from collections import Counter
@@ -203,6 +207,8 @@ class RestoreRun:
         self._altering = Lock()
         self._created: dict[str, int | None] = {}
         """The ids of the keyspaces that it has created, or is replacing; None until a creation is answered."""
+        self._marked: set[str] = set()
+        """Those that the cluster knows as incomplete. Older nodes, and those at format level 1, mark none."""
         self._lost: set[int] = set()
         """The keyspaces that have to begin again, by their ids in the backup."""
         self._keys, self._done_bytes = Counter[int](), Counter[int]()
@@ -229,6 +235,7 @@ class RestoreRun:
                 "writes were lowered, and values with a ttl live longer by the difference"
             )
         await fetch_ring(self._runtime, self._deadline, latest=True)
+        self._check_repetition()
         requests = list(map(self._request_for, keyspaces))
         if used := await self._check_existing():  # they are dropped next, so the backup must be usable
             for info in await to_thread(verify_backups, location, manifest.name):
@@ -241,6 +248,9 @@ class RestoreRun:
                 self._own_route(name)  # another client may have replaced it since it was filled
                 if settings:
                     await self._alter(name, settings)
+            for name in sorted(self._marked):
+                accept = pb.AcceptKeyspaceRequest(name=name, id=self._created[name])
+                await call_admin(self._runtime, accept, self._deadline, repeatable=True)
             users = await self._restore_users()
         except BaseException as error:
             outcome = await self._clean_up()
@@ -285,6 +295,8 @@ class RestoreRun:
             with suppress(KeyspaceExists):
                 created = await call_admin(self._runtime, request, self._deadline, repeatable=True)
                 self._created[name] = created.id
+                if created.is_incomplete:
+                    self._marked.add(name)
                 cluster_map.add_keyspace(created)
                 return
             del self._created[name]
@@ -332,9 +344,20 @@ class RestoreRun:
                 self._warnings.append(f"{name}: {setting} is {settings[setting]!r}, not {keyspace.settings[setting]!r}")
         self._last_settings[name] = {each: value for each in SET_LAST if (value := settings.pop(each, 0))}
         try:
-            return pb.CreateKeyspaceRequest(name=name, **settings)  # type: ignore[arg-type]
+            return pb.CreateKeyspaceRequest(name=name, is_incomplete=True, **settings)  # type: ignore[arg-type]
         except ValueError as error:
             raise BackupError(f"{keyspace.name} has a setting of a newer version of kvstore: {error}") from error
+
+    def _check_repetition(self) -> None:
+        """Raise BackupError if the newest backup was taken after an interrupted restore, and cannot repeat it."""
+        manifest, cluster_map = self._selection.manifest, self._runtime.cluster_map
+        present = [name for name in manifest.incomplete if name in cluster_map.names]
+        lacking = [name for name in present if cluster_map.route(name).info.is_incomplete]
+        if lacking and not (self._options.backup or self._options.keyspaces):
+            raise BackupError(
+                f"the backup {manifest.name} lacks {format_names(lacking)}, whose restore has not ended; nothing was "
+                "changed. Name the keyspaces to restore, or a backup (--backup)"
+            )
 
     async def _check_existing(self) -> list[str]:
         """Return the keyspaces of the same names that have keys. Raises KeyspaceExists unless they may be replaced."""

@@ -32,6 +32,7 @@ from kvstore.core.errors import (
 )
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Stamp, last_stamp_at, wall_of
 from kvstore.core.ids import has_same_origin
+from kvstore.core.text_format import format_names
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.v1 import admin_pb2 as pb
 
@@ -185,6 +186,7 @@ class BackupRun:
         self.warnings: list[str] = []
         calls.parent_boots = parent.boots if parent is not None else ()
         self._keyspaces: dict[int, list[PartitionJob]] = {}
+        self._incomplete: list[str] = []
         self._jobs: list[PartitionJob] = []
         self._page_bytes = FIRST_PAGES_BYTES // SCANS_AT_ONCE
         self._copied: set[PartitionJob] = set()
@@ -271,6 +273,8 @@ class BackupRun:
         if len(copiers) < len(self._jobs):
             return False
         warnings, access = self._unread_replicas(copiers), None
+        if self._incomplete:
+            warnings.append(f"the backup lacks {format_names(self._incomplete)}, whose restore had not ended")
         if not self._options.keyspaces:
             try:
                 access = await read_access(self._runtime, self._runtime.clock() + self._options.patience_s)
@@ -316,7 +320,19 @@ class BackupRun:
         if cluster_map.restriction is not None and not self._options.keyspaces:
             raise PermissionDenied("a backup of all keyspaces needs admin on the cluster: name the keyspaces")
         names = self._options.keyspaces or [name for name in cluster_map.names if name != WATCH_GROUPS]
-        return {route.info.id: route for route in map(cluster_map.route, names)}
+        return {route.info.id: route for route in self._without_incomplete(list(map(cluster_map.route, names)))}
+
+    def _without_incomplete(self, routes: list[Route]) -> list[Route]:
+        """Leave out the keyspaces whose restore has not ended. Raises BackupError if they were named, or are all."""
+        complete = [route for route in routes if not route.info.is_incomplete]
+        if self._checkpoint is None:  # later changes of keyspaces only end the backup
+            self._incomplete = sorted(route.info.name for route in routes if route.info.is_incomplete)
+            if self._incomplete and (self._options.keyspaces or not complete):
+                raise BackupError(
+                    f"no backup was taken: the restore of {format_names(self._incomplete)} has not ended. Wait for it, "
+                    "repeat it, or keep the keys so far with `kvstore keyspace accept`"
+                )
+        return complete
 
     def _update_settings(self, routes: dict[int, Route]) -> None:
         for job in self._jobs:
@@ -433,11 +449,14 @@ class BackupRun:
         return Manifest(
             self._name, self._runtime.cluster_map.cluster, self._timeline, checkpoint.instant, parent,
             self._writer.files, keyspaces, self.warnings + checkpoint.warnings, checkpoint.access,
-            base=base, is_partial=bool(self._options.keyspaces), boots=checkpoint.boots,
+            base=base, is_partial=bool(self._options.keyspaces or self._incomplete), boots=checkpoint.boots,
+            incomplete=self._incomplete,
         )  # fmt: skip
 
 
 def _settings_of(info: KeyspaceInfo) -> dict[str, Setting]:
     """Return the arguments with which the keyspace can be created again."""
     fields = pb.CreateKeyspaceRequest.DESCRIPTOR.fields_by_name
-    return {name: getattr(info, name) for name in fields if name != "name" and hasattr(info, name)}
+    return {
+        name: getattr(info, name) for name in fields if name not in ("name", "is_incomplete") and hasattr(info, name)
+    }

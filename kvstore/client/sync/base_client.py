@@ -202,6 +202,12 @@ class BaseClient(Space[bytes]):
         """
         return self._thread.run(self._inner.explain(name, timeout=timeout))
 
+    def accept_keyspace(self, name: str, *, timeout: float | str | None = None) -> None:
+        """Keep a keyspace whose restore was interrupted, with the keys that it has. `status` no longer reports it, and
+        backups include it again. Its ttl and quota may be missing, because a restore sets them last.
+        """
+        self._thread.run(self._inner.accept_keyspace(name, timeout=timeout))
+
     def drop_keyspace(
         self, name: str, *, if_exists: bool = False, force: bool = False, timeout: float | str | None = None
     ) -> None:

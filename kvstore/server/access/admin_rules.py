@@ -66,6 +66,10 @@ def _alter_keyspace(caller: Caller, node: Node, request: pb.AlterKeyspaceRequest
         caller.require(ADMIN)
 
 
+def _accept_keyspace(caller: Caller, node: Node, request: pb.AcceptKeyspaceRequest) -> None:
+    caller.require(ADMIN, request.name)
+
+
 def _drop_keyspace(caller: Caller, node: Node, request: pb.DropKeyspaceRequest) -> None:
     caller.require(ADMIN, request.name)
     keyspace = node.groups.metadata.keyspaces.get(request.name)
@@ -157,6 +161,7 @@ RULES: Final[dict[str, Callable[[Caller, Node, Any], None]]] = {
     "Status": _status,
     "CreateKeyspace": _create_keyspace,
     "AlterKeyspace": _alter_keyspace,
+    "AcceptKeyspace": _accept_keyspace,
     "DropKeyspace": _drop_keyspace,
     "Repair": _repair,
     "WhyNotGc": _read_key,

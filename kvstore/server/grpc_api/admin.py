@@ -157,6 +157,8 @@ class AdminApi(AccessApi, BackupApi):
         settings = _decode_settings(
             request, tuple(node for node in self._ring().nodes.values() if node.may_hold_replicas)
         )
+        if request.is_incomplete and self._ring().level >= GROUPS_LEVEL:  # at level 1 the mark could not be removed
+            settings = msgspec.structs.replace(settings, is_incomplete=True)
         await self._submit(CreateKeyspaceRequest(settings, request.if_absent), deadline_ms)
         await self.wait_for_ring(lambda ring: ring.keyspaces.get(settings.name) is not None, deadline_ms)
         await self._wait_for_all_nodes(deadline_ms)
@@ -173,6 +175,13 @@ class AdminApi(AccessApi, BackupApi):
         keyspace = await KeyspaceAlteration(self._host, self._ring(), self._commit, deadline_ms).run(request)
         await self._wait_for_all_nodes(deadline_ms)
         return encode_keyspace(keyspace, self._host.node.leader_of)
+
+    async def accept_keyspace(self, request: pb.AcceptKeyspaceRequest, deadline_ms: int) -> None:
+        if self._settled_level() < GROUPS_LEVEL:
+            raise NotYetAvailable(ALTERING_NEEDS_LEVEL)
+        await self._wait_for_latest_ring(deadline_ms)
+        await KeyspaceAlteration(self._host, self._ring(), self._commit, deadline_ms).accept(request)
+        await self._wait_for_all_nodes(deadline_ms)
 
     async def _commit(self, request: Request, deadline_ms: int) -> Ring:
         """Submit a request whose answer is an epoch, and return this node's ring once it has that epoch."""
@@ -343,7 +352,7 @@ class AdminApi(AccessApi, BackupApi):
 
 def _decode_settings(request: pb.CreateKeyspaceRequest, nodes: tuple[NodeInfo, ...]) -> Settings:
     """Return the requested settings, with defaults for fields that are not set."""
-    given: dict[str, int] = {}
+    given: dict[str, Any] = {}
     if request.HasField("history_versions"):
         given["history_versions"] = request.history_versions
     if request.HasField("history_seconds"):

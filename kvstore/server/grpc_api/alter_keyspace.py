@@ -32,7 +32,7 @@ REPAIR_PAUSE_S: Final = 0.5
 
 
 class KeyspaceAlteration:
-    """One call of `AlterKeyspace`. `commit` submits a change and returns the ring that has it."""
+    """One call of `AlterKeyspace` or `AcceptKeyspace`. `commit` submits a change and returns the ring that has it."""
 
     def __init__(
         self, host: NodeHandle, ring: Ring, commit: Callable[[Request, int], Awaitable[Ring]], deadline_ms: int
@@ -52,10 +52,7 @@ class KeyspaceAlteration:
         """Return the changed keyspace. Raises UnknownKeyspace, InvalidRequest, UnknownMergeFunction or
         ChangeIncomplete.
         """
-        keyspace = self._ring.keyspace(request.name)
-        if request.HasField("id") and request.id != keyspace.id:
-            message = f"keyspace {request.name!r} was replaced by another of that name, which was not changed"
-            raise UnknownKeyspace(message, keyspace=request.name)
+        keyspace = self._find(request)
         before, after = keyspace.settings, _requested(keyspace.settings, request)
         check_alteration(keyspace, after, self._members)
         if after.function not in ("", before.function):
@@ -69,6 +66,19 @@ class KeyspaceAlteration:
                 if after.r < before.r:
                     await self._repair(keyspace)
         return await self._set(keyspace, after)
+
+    async def accept(self, request: pb.AcceptKeyspaceRequest) -> None:
+        """Remove the mark of a restore, even if this node lacks it: a snapshot from an older node has no marks."""
+        keyspace = self._find(request)
+        settings = replace(keyspace.settings, is_incomplete=False)
+        await self._commit(AlterKeyspaceRequest(keyspace.id, keyspace.revision, settings), self._left_ms)
+
+    def _find(self, request: pb.AlterKeyspaceRequest | pb.AcceptKeyspaceRequest) -> Keyspace:
+        keyspace = self._ring.keyspace(request.name)
+        if request.HasField("id") and request.id != keyspace.id:
+            message = f"keyspace {request.name!r} was replaced by another of that name, which was not changed"
+            raise UnknownKeyspace(message, keyspace=request.name)
+        return keyspace
 
     async def _set(self, keyspace: Keyspace, settings: Settings) -> Keyspace:
         if settings == keyspace.settings:
