@@ -2,5 +2,6 @@
 
 command.py   starts the cluster, and prints the verdict
 script.py    the order of the faults, and the checks
+showcase.py  a transaction, siblings and a read repair, step by step
 names.py     a workload that imports the names of characters
 """

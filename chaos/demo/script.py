@@ -17,6 +17,7 @@ from typing import Final
 from chaos.availability import is_acknowledged_write
 from chaos.checkers.verdict import Answer, verdict_of
 from chaos.demo.names import WELL_KNOWN, Names
+from chaos.demo.showcase import Showcase
 from chaos.nemesis.nemesis import Nemesis
 from chaos.recording import CheckResult, Recording
 from chaos.reporting.formatting import SIGNS, counted, first_finding
@@ -40,15 +41,28 @@ from kvstore.placement.cluster_plan import Member
 from kvstore.placement.nodes import MembershipState
 from kvstore.sim.catalog import parse_choices
 from kvstore.sim.conditions import counterpart
-from kvstore.sim.faults import AddNode, Crash, Fault, Partition, Pause, RemoveNode, Restart, between
+from kvstore.sim.faults import (
+    AddNode,
+    Crash,
+    Fault,
+    NetworkFaults,
+    Partition,
+    Pause,
+    RemoveNode,
+    Restart,
+    Weather,
+    between,
+)
 
 REPLICAS: Final = 3
 PAUSE_S: Final = 2.0
 FAULT_DURATION_S: Final = 4.0
+LOSS: Final = Weather(NetworkFaults(loss_per_mille=100))
+REORDERING: Final = Weather(NetworkFaults().with_reordering(30_000))
 DRAWN_FAULTS: Final = ("kill", "pause", "partition")
 DRAWN_FAULT_S: Final = 5.0
 """Seconds for each drawn fault, including the pause before it."""
-SCRIPT_DURATION_S: Final = 60.0
+SCRIPT_DURATION_S: Final = 75.0
 """Approximate seconds of the fixed part of the demo."""
 SEARCH_TIMEOUT_S: Final = 120.0
 REQUEST_TIMEOUT_S: Final = 30.0
@@ -89,6 +103,8 @@ class Demo:
     async def play(self, drawn: int) -> Recording:
         """Execute the run and return its recording with the verdict."""
         began_at, report = time.time(), self.progress.print_line
+        async with AsyncClient(self.cluster.url, timeout=REQUEST_TIMEOUT_S) as db:
+            judgements = await Showcase(self.cluster, db, report).play()
         async with AsyncExitStack() as stack:
             store = await stack.enter_async_context(AsyncClient(self.cluster.url, timeout=REQUEST_TIMEOUT_S))
             folder = stack.enter_context(tempfile.TemporaryDirectory(prefix="kvstore-laptop-"))
@@ -104,6 +120,9 @@ class Demo:
                 joined = await open_database_async(folder, join=url, keyspace=keyspace, name="laptop")
                 self.laptop = await stack.enter_async_context(joined)
                 await self.cut_the_network()
+                await self.inject_for_a_while(LOSS)
+                await self.inject_for_a_while(REORDERING)
+                await self.wait_ready()
                 await self.join_and_leave(store, victim)
                 await self.inject_drawn_faults(drawn, store)
                 report("a pause without faults; then everything is read back")
@@ -113,7 +132,7 @@ class Demo:
                 await store.create_keyspace(workload.keyspace, mode=mode, if_absent=True, **settings)
             played = await run_together(self.runs, disturb)
             report("checking the clients' histories")
-            judgements = [await self.check_laptop(played[-1])]
+            judgements.append(await self.check_laptop(played[-1]))
         for run, what in zip(self.runs, played, strict=True):
             judgements += self.check_run(run, what)
         return recording_of(

@@ -21,7 +21,7 @@ from chaos.schedules import Schedule, ScheduledFault
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.sim.catalog import FAULTS, Choice, ClusterState
-from kvstore.sim.faults import ClientWeather, Fault, NetworkFaults, WipeDisk
+from kvstore.sim.faults import ClientWeather, Fault, NetworkFaults, Partition, WipeDisk
 
 Leaders = Callable[[], Awaitable[Mapping[GroupId, NodeId]]]
 PauseClients = Callable[[], AbstractAsyncContextManager[bool]]
@@ -71,7 +71,9 @@ class FaultInjector:
         return fault
 
     def took_effect(self, fault: Fault) -> bool:
-        """Return whether the cluster has accepted the last injection of a fault, and `permitted` left a part of it."""
+        """Return whether the cluster has accepted the last injection of a fault, and the fault does anything."""
+        if isinstance(fault, Partition) and not fault.links:
+            return False
         permitted = self.permitted(fault)
         return permitted not in self.refused.values() and permitted != ClientWeather(NetworkFaults())
 

@@ -380,6 +380,8 @@ def bridge(nodes: list[NodeId], rng: Random, holds: bool = False) -> Partition:
 
 def majority_ring(nodes: list[NodeId], rng: Random, holds: bool = False) -> Partition:
     """Every node reaches a majority, and no two nodes the same one: each reaches only its next neighbours on a ring."""
+    if len(nodes) == 3:  # a ring of three would cut no link
+        return bridge(nodes, rng, holds)
     mixed = rng.sample(nodes, len(nodes))
     reach = (len(nodes) // 2 + 1) // 2  # neighbours on each side that form a majority with the node itself
     cut = [
