@@ -1,0 +1,103 @@
+"""The ten-minute tour prints what its page shows: on a terminal, from a wheel installed outside the checkout.
+
+`pytest -s` prints the transcript.
+"""
+
+import os
+import pty
+import re
+import shlex
+import subprocess
+import sys
+import sysconfig
+import termios
+import venv
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.examples import ExampleRunner, examples_of, matches
+
+ROOT = Path(__file__).parents[2]
+TOUR = ROOT / "docs" / "start" / "tour.md"
+ESCAPES = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
+VARYING = re.compile(
+    r"\d[\d.,]* (m?s|acknowledged)\b|127\.0\.0\.1:\d+|\d{4}-\d\d-\d\d [\d:.]+|×\d+|n\d +n1\*? n2\*? n3\*?"
+)
+"""Durations, counts, ports, times, and the winner of the first election."""
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
+
+
+def install_wheel(folder):
+    """Install the wheel into a new environment. Its dependencies are those of the tests, so no index is needed."""
+    subprocess.run([sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", folder], cwd=ROOT, check=True)
+    venv.create(folder, symlinks=True)
+    pip = [sys.executable, "-m", "pip", "--python", folder / "bin" / "python", "install", "-q"]
+    subprocess.run([*pip, "--no-index", "--no-deps", "--no-compile", *folder.glob("*.whl")], cwd=folder, check=True)
+    (packages,) = folder.glob("lib/python*/site-packages")
+    (packages / "dependencies.pth").write_text(sysconfig.get_path("purelib"))
+
+
+@pytest.fixture(scope="module")
+def terminal(tmp_path_factory):
+    """Return a function that runs a command on a terminal, in a folder that has a `chaos.py` of its own."""
+    home = tmp_path_factory.mktemp("tour")
+    install_wheel(home / "kv")
+    (home / "chaos.py").write_text("raise SystemExit('this is not the harness')\n")
+    environment = ExampleRunner(home).environment | {"PATH": f"{home}/kv/bin:{os.defpath}", "TERM": "dumb"}
+    environment |= {"COLUMNS": "118", "LANG": "C.UTF-8"}
+    del environment["PYTHONPATH"]
+
+    def run(command):
+        screen, device = pty.openpty()
+        termios.tcsetwinsize(device, (200, 118))
+        streams = {"stdin": subprocess.DEVNULL, "stdout": device, "stderr": device}
+        printed = b""
+        with subprocess.Popen(["bash", "-c", command], cwd=home, env=environment, **streams) as process:
+            os.close(device)
+            with open(screen, "rb", buffering=0) as output, suppress(OSError):  # EIO: the command has ended
+                while chunk := output.read(65_536):
+                    printed += chunk
+        return process.returncode, ESCAPES.sub("", printed.decode()).replace("\r\n", "\n")
+
+    yield run
+    run("kvstore local down")
+
+
+def steady(text):
+    return " ".join(VARYING.sub("_", text).split())
+
+
+def test_the_tour(terminal):
+    for block in examples_of(TOUR.read_text(encoding="utf-8")):
+        if block.language == "python":
+            steps = [(f"python -c {shlex.quote(block.text)}", block.output)]
+        else:
+            steps = [step.split("\n", 1) for step in re.split(r"^\$ ", block.text, flags=re.MULTILINE)[1:]]
+        for command, shown in steps:
+            status, printed = terminal(command)
+            print(f"$ {command}\n{printed}", end="")
+            expected_status = re.search(r"exit status (\d+)", command)
+            assert status == (int(expected_status[1]) if expected_status else 0)
+            assert matches(steady(shown), steady(printed))
+
+
+def test_the_checkout_is_out_of_reach(terminal):
+    status, printed = terminal("python -P -c 'import chaos, kvstore; print(chaos.__file__, kvstore.__file__)'")
+    assert status == 0 and printed.count("/kv/lib/") == 2, printed
+
+
+@pytest.mark.parametrize(
+    ("command", "status", "text"),
+    [
+        ("python -m kvstore chaos live --help", 0, "Usage: kvstore chaos live"),
+        ("kvstore chaos scenarios --runs 1 --level serializable --strategy optimistic", 0, "valid: no anomaly"),
+        ("kvstore -c demo chaos live", 2, "has its own options"),
+        ("kvstore demo --report .", 2, "is a directory"),
+    ],
+)
+def test_the_other_commands_of_the_harness(terminal, command, status, text):
+    ended_with, printed = terminal(command)
+    assert ended_with == status and text in printed, printed
