@@ -177,11 +177,34 @@ def joined(one: Context, other: Context) -> Context:
     return both
 
 
+def lacks_named_write(known: Versions, context: Context) -> bool:
+    """Return whether a dotted context names a single write that the replica has not received.
+
+    >>> lacks_named_write(Versions({1: 5}), {1: 3, -1: 7}), lacks_named_write(Versions({1: 5}), {1: 7})
+    (True, False)
+    """
+    return any(actor < 0 and known.context.get(-actor, 0) < counter for actor, counter in context.items())
+
+
+def context_before(versions: Versions, stamp: int) -> Context:
+    """Return the context of a key without its siblings from this stamp on.
+
+    >>> context_before(Versions({1: 7, 2: 4}, (Sibling(1, 7, 10, b"old"), Sibling(2, 4, 30, b"new"))), 20)
+    {1: 7, 2: 3}
+    """
+    seen = dict(versions.context)
+    for each in versions.siblings:
+        if each.stamp >= stamp:
+            seen[each.actor] = min(seen[each.actor], each.counter - 1)
+    return {actor: counter for actor, counter in seen.items() if counter > 0}
+
+
 def after_write(known: Versions, sibling: Sibling, context: Context) -> Versions:
     """Return the state of a replica after a write by its own actor, whose client had seen `context`.
 
     If `context` names a single write that the replica has not received, the two become siblings. That is a false
-    conflict: a vector cannot express that this write was replaced and the ones before it were not.
+    conflict: a vector cannot express that this write was replaced and the ones before it were not. So coordinators
+    fetch it first (`replication/leaderless/early_writes.py`).
     """
     assert known.context.get(sibling.actor, 0) < sibling.counter, f"{sibling.dot} is used already"
     get = context.get

@@ -8,7 +8,7 @@ import logging
 import secrets
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import Any, TypeVar
 
@@ -16,7 +16,7 @@ import grpc
 import msgspec
 
 from kvstore.core import edits
-from kvstore.core.causality import Versions, encode_context
+from kvstore.core.causality import Versions, context_before, covers, encode_context
 from kvstore.core.commands import Command, Kind, Result, Status, alternative_to_atomic, batch_of, decode_results, encode
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.updates import Verb
@@ -198,8 +198,8 @@ class KvService(kv_pb2_grpc.KvServicer):
             condition = encoder.write_condition(request.key, False, _if_version(request), request.context)
             if encoder.is_causal and not (request.context or request.HasField("if_version")):
                 current = await self._current_context(context, request)
-                if isinstance(current, Receipt):
-                    return pb.WriteReply(receipt=encode_receipt(current))
+                if isinstance(current, pb.WriteReply):
+                    return current
                 condition = (*condition[:2], current)
             return await self._write(context, request, Command(0, _DELETE, request.key, b"", *condition))
 
@@ -209,8 +209,8 @@ class KvService(kv_pb2_grpc.KvServicer):
             condition = encoder.write_condition(request.key, False, None, request.context)
             if encoder.is_causal and update.verb == Verb.REMOVE and not request.context:
                 current = await self._current_context(context, request)
-                if isinstance(current, Receipt):
-                    return pb.WriteReply(receipt=encode_receipt(current))
+                if isinstance(current, pb.WriteReply):
+                    return current
                 condition = (*condition[:2], current)
             command = Command(0, _UPDATE, request.key, updates.encode(update), *condition)
             once = encoder.is_causal and not update.is_repeatable
@@ -234,8 +234,10 @@ class KvService(kv_pb2_grpc.KvServicer):
             result = edits.decode_reply(decode_results(written.results)[0].context, call.key)
             return pb.EditReply(changed=result.changed, sum=result.number, receipt=encode_receipt(written.receipt))
 
-    async def _current_context(self, context: Context, request: pb.DeleteRequest | pb.UpdateRequest) -> bytes | Receipt:
-        """Return the context of the versions that a delete would remove, or a receipt if there are none.
+    async def _current_context(
+        self, context: Context, request: pb.DeleteRequest | pb.UpdateRequest
+    ) -> bytes | pb.WriteReply:
+        """Return the context of the versions that a delete would remove, or the reply if there are none.
 
         Return b"", which stands for any version, if the record is too large to be read.
         """
@@ -244,7 +246,36 @@ class KvService(kv_pb2_grpc.KvServicer):
         except RequestTooLarge:
             return b""
         assert isinstance(versions, Versions), "a leaderless keyspace has no other rows"
-        return receipt if versions.is_deleted else encode_context(versions.context)
+        if versions.is_deleted:
+            return pb.WriteReply(receipt=encode_receipt(receipt))
+        stamp = await self._stamp_of_earlier_attempt(context, request)
+        if stamp is None:
+            return encode_context(versions.context)
+        older = context_before(versions, stamp)
+        if any(each.value is not None and covers(older, each.dot) for each in versions.siblings):
+            return encode_context(older)
+        version = self._encoder(request.keyspace).version(request.key, stamp, encode_context(older))
+        return pb.WriteReply(version=version, found=True, receipt=encode_receipt(receipt))
+
+    async def _stamp_of_earlier_attempt(
+        self, context: Context, request: pb.DeleteRequest | pb.UpdateRequest
+    ) -> int | None:
+        """Return the stamp with which a replica has executed this delete; None if none that answers in time has.
+
+        The caller may have sent it to another node, too. Then what this node has just read may be newer than the
+        delete. The parts of a CRDT have no stamps that would show it.
+        """
+        keyspace, operation = self._keyspace(request.keyspace), request.operation
+        if not operation.client or keyspace.settings.merges:
+            return None
+        partition = keyspace.partitions[keyspace.partition_of(request.key)]
+        queries = [
+            OutcomeRequest(partition.group, operation.client, operation.sequence, each) for each in partition.replicas
+        ]
+        with suppress(KvError):
+            found = await first_known(queries, lambda query: self._submit(query, remaining_ms(context) // 4))
+            return None if found is None else found[1].stamp
+        return None
 
     async def PutMany(self, request: pb.PutManyRequest, context: Context) -> pb.PutManyReply:
         async with handle_errors(context):
@@ -416,9 +447,7 @@ class KvService(kv_pb2_grpc.KvServicer):
         write = WriteRequest(group, data, request.acks, request.write_quorum, request.sloppy)
         written = await self._request(context, write, once=once)
         if not isinstance(written, Written):
-            # a repeated plain write cannot overwrite a write of another client in between: the two are siblings
-            is_plain = encoder.is_causal and command.kind != _UPDATE
-            repeatable = not once and (is_plain or request.operation.client != 0)
+            repeatable = not once and (_spares_later_writes(encoder, request) or request.operation.client != 0)
             raise write_error(_expect_failure(written), repeatable=repeatable)
         version = encoder.written(command.key, decode_results(written.results)[0])
         return pb.WriteReply(version=version, found=bool(version), receipt=encode_receipt(written.receipt))
@@ -489,6 +518,13 @@ class KvService(kv_pb2_grpc.KvServicer):
         elif key and result.context:
             version = encoder.version(key, result.stamp, result.context)
         return pb.OutcomeReply(outcome=pb.OutcomeReply.OUTCOME_WRITTEN, version=version)
+
+
+def _spares_later_writes(encoder: RecordEncoder, request: pb.PutRequest | pb.DeleteRequest | pb.UpdateRequest) -> bool:
+    """Return whether a repetition of the call leaves a write of another client in between as a sibling."""
+    if not encoder.is_causal or encoder.keyspace.settings.conflicts == "lww":
+        return False
+    return isinstance(request, pb.PutRequest) or (isinstance(request, pb.DeleteRequest) and bool(request.context))
 
 
 def _without_values(request: pb.ScanRequest, record: pb.Record) -> pb.Record:
