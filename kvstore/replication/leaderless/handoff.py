@@ -178,15 +178,15 @@ def fallback_nodes_of(nodes: Iterable[NodeId], replicas: Sequence[NodeId]) -> tu
     """Return the fallback nodes in order of preference: nodes without a replica, by name, starting after the last
     replica.
 
-    There are no more of them than replicas, because all of them must vote before a tombstone is removed
-    (`kvstore/replication/leaderless/tombstone_gc.py`).
+    All of them vote before a tombstone is removed (`tombstone_gc.py`). The list is not cut short, because a node that
+    joins would push one out that is down and has hints, and later rounds would make these too old to be accepted.
 
     >>> fallback_nodes_of(["n1", "n2", "n3", "n4", "n5"], ["n2", "n3", "n4"])
     ('n5', 'n1')
     """
     others = sorted(set(nodes) - set(replicas))
     after = [node for node in others if node > replicas[-1]]
-    return (*after, *(node for node in others if node <= replicas[-1]))[: len(replicas)]
+    return (*after, *(node for node in others if node <= replicas[-1]))
 
 
 class FallbackNodes:
