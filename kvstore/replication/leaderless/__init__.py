@@ -49,6 +49,7 @@ replicas may still have what it sent before that, so each incarnation writes as 
     tombstone_gc.py    removal of tombstones, by vote             configuration.py  replicas and quorums in a change
     reconfiguration.py from one step of a change to the next      catch_up.py       how a new replica gets the records
 
+    early_writes.py                   writes that wait for the value which they replace
     handoff.py                        hints that a coordinator keeps in memory; fallback nodes for sloppy writes
     hint_store.py                     the hints of a fallback node, on disk
     anti_entropy/driver.py            connects anti-entropy to the steps of a replica

@@ -16,6 +16,7 @@ from kvstore.replication.leaderless.anti_entropy.driver import AntiEntropyDriver
 from kvstore.replication.leaderless.anti_entropy.responder import RowRepair
 from kvstore.replication.leaderless.catch_up import CatchUp
 from kvstore.replication.leaderless.configuration import Configuration, count_among, quorum_of, second_quorum
+from kvstore.replication.leaderless.early_writes import EarlyWrites
 from kvstore.replication.leaderless.effects import (
     Compared,
     Effects,
@@ -110,6 +111,7 @@ class LeaderlessReplica:
         """Replicas and fallback nodes that are unreachable."""
         self.hints = Hints(settings.hints_max)
         self.write_replicator, self.reads, self.pages = WriteReplicator(), QuorumReads(), Pages()
+        self.early_writes = EarlyWrites()
         self.lacks_records = recovering
         self.rebuild: ReplicaRebuild | None = None
         self.catch_up: CatchUp | None = None
@@ -181,6 +183,7 @@ class LeaderlessReplica:
         collector_handles = self.tombstone_collector.handles()
         return [
             *self.write_replicator.handles(),
+            *self.early_writes.handles(),
             *self.reads.handles(),
             *self.pages.handles(),
             *comparing,
@@ -251,6 +254,8 @@ class LeaderlessReplica:
                 reconfigure(self, now, event, out)
             case _:
                 assert_never(event)
+        if self.early_writes:
+            on_writes_requested(self, now, self.early_writes.pop_ready(self, now, out), out)
         if self.catch_up is not None:
             self.catch_up.advance(self, now, out)
         self.row_repair.end_step(self, now, out)
@@ -279,6 +284,7 @@ class LeaderlessReplica:
             case Fetch():
                 self._on_fetch(now, sender, message, out)
             case Fetched():
+                self.early_writes.on_fetched(self, sender, message)
                 self.reads.on_fetched(self, now, sender, message, out)
             case FetchPage():
                 self._on_fetch_page(sender, message, out)
@@ -340,6 +346,7 @@ class LeaderlessReplica:
             return
         self.wake_at = None
         self.write_replicator.tick(self, now, out)
+        self.early_writes.tick(self, out)
         self.reads.tick(self, now, out)
         self.pages.tick(self, now, out)
         self.hints.send(self, now, out)
@@ -354,6 +361,7 @@ class LeaderlessReplica:
         """Set the next wake-up: every `retry_ms` while any work is open."""
         busy = (
             len(self.write_replicator)
+            or len(self.early_writes)
             or len(self.reads)
             or len(self.pages)
             or self.row_repair

@@ -29,6 +29,7 @@ from kvstore.core.causality import (
     encoded_context_of,
     has_context,
     have_single_sibling,
+    lacks_named_write,
     without_expired,
 )
 from kvstore.core.commands import Command, Kind, PutBatch, StampRun, Status
@@ -53,7 +54,7 @@ if TYPE_CHECKING:
 
 Beside = Callable[["LeaderlessReplica", bytes, bytes, Sibling], tuple[bytes, bytes, int] | None]
 """Handles a put that has not seen the whole record. From the record and the put's context it returns the new record
-and context, encoded, and the number of siblings; None if the put is refused.
+and context, encoded, and the number of siblings; None if the put must take the slow path.
 """
 
 
@@ -302,7 +303,7 @@ def on_writes_requested(
 def _execute(
     replica: "LeaderlessReplica", now: Instant, request: WriteRequested, records: dict[bytes, bytes], out: Effects
 ) -> Write | None:
-    """Execute the commands of one request. Return None if it is answered already.
+    """Execute the commands of one request. Return None if it is answered already, or has to wait.
 
     Nothing is changed if a command is invalid or too few replicas are up. The records to be replicated are added to
     `records`.
@@ -315,6 +316,9 @@ def _execute(
         known = _known_before(replica, commands)
         if replica.settings.merges:
             check_contexts(commands, contexts, known, (replica.actor, replica.counter))
+        elif not (replica.settings.lww or request.has_waited) and (missing := _missing(commands, contexts, known)):
+            replica.early_writes.add(replica, request, missing, out)
+            return None
         _advance_clock(replica, known)
         decisions = _decide_all(replica, now, request, contexts, known)
     except Corruption as error:
@@ -335,6 +339,14 @@ def _execute(
         out.replies.append((request.handle, WriteDone(results, 0, siblings)))
         return None
     return Write(request.handle, request.needed, results, siblings, request.deadline, sloppy=request.sloppy)
+
+
+def _missing(
+    commands: Sequence[Command], contexts: list[Context], known: list[Versions]
+) -> list[tuple[bytes, Context]]:
+    """Return the keys and contexts of the commands that replace a value which this replica must receive first."""
+    rows = zip(commands, contexts, known, strict=True)
+    return [(command.key, context) for command, context, versions in rows if lacks_named_write(versions, context)]
 
 
 def _known_before(replica: "LeaderlessReplica", commands: Sequence[Command]) -> list[Versions]:
@@ -364,8 +376,9 @@ def _put_beside_siblings(
 ) -> tuple[bytes, bytes, int] | None:
     """See `Beside`. Raise InvalidRequest or Corruption."""
     known = without_expired(decode(record) if record else EMPTY_VERSIONS, wall_of(Stamp(write.stamp)))
-    after = after_write(known, write, _decode_client_context(replica, context))
-    if _exceeds_limits(replica, known, after):
+    seen = _decode_client_context(replica, context)
+    after = after_write(known, write, seen)
+    if lacks_named_write(known, seen) or _exceeds_limits(replica, known, after):
         return None
     return encode(after), encode_context(context_for_writer(after, write.dot)), after.sibling_count
 
