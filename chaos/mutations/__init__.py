@@ -15,6 +15,8 @@ these results.
     crdt.py               CRDT updates
     merge_functions.py    merge functions; run with keyspaces that have one
     multileader.py        causal order, logs and state transfer; run in mode multileader
+    write_attempts.py     expiry and stamps of retries without a single leader
+    dots_and_hints.py     returned versions, actors after a restart, hints during joins
     client_guarantees.py  sessions in each mode, change feeds, locks
     transactions.py       validation, locks, decisions and visibility of transactions
     transaction_states.py limits, expiries before a decision, shared lock objects

@@ -1,9 +1,6 @@
 """Rules that keep the attempts of one write from undoing later writes, in the modes without a single leader."""
 
-from collections.abc import Callable
-from typing import Any
-
-from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
+from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false
 from kvstore.client.rpc.connection import NodeConnection
 from kvstore.client.rpc.write_attempts import SlowWrites
 from kvstore.node.forwards import Forwards
@@ -11,16 +8,6 @@ from kvstore.replication import attempts
 from kvstore.replication.attempts import Attempt
 from kvstore.replication.multileader import conflict_policies
 from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
-
-
-def _forget_removed_stamp(collect: Callable[..., bool]) -> Callable[..., bool]:
-    def broken(self: TombstoneCollector, *arguments: Any) -> bool:
-        is_removed = collect(self, *arguments)
-        self.removed_stamp = 0
-        return is_removed
-
-    return broken
-
 
 RULES = (
     Rule(
@@ -62,7 +49,7 @@ RULES = (
     Rule(
         "retries-follow-removed-tombstones",
         "A leader stamps a retry after the tombstones that it has removed, which other leaders may still have.",
-        wrap_with(TombstoneCollector, "_collect", _forget_removed_stamp),
+        replace_with(TombstoneCollector, "stamp_min", 0),
         mode="multileader",
     ),
     Rule(

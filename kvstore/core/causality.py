@@ -1,7 +1,7 @@
 """Causality: track which writes a value has seen, and which values of a key are concurrent.
 
-Every write event has a *dot*: (actor, counter). An actor is one start of a node process: its number is drawn anew at
-each start. It counts its writes, over all keys, and never uses a counter twice. A *context* (a version vector: actor ->
+Every write event has a *dot*: (actor, counter). An actor is one replica until it crashes: then it draws a new
+number. It counts its writes, over all keys, and never uses a counter twice. A *context* (a version vector: actor ->
 counter) covers writes of a key: all writes of that actor up to that counter. `Versions` is a replica's state of one
 key, a dotted version vector set: the values that have not been replaced (*siblings*), each with its dot, and one
 context that covers these and everything they replaced. (Preguiça et al., "Brief Announcement: Efficient Causality
@@ -15,7 +15,7 @@ Causality Tracking for Eventually Consistent Stores", 2014.)
 Replicas exchange states and merge them; order and repetition do not matter (a join-semilattice). A merge drops a value
 if the other side's context covers its dot and the other side does not hold it any more: it was replaced there. So the
 state that a replica sends must cover all its own earlier dots of that key. If an actor lost some (it crashed before
-they were on disk), the others would be dropped as if they were replaced. Therefore each start is a new actor, and
+they were on disk), the others would be dropped as if they were replaced. Therefore a crash ends an actor, and
 replicas send the whole state of a key, never a single write.
 
 The same operation may get two dots, when its retry went to another coordinator that had not received the first try.

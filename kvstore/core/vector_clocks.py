@@ -46,7 +46,7 @@ class ActorNames(NamedTuple):
         return ActorNames(self.nodes, tuple(sorted(actors.union(self.actors))))
 
     def by_actor(self) -> dict[int, str]:
-        """Return the name of each actor: its node, with digits if that has written as several, as after a restart."""
+        """Return the name of each actor: its node, with digits if that has written as several, as after a crash."""
         nodes = {actor: self._node_of(actor) for actor in self.actors}
         counts = Counter(nodes.values())
         digits = {actor: f"{actor:x}"[:4] for actor in nodes}

@@ -22,6 +22,7 @@ from kvstore.node.leader.read_results import encode_rows
 from kvstore.node.leaderless.state import CausalState
 from kvstore.node.requests import Answer, Failure
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.orderly_stops import OrderlyStops
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, RowDamaged, TimePassed
@@ -29,6 +30,7 @@ from kvstore.replication.leaderless.reads import TOO_LARGE
 from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.storage.engine import DiskBatch
+from kvstore.storage.group_metadata import GroupMetadata, StopMark, put_metadata
 from kvstore.storage.keys import META, VALUE
 
 PAGE_RECORDS_MAX = 10_000
@@ -70,6 +72,7 @@ class CausalPartition(EventDrivenReplica):
     """Base class of the partitions of both modes, which add how requests are served and what change feeds contain."""
 
     group: GroupId
+    group_metadata: GroupMetadata
     voters: tuple[NodeId, ...]
     replica_set: ReplicaSet
     state: CausalState
@@ -78,7 +81,7 @@ class CausalPartition(EventDrivenReplica):
     wake_at: Millis | None
     _clock: HybridClock
 
-    def __init__(self, me: NodeId, where: Place, functions: MergeFunctionRegistry) -> None:
+    def __init__(self, me: NodeId, where: Place, functions: MergeFunctionRegistry, stops: OrderlyStops) -> None:
         self._me, self._partition_place, self._functions = me, where, functions
         function = where.keyspace.settings.function
         self.merger: Merger | None = functions.get(function)
@@ -92,6 +95,9 @@ class CausalPartition(EventDrivenReplica):
         self.feed_history: FeedHistory | None = None
         self._is_starting = True
         """Whether peers may still prove that the disk is an older copy (`storage/rollback.py`)."""
+        self._stops = stops
+        self._previous_stop: StopMark | None = None
+        """The mark of the previous process, until it is decided whether its actor continues."""
         self._collected_writes: list[tuple[Any, int]] = []
         """Writes that the replica has not got yet (`WriteRequested` of the mode), and their bytes."""
 
@@ -109,6 +115,8 @@ class CausalPartition(EventDrivenReplica):
         """Step the replica and add its effects to the output of the node's step."""
         effects = self.replica.step(out.now, event)
         self._persist(out, effects)
+        if (mark := self.group_metadata.stop_mark) is not None and not self._stops.is_of_this_process(mark):
+            self._store_stop_mark(out, None)  # also gives the witnesses a write of this start to record
         for peer, message in effects.send:
             out.send(self.group, peer, message)
         for peer, message in effects.send_after_fsync:
@@ -144,6 +152,10 @@ class CausalPartition(EventDrivenReplica):
 
     def replicate(self, out: StepOutput, writes: list[Any]) -> None:
         """Pass writes to the replica, which replicates them together."""
+        raise NotImplementedError
+
+    def on_stopping(self, out: StepOutput) -> None:
+        """Handle that the node stops in an orderly way, and admits no more requests."""
         raise NotImplementedError
 
     def follow_replicas(self, out: StepOutput, replica_set: ReplicaSet) -> None:
@@ -189,6 +201,31 @@ class CausalPartition(EventDrivenReplica):
             raise NotReady(
                 f"{self._me} has just started and waits for a message of {' '.join(peers)}; nothing was done"
             )
+
+    def _open_stop_mark(self, now: Millis) -> None:
+        mark = self._stops.take(self.group, self.group_metadata.stop_mark, self.state.applied.index, now)
+        self._previous_stop = None if self.replica.is_recovering else mark
+
+    def _pop_confirmed_stop(self) -> StopMark | None:
+        """Return the mark of the previous process if its actor may continue. Raises NotReady while that is open."""
+        mark = self._previous_stop
+        if mark is not None and self._stops.is_pending(mark):
+            raise NotReady(f"{self._me} has just started and waits until that is recorded; nothing was done")
+        self._previous_stop = None
+        return mark if mark is not None and self._stops.is_confirmed(mark) else None
+
+    def _mark_stop(self, out: StepOutput) -> None:
+        """Store the mark for the next process. One that is not confirmed keeps its witnesses."""
+        previous, stops = self._previous_stop, self._stops
+        writer = previous or self.replica
+        if previous is not None and not stops.is_confirmed(previous):
+            self._store_stop_mark(out, stops.renewed(previous))
+        elif writer.counter:
+            self._store_stop_mark(out, stops.mark(writer.actor, writer.counter, self.state.applied.index, self.voters))
+
+    def _store_stop_mark(self, out: StepOutput, mark: StopMark | None) -> None:
+        self.group_metadata = self.group_metadata.with_stop_mark(mark)
+        put_metadata(out.batch, self.group, self.group_metadata)
 
     def _record_for_reader(self, record: bytes, now: Millis) -> bytes:
         """Return encoded versions for a reader: without expired ones, and as one value if there is a merge function."""

@@ -163,6 +163,8 @@ class Peer:
     """Whether its last heartbeat came from a disk that is older than the last known state."""
     has_checked_disk: bool = False
     """Whether one of its heartbeats had what it knows of this node's present disk, rather than of another one."""
+    knows_this_start: bool = False
+    """Whether it has recorded a position of this node's disk that the present process wrote."""
     newest_level: int = format_levels.FIRST_LEVEL
     """The newest format level that it reads."""
     holds_level: bool = False
@@ -340,6 +342,7 @@ class Liveness:
         peer.monotonic_clock.observe(heartbeat.monotonic, now.monotonic)
         self._heartbeats[sender] = heartbeat
         peer.has_checked_disk |= heartbeat.seen is None or heartbeat.seen.incarnation == self.identity.incarnation
+        peer.knows_this_start = heartbeat.seen is not None and heartbeat.seen.boot == self.identity.boot
         if self.history is not None and heartbeat.incarnation not in peer.disks:
             peer.first_seen_at[heartbeat.incarnation] = self.history.persisted
         _check_disk(peer, heartbeat)

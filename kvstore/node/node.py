@@ -272,6 +272,9 @@ class Node:
                     out.reply(handle, Failure.of(NotConnected("the client has disconnected")))
             case Stopping():
                 self.open_requests.stopping = True
+                for host in (*self.groups.leaderless_partitions(), *self.groups.multileader_partitions()):
+                    self.groups.touch(host.group)
+                    host.on_stopping(out)
                 self.groups.transfer_leaderships(out)
                 if self.config.is_embedded:
                     self.flush_scheduler.flush_all()

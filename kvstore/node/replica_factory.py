@@ -23,6 +23,7 @@ from kvstore.node.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.orderly_stops import OrderlyStops
 from kvstore.node.storage.snapshot_parts import MoveThrottle
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import partition_settings
@@ -76,6 +77,7 @@ class ReplicaFactory:
             batch_bytes=min(BATCH_BYTES, config.leaderless.exchange_bytes_per_s // 8),  # a slow link gets no bursts
         )
         self.throttle = Throttle(self._exchanges)
+        self._stops = OrderlyStops(liveness)
         self.hedging = Hedging(config.leaderless.hedged_reads_percent, Millis(config.leaderless.retry_ms))
         self._limits = LogLimits(config.raft.log_entries_max, config.raft.log_bytes_max)
         self._archives = NodeArchives()
@@ -145,7 +147,7 @@ class ReplicaFactory:
         """
         replicas = where.partition.replicas
         if where.keyspace.settings.mode == "leaderless":
-            return self._open_leaderless_partition(group, group_metadata, where, ring)
+            return self._open_leaderless_partition(group, group_metadata, where, ring, now)
         if where.keyspace.settings.mode == "multileader":
             return self._open_multileader_partition(group, group_metadata, where, ring, now)
         raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
@@ -195,7 +197,7 @@ class ReplicaFactory:
         )
 
     def _open_leaderless_partition(
-        self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring
+        self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, now: Instant
     ) -> LeaderlessPartition:
         return LeaderlessPartition(
             group,
@@ -209,11 +211,13 @@ class ReplicaFactory:
             exchanges=self._exchanges,
             throttle=self.throttle,
             ring=ring,
+            now=now.monotonic,
             is_down=self._liveness.is_down,
             awaits_heartbeat=self._liveness.awaits_heartbeat,
             slowness=self._liveness.slowness,
             hedging=self.hedging,
             functions=self.functions,
+            stops=self._stops,
         )
 
     def _open_multileader_partition(
@@ -243,6 +247,7 @@ class ReplicaFactory:
                 throttle=self._copy_throttle.charge,
             ).for_one_of(len(where.keyspace.partitions), is_offline_leader=where.keyspace.home is not None),
             functions=self.functions,
+            stops=self._stops,
             disk=self._liveness.identity.place,
             has_checked_disk=self._liveness.has_checked_disk,
             is_down=self._liveness.is_down,

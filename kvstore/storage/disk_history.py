@@ -70,6 +70,11 @@ class DiskHistory:
         """The position up to which everything is on disk."""
         self._is_marked = False
 
+    @property
+    def previous_boot(self) -> int | None:
+        """The last start before this one that has written to the disk."""
+        return writer_of(self.starts, self.opened_at)
+
     def advance(self, batch: DiskBatch) -> None:
         """Assign the next position to a batch that is about to be written."""
         self._assigned += 1

@@ -1,7 +1,7 @@
 """Metadata of a group on this node: the data id of its state, the start of its log, and a snapshot being received.
 
     row g(group) := record(msgpack [data, [term, index], voter_status, staging, [term, index], cursor, disk, joined,
-                                    configuration, missing_keys, collected_stamp])
+                                    configuration, missing_keys, collected_stamp, stop_mark])
 
 A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the group
 at it; the former state is marked in the `d` table and deleted in slices. After a restart, an incomplete snapshot
@@ -20,12 +20,13 @@ The seal is part of the partition's state. The last slice of a flush writes it, 
 """
 
 from collections.abc import Iterable, Iterator
+from typing import NamedTuple
 
 import msgspec
 
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index
+from kvstore.core.ids import GroupId, Index, NodeId
 from kvstore.core.log_entries import LOG_START, LogPosition, PartitionSettings, Seal
 from kvstore.storage.engine import DiskBatch, Reader
 from kvstore.storage.keys import (
@@ -131,6 +132,18 @@ KEPT, EMPTIED = 3, 4
 KEPT_BIT = 1 << 31
 
 
+class StopMark(NamedTuple):
+    """The actor of a replica at an orderly stop (`node/storage/orderly_stops.py`)."""
+
+    boot: int
+    disk: str
+    log_end: int
+    actor: int
+    counter: int
+    witnesses: dict[NodeId, int]
+    """The nodes that confirm the next start, with their incarnations."""
+
+
 class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     """The metadata that a node needs before it reads a group's log: the state `data` contains the entries up to
     `log_start`.
@@ -160,6 +173,7 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     """Multileader mode: keys that are refused until they are repaired (`replication/multileader/row_repair.py`)."""
     collected_stamp: int = 0
     """Multileader mode: the largest stamp of a collected tombstone (`replication/multileader/kept_log.py`)."""
+    stop_mark: StopMark | None = None
 
     def with_voter_status(self, voter_status: int) -> "GroupMetadata":
         return msgspec.structs.replace(self, voter_status=int(voter_status))
@@ -179,6 +193,9 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
 
     def with_collected_stamp(self, stamp: int) -> "GroupMetadata":
         return msgspec.structs.replace(self, collected_stamp=stamp)
+
+    def with_stop_mark(self, mark: StopMark | None) -> "GroupMetadata":
+        return msgspec.structs.replace(self, stop_mark=mark)
 
     def with_log_start(self, log_start: LogPosition) -> "GroupMetadata":
         return msgspec.structs.replace(self, log_start=log_start)

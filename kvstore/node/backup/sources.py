@@ -263,7 +263,7 @@ class LeaderlessSource(Source):
     def __init__(self, host: LeaderlessPartition, me: NodeId) -> None:
         if host.replica.is_recovering:
             raise _catching_up(me)
-        super().__init__(me, {LOG: host.replica.last.index, ACTOR_KEY: host.replica.actor}, host.state.stamp)
+        super().__init__(me, {LOG: host.replica.last.index, ACTOR_KEY: host.replica.log_id}, host.state.stamp)
         self._host = host
 
     def _rows(self, start: bytes, end: bytes, bytes_max: int) -> tuple[Sequence[Any], bytes]:

@@ -111,7 +111,7 @@ class CausalFeed(ABC, Generic[P]):
     @property
     def last_entry(self) -> Context:
         """The actor, and the last entry of the log, which may not be on disk yet."""
-        return {LOG: self.partition.state.applied.index, ACTOR_KEY: self.partition.replica.actor}
+        return {LOG: self.partition.state.applied.index, ACTOR_KEY: self.partition.replica.log_id}
 
     @property
     def first_position(self) -> Context:
@@ -159,7 +159,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         return self._position(self.end)
 
     def _position(self, index: int, delivered: int = 0) -> Context:
-        return {LOG: index, ACTOR_KEY: self.partition.replica.actor} | (
+        return {LOG: index, ACTOR_KEY: self.partition.replica.log_id} | (
             {REPLICA_SENT_KEY: delivered} if delivered else {}
         )
 
@@ -187,7 +187,7 @@ class ReplicaFeed(CausalFeed[LeaderlessPartition]):
         return read is not None and read >= (at[LOG], at.get(REPLICA_SENT_KEY, 0))
 
     def place_in_log(self, position: Context) -> LogPlace | None:
-        read = _read_of(position, self.partition.replica.actor)
+        read = _read_of(position, self.partition.replica.log_id)
         return None if read is None or read[0] < self.partition.tail.begins else read
 
     def _log_after(self, index: int, delivered: int) -> Iterator[ChangeBatch]:
@@ -233,7 +233,7 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
         return self._position(self.end, self.partition.replica.log.at(Index(self.end)).vector)
 
     def _position(self, index: int, vector: Context) -> Context:
-        return {**vector, LOG: index, ACTOR_KEY: self.partition.replica.actor}
+        return {**vector, LOG: index, ACTOR_KEY: self.partition.replica.log_id}
 
     # ── the history ──────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -268,7 +268,7 @@ class VectorFeed(CausalFeed[MultileaderPartition]):
         index: Index | None = Index(position.get(LOG, 0))
         delivered = position.get(VECTOR_SENT_KEY, 0)
         if (
-            position.get(ACTOR_KEY) != self.partition.replica.actor
+            position.get(ACTOR_KEY) != self.partition.replica.log_id
             or not log.start_index <= position.get(LOG, 0) <= end
         ):
             if self.partition.replica.is_recovering:  # the entries of a merge all have the vector from before it

@@ -55,6 +55,7 @@ from kvstore.node.requests import (
 )
 from kvstore.node.requests import Answer as NodeAnswer
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.orderly_stops import OrderlyStops
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import REPLICAS_MAX
 from kvstore.placement.replica_change import Progress, ReplicaChange
@@ -110,16 +111,18 @@ class LeaderlessPartition(CausalPartition):
         exchanges: ExchangeSettings,
         throttle: Throttle,
         ring: Ring,
+        now: Millis,
         is_down: Callable[[NodeId], bool],
         awaits_heartbeat: Callable[[NodeId], bool],
         slowness: Callable[[NodeId, Millis], float],
         hedging: Hedging,
         functions: MergeFunctionRegistry,
+        stops: OrderlyStops,
     ) -> None:
         """Load the state and replay the log. Raises Corruption if the log is damaged: the rows are of no use then,
         either (see `state.py`).
         """
-        super().__init__(me, where, functions)
+        super().__init__(me, where, functions, stops)
         self.group, self.group_metadata, self._clock = group, group_metadata, clock
         self._engine, self._is_down, self._awaits_heartbeat = engine, is_down, awaits_heartbeat
         recovering = int(group_metadata.voter_status) == RECOVERING
@@ -152,6 +155,7 @@ class LeaderlessPartition(CausalPartition):
             copy_from=group_metadata.staging_cursor,
         )
         self.replica.down |= down
+        self._open_stop_mark(now)
 
     @property
     def related_nodes(self) -> tuple[NodeId, ...]:
@@ -199,7 +203,16 @@ class LeaderlessPartition(CausalPartition):
 
     # ── events ───────────────────────────────────────────────────────────────────────────────────────────────────
 
+    def on_stopping(self, out: StepOutput) -> None:
+        """Leave the actor to the next process. Writes that still wait for a value get another one."""
+        self.finish(out, may_propose=True)
+        self._mark_stop(out)
+        self.replica.write_as_another()
+
     def _persist(self, out: StepOutput, effects: Effects) -> None:
+        if effects.damaged:  # the rows may have had writes of the marked actor
+            self._previous_stop = None
+            self._store_stop_mark(out, None)
         if effects.append:
             entry_log.append(out.batch, self.group, effects.append, None)
             is_new = self.replica.compared_source is not None and self._me not in self.replica.configuration.before
@@ -224,6 +237,8 @@ class LeaderlessPartition(CausalPartition):
         self._check_coordinates()
         needed = self._write_quorum(request)
         self._check_disk_is_confirmed(needed)
+        if (stop := self._pop_confirmed_stop()) is not None:
+            self.replica.actor, self.replica.counter = stop.actor, stop.counter
         self.state.check_age(batch)
         commands = batch if isinstance(batch, PutBatch) else batch.commands
         sloppy = self._is_sloppy(request)

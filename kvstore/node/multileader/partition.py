@@ -64,6 +64,7 @@ from kvstore.node.requests import (
 )
 from kvstore.node.requests import Answer as NodeAnswer
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.orderly_stops import OrderlyStops
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, majority_of
 from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
@@ -119,6 +120,7 @@ class MultileaderPartition(CausalPartition):
         rng: Random,
         settings: MultileaderSettings,
         functions: MergeFunctionRegistry,
+        stops: OrderlyStops,
         disk: str = "",
         has_checked_disk: Callable[[NodeId], bool] = lambda peer: True,
         is_down: Callable[[NodeId], bool] = lambda peer: False,
@@ -130,7 +132,7 @@ class MultileaderPartition(CausalPartition):
         sent back yet. It writes as another actor from now on, so that no number is used twice. `has_checked_disk`:
         whether a node has sent, since the start, the last state of this node's disk that it knows.
         """
-        super().__init__(me, where, functions)
+        super().__init__(me, where, functions, stops)
         self.group, self.group_metadata, self._clock = group, group_metadata, clock
         self.replica_set, self.voters = replica_set, replica_set.nodes
         self.wake_at: Millis | None = Millis(0)
@@ -158,6 +160,7 @@ class MultileaderPartition(CausalPartition):
         self.replica.down.update(filter(is_down, self.replica.links))
         self._disk, self._has_checked_disk, self._is_down = disk, has_checked_disk, is_down
         self._opened_at = now
+        self._open_stop_mark(now)
         self._engine, self._restored_up_to = engine, Index(0)
         self.session_waits = SessionWaits()
         self._persisted_vector = self.replica.vector
@@ -244,6 +247,13 @@ class MultileaderPartition(CausalPartition):
             self._persisted_vector = self._pending_vectors.popleft()[1]
         super().on_persisted(out, end)
 
+    def on_stopping(self, out: StepOutput) -> None:
+        """Let the next process keep the actor although a peer is down, unless this one could not have kept it."""
+        is_in_doubt = self._is_starting and (self._peers_without_vector() or self.replica_set.dead)
+        if len(self.voters) > 1 and (self._previous_stop is not None or not is_in_doubt):
+            self.finish(out, may_propose=True)
+            self._mark_stop(out)
+
     def on_time(self, out: StepOutput) -> None:
         """Handle the time `wake_at`. A step continues the merge of one partition: the one with the oldest alarm."""
         if (transfer := self.replica.state_transfer) is not None and transfer.is_merging:
@@ -261,21 +271,26 @@ class MultileaderPartition(CausalPartition):
         """Check that this leader can serve clients. Raises MergeFunctionMissing, or NotReady right after a start.
 
         Other leaders may have writes of this one that its disk has lost. So it first waits for messages of all that are
-        up. If one is down, it is unknown what that one has, and this leader writes as another actor from then on.
+        up. If one is down, it is unknown what that one has, and this leader writes as another actor from then on,
+        unless it was stopped in an orderly way (`storage/orderly_stops.py`).
         """
         super().check_can_serve()
         if not self._is_starting:
             return
         replica = self.replica
-        without_vector = [
+        without_vector = self._peers_without_vector()
+        self._check_not_awaiting([peer for peer in replica.up if peer in without_vector])
+        has_own_writes = self._pop_confirmed_stop() is not None or not (without_vector or self.replica_set.dead)
+        self._is_starting = False
+        if replica.counter and not has_own_writes:
+            replica.write_as_another()
+
+    def _peers_without_vector(self) -> list[NodeId]:
+        return [
             peer
-            for peer, link in replica.links.items()
+            for peer, link in self.replica.links.items()
             if link.offline_relation is None and not (link.ever_sent_vector and self._has_checked_disk(peer))
         ]
-        self._check_not_awaiting([peer for peer in replica.up if peer in without_vector])
-        self._is_starting = False
-        if (without_vector or self.replica_set.dead) and replica.counter:
-            replica.write_as_another()
 
     def write(self, out: StepOutput, handle: int, request: WriteRequest, batch: WriteBatch, deadline: Millis) -> None:
         """Accept a checked batch.

@@ -37,7 +37,7 @@ replaced, so they would not report them.
 accepts a write merges the siblings that the write did not replace. Readers get one value from the node.
 
 *Crashes*: a replica never loses what it acknowledged, because its log entry is on disk before `Stored` leaves. Other
-replicas may still have what it sent before that, so each incarnation writes as a new actor (`core/causality.py`).
+replicas may still have what it sent before that, so it writes as a new actor afterwards (`core/causality.py`).
 
     messages.py        messages between replicas; read this first
     effects.py         client requests, results and effects       settings.py       limits, times and throttle

@@ -38,7 +38,7 @@ def on_fetch_operations(replica: "LeaderlessReplica", sender: NodeId, request: F
     elif request.bound <= table.stamp:  # otherwise the bound is from a lost disk, and the actor shows that
         page = table.operation_runs(request.start, request.bound, OPERATIONS_PER_PAGE)
     if page is not None and not replica.is_recovering:
-        out.send_after_fsync.append((sender, OperationsFetched(request.id, *page, table.stamp, replica.actor)))
+        out.send_after_fsync.append((sender, OperationsFetched(request.id, *page, table.stamp, replica.log_id)))
 
 
 def remember_runs(replica: "LeaderlessReplica", runs: list[Run]) -> None:

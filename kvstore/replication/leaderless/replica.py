@@ -107,6 +107,8 @@ class LeaderlessReplica:
         self.hedging = Hedging(delay_ms_max=settings.retry_ms) if hedging is None else hedging
         self.last, self.persisted = LogPosition(LOG_TERM, last), last
         self.actor, self.counter = actor, 0
+        self.log_id = actor
+        """Names the log in the positions of feeds and backups. Unlike the actor, it never outlasts the process."""
         self.down: set[NodeId] = set(configuration.dead)
         """Replicas and fallback nodes that are unreachable."""
         self.hints = Hints(settings.hints_max)
@@ -543,4 +545,9 @@ class LeaderlessReplica:
         The row may have held writes of this replica whose counters are now lost. So it continues as a new actor.
         """
         if self.row_repair.add(key):
-            self.actor, self.counter = draw_node_actor(self._rng, self.me), 0
+            self.write_as_another()
+            self.log_id = self.actor
+
+    def write_as_another(self) -> None:
+        """Give further writes the dots of a new actor."""
+        self.actor, self.counter = draw_node_actor(self._rng, self.me), 0

@@ -54,7 +54,7 @@ if TYPE_CHECKING:
 
 Beside = Callable[["LeaderlessReplica", bytes, bytes, Sibling], tuple[bytes, bytes, int] | None]
 """Handles a put that has not seen the whole record. From the record and the put's context it returns the new record
-and context, encoded, and the number of siblings; None if the put must take the slow path.
+and context, encoded, and the number of siblings; None if the put is refused.
 """
 
 
@@ -75,7 +75,7 @@ def put_all(
     puts, table = request.commands, replica.table
     if not isinstance(puts, PutBatch) or replica.row_repair or not table.is_new(request.client, puts.first):
         return None
-    if replica.settings.lww and request.attempt.is_retry:
+    if request.has_waited or (replica.settings.lww and request.attempt.is_retry):
         return None
     keys, most, client, sequence = puts.keys, 1, request.client, puts.first
     latest: dict[bytes, bytes] = {}
@@ -88,6 +88,8 @@ def put_all(
         if may_merge and (len(set(keys)) < len(keys) or not have_single_sibling(filter(None, before))):
             return None  # merged values are handled one by one, too
         seen = _contexts_of(replica, puts, before)
+        if puts.contexts and any(map(_is_early, before, seen)):
+            return None
         replica.clock.observe(Stamp(table.stamp))  # stamps must be larger than those of all replaced values
         first = replica.clock.reserve(now.wall, len(keys))
         writes = [
@@ -129,6 +131,13 @@ def _contexts_of(replica: "LeaderlessReplica", puts: PutBatch, before: list[byte
     if replica.settings.lww:  # the new stamp will be the largest, so the put replaces everything
         return [encoded_context_of(record) if record else b"" for record in before]
     return puts.contexts or [b""] * len(before)
+
+
+def _is_early(record: bytes, context: bytes) -> bool:
+    """Return whether a put names a value that has not arrived (`early_writes.py`). Raise Corruption."""
+    if not context or has_context(record, context):
+        return False
+    return lacks_named_write(decode(record) if record else EMPTY_VERSIONS, decode_context(context))
 
 
 def try_store_unmerged(replica: "LeaderlessReplica", message: Store) -> bool:
@@ -376,9 +385,8 @@ def _put_beside_siblings(
 ) -> tuple[bytes, bytes, int] | None:
     """See `Beside`. Raise InvalidRequest or Corruption."""
     known = without_expired(decode(record) if record else EMPTY_VERSIONS, wall_of(Stamp(write.stamp)))
-    seen = _decode_client_context(replica, context)
-    after = after_write(known, write, seen)
-    if lacks_named_write(known, seen) or _exceeds_limits(replica, known, after):
+    after = after_write(known, write, _decode_client_context(replica, context))
+    if _exceeds_limits(replica, known, after):
         return None
     return encode(after), encode_context(context_for_writer(after, write.dot)), after.sibling_count
 

@@ -128,6 +128,11 @@ class MultileaderReplica:
     # ── status ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
+    def log_id(self) -> int:
+        """Names the log in the positions of feeds."""
+        return self.actor
+
+    @property
     def peers(self) -> list[Link]:
         """The other serving replicas, which writes may wait for."""
         return [link for peer, link in self.links.items() if peer in self.membership.serving]

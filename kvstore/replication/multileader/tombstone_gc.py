@@ -33,10 +33,8 @@ class TombstoneCollector:
 
     def __init__(self, replica: "MultileaderReplica") -> None:
         self.tombstones = Tombstones(replica.table, replica.settings.collect_after_ms, _first_expiry)
-        self.removed_stamp: int = replica.clock.latest
-        """No tombstone that this leader has applied and lacks now has a larger stamp. Its writes must have larger ones,
-        also retries: they would win here, and lose at the leaders that still have the tombstone.
-        """
+        self._unreported_stamp: int = replica.clock.latest
+        """A bound for tombstones that `collected_stamp` misses: those of repaired rows, and of earlier releases."""
         self._waiting: list[bytes] = []
         """Keys that are due but not stable. They are tried again when all leaders have applied more."""
         self._next_at = Millis(0)
@@ -49,6 +47,11 @@ class TombstoneCollector:
         """When this leader has applied this, `_floor` is stable."""
         self.collected_stamp = 0
         """The largest stamp that was collected here, or at the source of a state transfer (`kept_log.py`)."""
+
+    @property
+    def stamp_min(self) -> int:
+        """The smallest stamp for a retry. An older one could win here, and lose where a tombstone is still kept."""
+        return max(self.collected_stamp, self._unreported_stamp) + 1
 
     def on_collected(self, stamp: int) -> None:
         """Record that the rows lack a tombstone or an expired value with this stamp."""
@@ -102,7 +105,6 @@ class TombstoneCollector:
         gone = [each for each in siblings if each.value is None or 0 < each.expires <= wall]
         left = [each for each in siblings if each not in gone or not covers(self._stable, each.dot)]
         if len(left) < len(siblings):
-            self.removed_stamp = max(self.removed_stamp, *(each.stamp for each in gone))
             replica.step_log.replace(replica, key, encode_record(build_versions(left)))
             self.on_collected(max(each.stamp for each in gone if each not in left))
         if len(siblings) - len(left) < len(gone):
@@ -135,7 +137,7 @@ class TombstoneCollector:
 
     def on_copying_records(self, wall: Millis, latest: Stamp) -> None:
         """Handle a step that may copy records of another leader, which has removed tombstones of its own."""
-        self.removed_stamp = max(self.removed_stamp, latest, stamp_at(wall) - 1)
+        self._unreported_stamp = max(self._unreported_stamp, latest, stamp_at(wall) - 1)
 
     def require_new_vectors(self, replica: "MultileaderReplica") -> None:
         """Handle the end of a change of leaders: earlier vectors may lack the last writes of a dead leader."""

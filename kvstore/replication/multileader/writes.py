@@ -369,7 +369,7 @@ def _decide_all(
         known = latest[command.key] if command.key in latest else table.known(command.key)
         if _is_backdated(replica, request):
             stamp = request.attempt.lww_stamp(now, Stamp(stamp), known, context, (request.client, command.sequence))
-            stamp = max(stamp, replica.tombstone_collector.removed_stamp + 1)
+            stamp = max(stamp, replica.tombstone_collector.stamp_min)
         decision = _decide(replica, request.client, command, context, known, Stamp(stamp), counter)
         change = decision.change
         if change is not None and not was_taken and _exceeds_limits(replica, known, decision.after):
