@@ -407,7 +407,7 @@ class RestoreRun:
             return existed  # a newer keyspace of that name keeps its route
         route = self._runtime.cluster_map.remove_keyspace(name)
         if route is not None:
-            route.is_valid = False
+            route.invalidate()
         return existed
 
     async def _clean_up(self) -> str:
