@@ -466,7 +466,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         if isinstance(row, Versions):
             values = self._resolved_values(batcher.route, data, row, options)
             return values[0] if values else default
-        return self._decode(row.value)
+        return self._decode(row.value, data)
 
     async def read(
         self,
@@ -562,7 +562,9 @@ class AsyncSpace(AsyncEditableSpace[V]):
         if not route.is_causal:
             decode = self._decode
             return {
-                key: decode(row.value) for key, row in zip(given, rows, strict=True) if isinstance(row, StoredValue)
+                key: decode(row.value, inner)
+                for key, inner, row in zip(given, stored, rows, strict=True)
+                if isinstance(row, StoredValue)
             }
         found: dict[K, V] = {}
         for key, inner, row in zip(given, stored, rows, strict=True):

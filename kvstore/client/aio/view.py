@@ -30,6 +30,7 @@ from kvstore.client.siblings import record_of, resolve_value
 from kvstore.core.causality import Versions
 from kvstore.core.commands import EDITS_LEVEL, PutBatch, StampRun, StoredVersion, decode_response, encode
 from kvstore.core.errors import (
+    CodecError,
     DeadlineExceeded,
     InvalidRequest,
     KvError,
@@ -226,7 +227,7 @@ class KeyspaceView(Generic[V]):
             raise NotReady("the read needs a request")
         stored = self._stored_key(key)
         value = node.read_key(batcher.route.group_of(stored), stored)
-        return default if value is None else self._decode(value)
+        return default if value is None else self._decode(value, stored)
 
     def _direct_put(self, key: Key, value: V) -> DirectPut | None:
         """Return a put to a node in this process; None if it needs a request. May run on any thread.
@@ -338,37 +339,46 @@ class KeyspaceView(Generic[V]):
         check_size(route, key, data)
         return data
 
-    def _decode(self, data: bytes) -> V:
-        """Decode a value. The codec gets CRDTs, hashes and sets as JSON, unless it is `stored`."""
+    def _decode(self, data: bytes, key: bytes | None = None) -> V:
+        """Decode a value. The codec gets CRDTs, hashes and sets as JSON, unless it is `stored`.
+
+        `key` has its prefix, and is named in a CodecError.
+        """
         if data.startswith(b"\xc1") and not isinstance(self._codec, codecs.AsStored):
             data = to_plain_value(data)
-        return self._codec.decode(data)
+        try:
+            return self._codec.decode(data)
+        except CodecError as error:
+            if key is not None:
+                error.args = (f"cannot decode the key {key!r}: {error}",)
+                error.facts["key"] = key
+            raise
 
     def _resolved_values(self, route: Route, stored: bytes, row: Row | None, options: Options) -> list[V]:
         """Return the value that a read returns, in a list; empty if there is none. Raises ConflictError."""
         if row is None:
             return []
         if not isinstance(row, Versions):
-            return [self._decode(row.value)]
+            return [self._decode(row.value, stored)]
         if len(row.siblings) > 1:
             return resolve_value(self._record(route, stored, row), row, options.resolver)
-        return [self._decode(sibling.value) for sibling in row.siblings if sibling.value is not None]
+        return [self._decode(sibling.value, stored) for sibling in row.siblings if sibling.value is not None]
 
     def _record(self, route: Route, stored: bytes, row: Row | None, receipt: Receipt | None = None) -> Record[V]:
         key = stored[len(self._prefix) :]
         if row is None:
             return Record(key, False, None, None, receipt)
         if isinstance(row, Versions):
-            return record_of(route, stored, key, row, self._decode, receipt)
+            return record_of(route, stored, key, row, lambda data: self._decode(data, stored), receipt)
         version = Version(route.timeline, route.group_of(stored), Stamp(row.stamp))
-        return Record(key, True, self._decode(row.value), version, receipt, expires=expiry_time(row.expires))
+        return Record(key, True, self._decode(row.value, stored), version, receipt, expires=expiry_time(row.expires))
 
     def _old_record(self, route: Route, stored: bytes, found: StoredVersion) -> Record[V]:
         """Return the record of a version in the history of a key."""
         key, version = stored[len(self._prefix) :], Version(route.timeline, route.group_of(stored), Stamp(found.stamp))
         if found.value is None:
             return Record(key, False, None, version)
-        return Record(key, True, self._decode(found.value), version, expires=expiry_time(found.expires))
+        return Record(key, True, self._decode(found.value, stored), version, expires=expiry_time(found.expires))
 
     def _convert_error(self, error: KvError) -> KvError:
         """Convert the current record in an error, if there is one: remove the key prefix and decode the value."""
