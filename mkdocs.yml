@@ -23,6 +23,7 @@ nav:
   - README.md
   - Start:
       - start/install.md
+      - start/tour.md
       - start/shop.md
       - start/from-redis.md
       - start/from-etcd.md

@@ -20,20 +20,6 @@ ROOT = Path(__file__).parents[2]
 RUN_ELSEWHERE = ("examples/*", "start/tour.md")
 FILES = [file for file in sorted(ROOT.glob("docs/*/*.md")) if not any(map(file.match, RUN_ELSEWHERE))]
 PAGES = {f"{file.parent.name}/{file.stem}": list(examples_of(file.read_text(encoding="utf-8"))) for file in FILES}
-SLOW_PAGES = {
-    "concepts/conflicts",
-    "concepts/consistency",
-    "concepts/crdts",
-    "concepts/leaderless",
-    "concepts/modes",
-    "concepts/multileader",
-    "guides/import",
-    "operate/backup",
-    "operate/deploy",
-    "operate/resize",
-    "operate/security",
-    "start/from-etcd",
-}
 OUR_PROGRAMS = {"chaos": chaos.__main__.main, "bench": bench.__main__.main}
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
@@ -89,11 +75,7 @@ def run(shell: ExampleRunner, name: str, examples: list[CodeBlock]) -> None:
 
 @pytest.mark.parametrize(
     "page",
-    [
-        pytest.param(name, marks=[pytest.mark.heavy] if name in SLOW_PAGES else [])
-        for name, examples in PAGES.items()
-        if not all(example.is_exempt for example in examples)
-    ],
+    [name for name, examples in PAGES.items() if not all(example.is_exempt for example in examples)],
 )
 def test_page(empty: ExampleRunner, page: str) -> None:
     run(empty, f"docs/{page}.md", PAGES[page])
