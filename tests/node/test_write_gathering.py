@@ -42,6 +42,7 @@ def test_a_write_waits_only_for_the_disk_writes_before_it(mode):
 
 
 @pytest.mark.cluster
+@pytest.mark.usefixtures("patient_clients")
 def test_the_same_on_real_processes():
     with LocalCluster(3) as cluster:
         assert time_of_a_write(cluster, "multileader", timeout=10) < 1

@@ -56,9 +56,23 @@ def longest_silence(cluster: SimCluster) -> float:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_a_paused_replica_hardly_delays_leaderless_requests(seed: int) -> None:
+def test_a_paused_replica_delays_only_the_leaderless_writes_of_the_first_moments(seed: int) -> None:
+    """These wait for half of their timeout, because the replica may still execute them."""
+
+    async def durations() -> list[float]:
+        async def put_after(delay_s: float) -> float:
+            await asyncio.sleep(delay_s)
+            began = cluster.now
+            await db.put("a", b"x", timeout=2)
+            return cluster.now - began
+
+        db = cluster.async_client()
+        cluster.pause((await db.write("a", b"x")).receipt.node)
+        return await asyncio.gather(*map(put_after, (0, 0.12, 0.5, 1.5)))
+
     with SimCluster(nodes=5, seed=seed, mode="leaderless", conflicts="lww") as cluster:
-        assert 0.1 < longest_silence(cluster) < 0.15
+        first, *later = cluster.run(durations())
+        assert 1 < first < 1.15 and max(later) < 0.05
 
 
 def test_a_paused_leader_delays_requests_until_the_next_election() -> None:

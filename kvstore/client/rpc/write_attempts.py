@@ -16,6 +16,8 @@ ATTEMPT_S_MAX: Final = 5.0
 SLOW_S_MIN: Final = 0.1
 SLOW_FACTOR: Final = 4
 """A write is slow if it takes this many seconds, and this many times as long as usual at its node."""
+SLOW_RUN_S: Final = 0.5
+"""A node is slow when slow writes in a row have taken this many seconds. One short stall moves no client."""
 AVOID_FACTOR: Final = 10
 AVOID_S_MAX: Final = 30.0
 """A slow node is avoided for this many times the duration of its write, up to this many seconds."""
@@ -32,22 +34,26 @@ def attempt_s(batch: RequestBatch, usual_latency_s: float) -> float:
 
 
 class SlowCoordinator:
-    """Decides whether requests avoid a node that has answered a write late.
+    """Decides whether requests avoid a node that answers writes late.
 
     Reads move only after a write has, in both directions: the node of the last write may be the only one that has it.
     """
 
-    __slots__ = ("_last_s", "_reads_return_at", "_usual_s", "_writes_return_at")
+    __slots__ = ("_answered_at", "_last_s", "_reads_return_at", "_slow_run_s", "_usual_s", "_writes_return_at")
 
     def __init__(self) -> None:
-        self._writes_return_at = self._reads_return_at = -inf
-        self._last_s = self._usual_s = 0.0
+        self._writes_return_at = self._reads_return_at = self._answered_at = -inf
+        self._last_s = self._usual_s = self._slow_run_s = 0.0
 
     def on_write_answered(self, now: float, waited_s: float) -> None:
         self._last_s = waited_s
         if waited_s <= max(SLOW_S_MIN, SLOW_FACTOR * self._usual_s):
             self._usual_s += (waited_s - self._usual_s) / 4
+            self._slow_run_s = 0.0
         else:
+            self._slow_run_s += min(waited_s, now - self._answered_at)  # concurrent writes count once
+        self._answered_at = now
+        if self._slow_run_s >= SLOW_RUN_S:
             self._writes_return_at = now + min(AVOID_FACTOR * waited_s, AVOID_S_MAX)
 
     def is_much_faster_than(self, other: "SlowCoordinator") -> bool:
