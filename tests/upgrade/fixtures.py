@@ -1,7 +1,7 @@
 """What an earlier revision writes to a database, and what today's must find in it.
 
 Each feature is a pair of functions: the first runs under the earlier revision and may return facts as JSON values; the
-second runs today. `make_fixture.py` starts this file as a program, so it imports nothing but `kvstore`.
+second runs today. The makers of fixtures start this file as a program, so it imports nothing but `kvstore`.
 """
 
 import json
@@ -179,5 +179,14 @@ def main(folder: Path, end: str) -> None:
             os.kill(os.getpid(), signal.SIGKILL)
 
 
+def write_to_cluster(url: str) -> None:
+    """Write all features, and print their facts."""
+    with kvstore.Client(f"{url}?zone=z1", timeout=60) as db:
+        print(json.dumps({name: write(db) for name, (write, _) in FEATURES.items()}))
+
+
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), sys.argv[2])
+    if sys.argv[1].startswith("kv://"):
+        write_to_cluster(sys.argv[1])
+    else:
+        main(Path(sys.argv[1]), sys.argv[2])
