@@ -1,26 +1,75 @@
 """A partition's state on a disk of its own, that flushes in slices and crashes anywhere."""
 
+import pytest
+
+from kvstore.core.commands import decode_payload
+from kvstore.core.limits import VALUE_BYTES_DEFAULT
+from kvstore.core.log_entries import Entry, GroupEntry, PartitionSettings, Share, encode_entry
+from kvstore.core.transaction_messages import decode_logged
 from kvstore.node.leader.mvcc_store import History
+from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
+from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import DiskBatch
+from kvstore.storage.group_metadata import PartitionRow
 from kvstore.storage.memory_engine import MemoryEngine
 
+GROUP = 1
+PARTITION = 2
+GROUP_DATA = 4
 DATA = 5
 
 
-class Replica:
-    """One replica on its own disk, and how far its log has been applied."""
+def as_group_entry(entry):
+    """Return an entry of a single partition as one of the group that carries it."""
+    if not entry.payload:
+        return entry
+    payload = decode_payload(entry.payload)
+    next_stamp = payload.first_stamp + sum(len(decode_logged(batch)) for batch in payload.batches)
+    shares = [Share(PARTITION, payload.first_stamp, payload.batches)] if payload.batches else []
+    content = GroupEntry(payload.first_stamp, next_stamp, payload.closed_timestamp, shares)
+    return Entry(entry.term, entry.index, encode_entry(content))
 
-    def __init__(self, history: tuple[int, int]) -> None:
+
+class Replica:
+    """One replica on its own disk. `machine` applies entries and flushes: the `SharedState` that carries the
+    partition, or at format level 1 the partition's own state.
+    """
+
+    def __init__(self, history: tuple[int, int], level: int = 2) -> None:
         self.history = history
+        self.level = level
         self.engine = MemoryEngine()
+        self._log = {}
         self.open()
 
     def open(self) -> None:
-        self.state = PartitionState(self.engine, DATA, History(*self.history))
+        if self.level == 1:
+            self.machine = PartitionState(self.engine, DATA, History(*self.history))
+        else:
+            self._open_group()
         self.slice = DiskBatch()
         self.pieces = 0
         self.slice_is_out = False
+
+    def _open_group(self) -> None:
+        """Open the group, and let it catch up with its partition, which a crash may have left ahead."""
+        rows = {PARTITION: PartitionRow(GROUP, DATA, PartitionSettings(1, *self.history, VALUE_BYTES_DEFAULT))}
+        snapshots = SnapshotStore(self.engine, 1_000, DATA + 1)
+        self.machine = SharedState(
+            GROUP, self.engine, GROUP_DATA, rows, snapshots, alone=False, sealed_rows=pytest.fail
+        )
+        while self.machine.applied.index < self.state.applied.index:
+            self.machine.apply(self._log[self.machine.applied.index + 1])
+
+    @property
+    def state(self) -> PartitionState:
+        return self.machine if self.level == 1 else self.machine.partition(PARTITION)
+
+    def apply(self, entry):
+        """Apply an entry of a single partition, and return its answers."""
+        self._log[entry.index] = entry if self.level == 1 else as_group_entry(entry)
+        return self.machine.apply(self._log[entry.index])
 
     def continue_flush(self, rows_max: int, pieces: int = 1) -> None:
         """Do one step: build a piece of a slice, submit the slice, write it, or report that to the state."""
@@ -28,14 +77,14 @@ class Replica:
             self.engine.sync()
         elif self.slice_is_out:
             self.slice_is_out = False
-            self.state.end_slice()
-        elif self.pieces and (self.pieces >= pieces or not self.state.has_slices):
+            self.machine.end_slice()
+        elif self.pieces and (self.pieces >= pieces or not self.machine.has_slices):
             self.engine.commit_unsynced(self.slice)
             self.slice, self.pieces, self.slice_is_out = DiskBatch(), 0, True
-        elif self.state.has_slices or self.state.needs_flush:
-            if not self.state.is_flushing:
-                self.state.begin_flush()
-            assert self.state.flush_slice(self.slice, rows_max) >= 1
+        elif self.machine.has_slices or self.machine.needs_flush:
+            if not self.machine.is_flushing:
+                self.machine.begin_flush()
+            assert self.machine.flush_slice(self.slice, rows_max) >= 1
             self.pieces += 1
 
     def crash(self, *, survives: bool) -> None:
@@ -46,5 +95,5 @@ class Replica:
 
     def flush(self, rows_max: int = 3) -> None:
         """Run a whole flush."""
-        while self.state.needs_flush or self.state.is_flushing:
+        while self.machine.needs_flush or self.machine.is_flushing:
             self.continue_flush(rows_max)

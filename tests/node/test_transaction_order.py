@@ -47,7 +47,7 @@ class Partition:
     def __init__(self, group: int) -> None:
         self.stamp = 20 * WINDOW_STAMPS + group  # so clocks are apart
         self.log: list[Entry] = []
-        self.replica = Replica(HISTORY)
+        self.replica = Replica(HISTORY, level=1 + group % 2)
 
     def put(self, batch: LogBatch) -> Result | None:
         """An entry with the batch, and its answer; None: it has to wait for a transaction that is prepared."""
@@ -58,14 +58,14 @@ class Partition:
         first = max(self.stamp, latest_earlier_stamp(batch)) + 1
         self.stamp = first + len(batch)
         self.log.append(Entry(Term(1), Index(len(self.log) + 1), encode(EntryPayload(first, [encode(batch)]))))
-        (answers,) = state.apply(self.log[-1])
+        (answers,) = self.replica.apply(self.log[-1])
         return None if answers is None else Result(*next(iter(answers)))
 
     def restart(self, *, survives: bool) -> None:
         """From what is on disk; the log has the rest."""
         self.replica.crash(survives=survives)
         for entry in self.log[self.replica.state.applied.index :]:
-            self.replica.state.apply(entry)
+            self.replica.apply(entry)
 
 
 def _id(batch: Decision | PrepareRequest) -> TransactionId:

@@ -60,7 +60,7 @@ class RandomLog:
         self.stamp += sum(map(len, batches)) + self.rng.choice([1, 1 << COUNTER_BITS, SECOND, 3 * SECOND])
         self.batches += batches
         self.log.append(entry)
-        self.results_so_far.append(plain(self.first.state.apply(entry)))
+        self.results_so_far.append(plain(self.first.apply(entry)))
 
     def _number(self, client: int) -> int:
         self.sequences[client] += 1
@@ -110,14 +110,14 @@ class RandomLog:
             replica.crash(survives=self.rng.random() < 0.5)
         elif what < 0.5:
             replica.continue_flush(self.rng.choice([1, 1, 2, 9]))
-        elif what < 0.55 and not replica.state.is_flushing:
+        elif what < 0.55 and not replica.machine.is_flushing:
             batch, is_full = DiskBatch(), self.rng.random() < 0.5
             replica.state.collect(batch, everything=is_full)
             replica.state.remove_expired(batch, everything=is_full)
             replica.engine.commit(batch)
         elif replica.state.applied.index < len(self.log):
             entry = self.log[replica.state.applied.index]
-            answers = plain(replica.state.apply(entry))
+            answers = plain(replica.apply(entry))
             assert replica.state.is_redoing or answers == self.results_so_far[entry.index - 1]
         if replica.state.applied.index == len(self.log) and replica.state.is_consistent:
             assert seen(replica) == seen(self.first)
@@ -139,7 +139,7 @@ def test_all_replicas_have_the_same_results_and_state(seeds: range, monkeypatch:
     monkeypatch.setattr(state_machine, "PARTS_PER_ROW", 1)  # many slices, to crash in between
     for seed in seeds:
         drawn = RandomLog(seed)
-        replicas = [Replica(drawn.history), Replica(drawn.history)]
+        replicas = [Replica(drawn.history), Replica(drawn.history, level=1)]
         for _ in range(100):
             drawn.append([drawn.batch() for _ in range(drawn.rng.randint(1, 3))])
             for replica in replicas:
@@ -157,22 +157,22 @@ def test_an_update_is_redone_whose_value_was_deleted_since() -> None:
     """The deletion has left no row, and without the value the update would be refused."""
     replica, counter = Replica((1, 0)), Command(1, Kind.UPDATE, b"a", UPDATES[0])
     bounded = PrepareRequest(2, 0, 1, 0, [], [], [Command(0, Kind.UPDATE, b"a", UPDATES[1])])
-    replica.state.apply(entry(1, batch_of(1, 0, [counter])))
+    replica.apply(entry(1, batch_of(1, 0, [counter])))
     replica.flush()
     log = [
         entry(2, bounded),
         entry(3, batch_of(1, 0, [Command(2, Kind.DELETE, b"a")])),
         entry(4, PutBatch(1, 0, 3, [b"b", b"c"], [b"", b""])),
     ]
-    assert plain(replica.state.apply(log[0])) == [[(Status.WRITTEN, 2 << COUNTER_BITS)]]
+    assert plain(replica.apply(log[0])) == [[(Status.WRITTEN, 2 << COUNTER_BITS)]]
     for each in log[1:]:
-        replica.state.apply(each)
+        replica.apply(each)
     while replica.state.is_consistent:
         replica.continue_flush(1)
         if replica.engine.get(value_prefix(DATA) + b"a") is None:
             replica.crash(survives=True)
     for each in log:
-        replica.state.apply(each)
+        replica.apply(each)
     assert replica.state.read(b"a") is None and replica.state.read(b"b") is not None
 
 
@@ -181,7 +181,7 @@ def test_small_updates_that_make_too_much_for_one_entry_are_refused(monkeypatch:
     replica = Replica((1, 0))
     commands = [Command(0, Kind.UPDATE, key, UPDATES[2]) for key in KEYS]
     over, alone = PrepareRequest(1, 0, 1, 0, [], [], commands, ANCHOR), PrepareRequest(1, 0, 2, 0, [], [], commands)
-    (refused,), (written,) = plain(replica.state.apply(entry(1, over, alone)))  # type: ignore[misc]
+    (refused,), (written,) = plain(replica.apply(entry(1, over, alone)))  # type: ignore[misc]
     assert refused[0] == Status.TOO_LARGE and written[0] == Status.WRITTEN
     assert not replica.state.open
 
@@ -189,8 +189,8 @@ def test_small_updates_that_make_too_much_for_one_entry_are_refused(monkeypatch:
 def test_a_replica_whose_disk_was_full_keeps_the_record_of_a_delete() -> None:
     """The other replicas keep it too, and all must validate a transaction of that time alike."""
     replica, key = Replica((16, 60)), b"a"
-    replica.state.apply(entry(1, batch_of(1, 0, [Command(1, Kind.PUT, key, b"x" * 100)]), wall=1_000))
-    replica.state.apply(entry(2, batch_of(1, 0, [Command(2, Kind.DELETE, key)]), wall=2_000))
+    replica.apply(entry(1, batch_of(1, 0, [Command(1, Kind.PUT, key, b"x" * 100)]), wall=1_000))
+    replica.apply(entry(2, batch_of(1, 0, [Command(2, Kind.DELETE, key)]), wall=2_000))
     replica.flush()
     batch = DiskBatch()
     replica.state.collect(batch, everything=True)
@@ -201,8 +201,8 @@ def test_a_replica_whose_disk_was_full_keeps_the_record_of_a_delete() -> None:
     with pytest.raises(HistoryGone):
         replica.state.read_at(key, 1_500 << COUNTER_BITS)
     late = PrepareRequest(2, 0, 1, 1_500 << COUNTER_BITS, [], [], [Command(0, Kind.PUT, key, b"late")])
-    assert plain(replica.state.apply(entry(3, late, wall=3_000)))[0][0][0] == Status.CONFLICT  # type: ignore[index]
-    replica.state.apply(entry(4, batch_of(1, 0, [Command(3, Kind.PUT, b"b", b"")]), wall=200_000))
+    assert plain(replica.apply(entry(3, late, wall=3_000)))[0][0][0] == Status.CONFLICT  # type: ignore[index]
+    replica.apply(entry(4, batch_of(1, 0, [Command(3, Kind.PUT, b"b", b"")]), wall=200_000))
     replica.flush()
     replica.state.collect(batch := DiskBatch())
     replica.engine.commit(batch)

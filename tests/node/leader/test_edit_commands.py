@@ -41,7 +41,7 @@ def entry_of(index, now, batch):
 
 
 def apply(replica, now, batch):
-    ((answer,),) = replica.state.apply(entry_of(replica.state.applied.index + 1, now, batch))
+    ((answer,),) = replica.apply(entry_of(replica.state.applied.index + 1, now, batch))
     return edits.decode_reply(answer[3], batch.commands[0].key)
 
 
@@ -70,9 +70,10 @@ def test_each_edit_applies_once_and_retries_get_its_reply_whatever_crashes(histo
     for seed in range(25):
         rng, replica, reached = Random(seed), Replica(history), 0
         log = draw_log(rng, 80)
-        while (state := replica.state).applied.index < len(log):
-            entry, reply, values = log[state.applied.index]
-            (answers,) = state.apply(entry)
+        while replica.state.applied.index < len(log):
+            entry, reply, values = log[replica.state.applied.index]
+            (answers,) = replica.apply(entry)
+            state = replica.state
             if entry.index > reached:  # entries that are applied again have no client
                 assert answers[0][3] == reply, f"seed {seed}, entry {entry.index}"
             if state.is_consistent:
@@ -91,7 +92,7 @@ def test_a_deletion_is_redone_after_its_row_is_gone():
     replica.flush()
     for _ in range(2):
         for number, (key, edit) in enumerate(steps, 2):
-            replica.state.apply(entry_of(number, START + number, batch_of(1, number, key, edit, answered_below=number)))
+            replica.apply(entry_of(number, START + number, batch_of(1, number, key, edit, answered_below=number)))
         assert replica.state.read(b"a") is None
         while replica.engine.get(value_prefix(DATA) + b"a") is not None:
             replica.continue_flush(1)

@@ -32,12 +32,12 @@ class Partition:
         payload = EntryPayload((10**9 + index) << COUNTER_BITS, [encode(batch_of(1, 0, commands))])
         self.log.append(Entry(Term(1), index, encode(payload)))
         self.model.apply(self.log[-1])
-        self.state.apply(self.log[-1])
+        self.replica.apply(self.log[-1])
 
     def crash(self):
         self.replica.crash(survives=True)
         for entry in self.log[self.state.applied.index :]:
-            self.state.apply(entry)
+            self.replica.apply(entry)
 
     def pages(self, start=b"", end=b"", limit=0, keys_only=False, as_of=0, may_be_empty=True):
         while True:

@@ -68,7 +68,7 @@ class PartitionMachine(RuleBasedStateMachine):
         self.patch.setattr(flush, "NEW_KEYS_MIN", 1 + windows)
         self.patch.setattr(gaps, "GAP_KEYS_MIN", slack)
         self.model = PartitionModel()
-        self.replicas = [Replica(history), Replica(history)]
+        self.replicas = [Replica(history), Replica(history, level=1)]
         self.log: list[Entry] = []
         self.results_so_far: list[list[list[tuple[int, int, int]]]] = []
         self.batches: list[bytes] = []
@@ -92,7 +92,7 @@ class PartitionMachine(RuleBasedStateMachine):
     def _catch_up(self, replica: Replica) -> None:
         """Apply what the log has; the answers are those that were given the first time."""
         for entry in self.log[replica.state.applied.index :]:
-            answers = replica.state.apply(entry)
+            answers = replica.apply(entry)
             assert [[whole(one) for one in batch] for batch in answers] == self.results_so_far[entry.index - 1]
 
     def _command(self, client: int, drawn: RandomLog, skip: int) -> Command:
@@ -158,7 +158,7 @@ class PartitionMachine(RuleBasedStateMachine):
     def collect(self, which: int, everything: bool) -> None:
         """As a node does between flushes; `everything` when its disk is full."""
         replica = self.replicas[which]
-        if not replica.state.is_flushing:
+        if not replica.machine.is_flushing:
             batch = DiskBatch()
             replica.state.collect(batch, everything=everything)
             replica.state.remove_expired(batch, everything=everything)
@@ -179,7 +179,7 @@ class PartitionMachine(RuleBasedStateMachine):
         self.continue_flush(which, before, 1, 1)
         replica.crash(survives=True)
         for entry in self.log[replica.state.applied.index :][:applied]:
-            replica.state.apply(entry)
+            replica.apply(entry)
         self.continue_flush(which, steps, 1, 1)
         replica.crash(survives=True)
         self._catch_up(replica)
@@ -241,7 +241,7 @@ class PartitionMachine(RuleBasedStateMachine):
         there = [row[3] for row in self.model.rows(b"", b"") if len(row) > 3]
         for replica in self.replicas:
             assert replica.state.next_expiry() <= min(there, default=NEVER)
-            if replica.state.applied == replica.state.flushed:
+            if replica.state.applied == replica.machine.flushed:
                 assert replica.state.next_expiry() == min(there, default=NEVER)
 
     @invariant()
@@ -296,7 +296,7 @@ def written(replica: Replica, first: int, keys: list[bytes]) -> int:
     """One entry with these writes, applied and flushed; the next operation number."""
     commands = [Command(first + i, Kind.PUT.value, key, b"%d" % (first + i)) for i, key in enumerate(keys)]
     payload = encode(EntryPayload((1 << 40) + first, [encode(batch_of(1, 0, commands))]))
-    replica.state.apply(Entry(Term(1), Index(replica.state.applied.index + 1), payload))
+    replica.apply(Entry(Term(1), Index(replica.state.applied.index + 1), payload))
     replica.flush(rows_max=50)
     return first + len(keys)
 
@@ -359,14 +359,14 @@ def test_a_clock_jump_during_a_flush_removes_no_answers_that_are_needed_to_redo_
         commands = [Command(100 * index + i, Kind.PUT.value, b"%d" % i, b"%d" % index) for i in range(10)]
         payload = encode(EntryPayload(first, [encode(CommandBatch(index, 0, False, commands))]))
         log.append(Entry(Term(1), Index(index), payload))
-        replica.state.apply(log[-1])
-    replica.state.begin_flush()
-    while replica.state.flush_end != replica.state.flushed and len(list(replica.engine.scan(b"v", b"w"))) < 5:
+        replica.apply(log[-1])
+    replica.machine.begin_flush()
+    while replica.machine.flush_end != replica.machine.flushed and len(list(replica.engine.scan(b"v", b"w"))) < 5:
         replica.continue_flush(1)
     replica.crash(survives=True)
     assert replica.state.applied.index == 0 and not replica.state.is_consistent
     for entry in log:
-        answers = replica.state.apply(entry)
+        answers = replica.apply(entry)
         assert [answer[0] for answer in answers[0]] == [0] * 10
     assert all(replica.state.read(b"%d" % i) == (22 * WINDOW_STAMPS + i, b"2") for i in range(10))
 
@@ -381,15 +381,15 @@ def test_a_flush_begins_with_new_keys_and_keeps_the_history_of_an_old_one(
     for index, written_keys in ((1, [old_key]), (2, keys)):
         batch = PutBatch(7, 0, 100 * index, written_keys, [b"%d" % index] * len(written_keys))
         log.append(Entry(Term(1), Index(index), encode(EntryPayload(index * SECOND, [encode(batch)]))))
-    replica.state.apply(log[0])
+    replica.apply(log[0])
     replica.flush()
-    replica.state.apply(log[1])
+    replica.apply(log[1])
     if crash_after is not None:
         for _ in range(crash_after):
             replica.continue_flush(1)
         replica.crash(survives=True)
         for entry in log[replica.state.applied.index :]:
-            replica.state.apply(entry)
+            replica.apply(entry)
     replica.flush(1)
     assert len(list(replica.engine.scan(*table_range(HISTORY, DATA)))) == (old_key in keys)
     for key in keys:
@@ -413,13 +413,14 @@ def test_a_short_page_does_not_examine_every_write_in_memory() -> None:
         def __le__(self, other):
             return not self > other
 
-    state, keys = Replica((1, 0)).state, [b"%04d" % (i * 7 % 5_000) for i in range(5_000)]
+    replica = Replica((1, 0))
+    keys = [b"%04d" % (i * 7 % 5_000) for i in range(5_000)]
     for index in (1, 2):
         if index == 2:
-            state.begin_flush()
+            replica.machine.begin_flush()
         batch = PutBatch(1, 0, index * len(keys), keys, [b"%d" % index] * len(keys))
-        state.apply(Entry(Term(1), Index(index), encode(EntryPayload(index << 40, [encode(batch)]))))
-    rows, more = state.page(Bound(b"2500"), b"", 2, 1 << 20, keys_only=False)
+        replica.apply(Entry(Term(1), Index(index), encode(EntryPayload(index << 40, [encode(batch)]))))
+    rows, more = replica.state.page(Bound(b"2500"), b"", 2, 1 << 20, keys_only=False)
     assert ([(key, value) for key, _, value in rows], more) == ([(b"2500", b"2"), (b"2501", b"2")], b"2501\0")
     assert 0 < Bound.comparisons < 100
 
@@ -430,12 +431,12 @@ def test_an_expired_row_stays_for_entries_that_a_restart_applies_again() -> None
         return Entry(Term(1), Index(index), encode(EntryPayload((1 << 40) + seconds * SECOND, batches)))
 
     replica = Replica((1, 0))
-    replica.state.apply(entry(1, 0, Command(1, Kind.PUT, b"k", b"first", ttl_ms=2_000)))
+    replica.apply(entry(1, 0, Command(1, Kind.PUT, b"k", b"first", ttl_ms=2_000)))
     replica.flush()
     later = [entry(2, 1, Command(2, Kind.PUT, b"k", b"second", Condition.ABSENT)), entry(3, 10)]
-    answers = [replica.state.apply(each) for each in later]
-    replica.state.reclaim(rows := DiskBatch(), everything=False)
+    answers = [replica.apply(each) for each in later]
+    replica.machine.reclaim(rows := DiskBatch(), everything=False)
     replica.engine.commit(rows)
     replica.crash(survives=True)
-    assert [replica.state.apply(each) for each in later] == answers
+    assert [replica.apply(each) for each in later] == answers
     assert replica.state.read(b"k") is None
