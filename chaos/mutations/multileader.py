@@ -23,6 +23,7 @@ from kvstore.node.step_output import StepOutput
 from kvstore.replication.multileader import (
     causal_buffer,
     conflict_policies,
+    kept_log,
     log_retention,
     replica,
     row_repair,
@@ -340,6 +341,9 @@ RULES = (
     _multileader_rule(
         "kept-logs-are-announced",
         "The other leaders keep their tombstones while one applies the log of its older disk.",
-        wrap_with(MultileaderReplica, "applied", _ignore_kept_log),
+        combine(
+            wrap_with(MultileaderReplica, "applied", _ignore_kept_log),
+            replace_with(kept_log, "_may_undo_delete", return_false),  # a second guard
+        ),
     ),
 )

@@ -2,7 +2,7 @@
 
 A process that greets from another address under the name of a peer that is up is refused. It may be that peer, which
 has moved before its end was noticed: then its next attempt succeeds. But if the peer goes on sending, the process is a
-duplicate. It is told to end, so that it does not take over at the member's next restart.
+duplicate. A final refusal ends it, so that it does not take over at the member's next restart.
 """
 
 from collections.abc import Mapping
