@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import combinations
 from random import Random
 from typing import Final, NamedTuple
 
@@ -27,13 +28,14 @@ from kvstore.sim.faults import (
     Stop,
     Weather,
     WipeDisk,
+    between,
     bridge,
     halves,
     isolated,
     majority_ring,
     one_way,
 )
-from kvstore.sim.scheduler import TRUE_RATE
+from kvstore.sim.scheduler import MILLI, TRUE_RATE
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +74,7 @@ class FaultAction(NamedTuple):
     undo: tuple[Fault, ...] = ()
 
 
-Draw = Callable[[ClusterState], Fault]
+Draw = Callable[[ClusterState], Fault | tuple[Fault, ...]]
 
 
 class FaultKind(NamedTuple):
@@ -82,10 +84,11 @@ class FaultKind(NamedTuple):
     draw: Draw
 
     def draw_action(self, state: ClusterState) -> FaultAction:
-        """Draw one fault, with the fault that undoes it if there is one."""
-        fault = self.draw(state)
-        undo = counterpart(fault, state.usual)
-        return FaultAction((fault,), () if undo is None else (undo,))
+        """Draw the faults of this kind, with those that undo them."""
+        drawn = self.draw(state)
+        faults = drawn if isinstance(drawn, tuple) else (drawn,)
+        undo = (counterpart(fault, state.usual) for fault in faults)
+        return FaultAction(faults, tuple(fault for fault in undo if fault is not None))
 
 
 def _several(state: ClusterState) -> Fault:
@@ -146,6 +149,29 @@ def _slow_disk(state: ClusterState) -> Fault:
     return SlowDisk(state.victim(), low, high)
 
 
+def _delayed(ms: int) -> NetworkFaults:
+    return NetworkFaults(delay_us_min=ms * MILLI, delay_us_max=(ms + 1) * MILLI)
+
+
+def _slow_node(state: ClusterState) -> tuple[Fault, ...]:
+    node = state.victim()
+    network = _delayed(state.rng.randint(100, 1_000))
+    others = [name for name in state.nodes if name != node]
+    return Weather(network, between([node], others)), ClientWeather(network, (node,))
+
+
+def _slow_link(state: ClusterState) -> Fault:
+    ends = state.rng.sample(state.nodes, min(2, len(state.nodes)))
+    return Weather(_delayed(state.rng.randint(100, 1_000)), between(ends[:1], ends[1:]))
+
+
+def _wide_area(state: ClusterState) -> tuple[Fault, ...]:
+    """Put the nodes into three regions in turn, with another distance between each two."""
+    regions = [list(state.nodes[first::3]) for first in range(3)]
+    links = (between(one, other) for one, other in combinations(regions, 2))
+    return tuple(Weather(_delayed(ms), some) for ms, some in zip((80, 150, 110), links, strict=True) if some)
+
+
 def _between_nodes(network: NetworkFaults) -> Draw:
     return lambda state: Weather(network)
 
@@ -187,6 +213,9 @@ NETWORK_FAULTS: Final[dict[str, FaultKind]] = {
         "messages between nodes take 20 to 100 ms",
         _between_nodes(NetworkFaults(delay_us_min=20_000, delay_us_max=100_000)),
     ),
+    "slow-node": FaultKind("all messages of one node take 0.1 to 1 s, also those of its clients", _slow_node),
+    "slow-link": FaultKind("messages between two nodes take 0.1 to 1 s", _slow_link),
+    "wide-area": FaultKind("three regions, 80 to 150 ms apart", _wide_area),
     "loss": FaultKind("one of five messages between nodes is lost", _between_nodes(NetworkFaults(loss_per_mille=200))),
     "reorder": FaultKind(
         "messages between nodes overtake each other",
@@ -224,6 +253,7 @@ CLIENT_NETWORK_FAULTS: Final[dict[str, FaultKind]] = {
 }
 DISKS: Final[dict[str, FaultKind]] = {
     "slow-disk": FaultKind("fsync takes 10 ms to 4 s", _slow_disk),
+    "lagging-disk": FaultKind("fsync takes 0.1 to 1 s", lambda state: SlowDisk(state.victim(), 100_000, 1_000_000)),
     "full-disk": FaultKind("a disk is full", lambda state: FullDisk(state.victim())),
     "failing-disk": FaultKind(
         "an fsync fails; the node ends and is restarted", lambda state: FailingDisk(state.victim())

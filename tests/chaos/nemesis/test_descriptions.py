@@ -42,7 +42,7 @@ def test_partitions_are_described_by_their_sides() -> None:
 
 @pytest.mark.parametrize("name", FAULTS)
 def test_every_fault_of_the_catalog_is_described_with_its_node(name: str) -> None:
-    fault = FAULTS[name].draw(ClusterState([N1, N2, N3], {GroupId(1): N2}, Random(name)))
+    fault = FAULTS[name].draw_action(ClusterState([N1, N2, N3], {GroupId(1): N2}, Random(name))).faults[0]
     result, undo = describe(fault), counterpart(fault)
     assert type(fault).__name__ not in result and len(result) < 80
     assert getattr(fault, "node", "") in result
