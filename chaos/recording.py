@@ -4,9 +4,11 @@ Live and simulated runs produce the same data: the requests and responses of cli
 and end, and the results of the checkers. All instants are seconds since the run began.
 """
 
+from collections import Counter
 from collections.abc import Hashable
 from dataclasses import dataclass
 
+from chaos.checkers.excuses import count_by_reason
 from chaos.checkers.verdict import Answer, Verdict
 from chaos.history import Operation
 
@@ -67,3 +69,8 @@ class Recording:
         """Invalid if any checker found a violation, else unknown if any checker could not decide."""
         answers = {result.verdict.answer for result in self.check_results}
         return next((answer for answer in (Answer.INVALID, Answer.UNKNOWN) if answer in answers), Answer.VALID)
+
+    @property
+    def excused(self) -> Counter[str]:
+        """Number of anomalies that the checkers excused, by reason."""
+        return count_by_reason(each for result in self.check_results for each in result.verdict.excused)

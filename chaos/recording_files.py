@@ -3,7 +3,7 @@
 The operations have the format of every history (`chaos.history`), so that `kvstore chaos check` reads these files
 too:
 
-    ``{"recording": 1, "world": "live", "mode": "leader", "workload": "register", "seed": 7, …}``
+    ``{"recording": 1, "world": "live", "mode": "leader", "workload": "register", "seed": 7, "excused": {}, …}``
     ``{"fault": "Crash", "nodes": ["n1"], "began": 2.5, "ended": 4.0, "detail": "kill -9"}``
     ``{"judgement": "linearizable", "key": null, "answer": "valid", "findings": [], "steps": 812}``
     ``{"process": "c1", "kind": "put", …}``
@@ -14,6 +14,7 @@ from collections.abc import Hashable, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
+from chaos.checkers.excuses import Excused, Reason
 from chaos.checkers.isolation.check import IsolationVerdict
 from chaos.checkers.isolation.versions import Anomaly
 from chaos.checkers.verdict import Answer, Counterexample, Verdict
@@ -48,6 +49,7 @@ def lines_of(recording: Recording) -> Iterator[str]:
     """Yield the lines of the file, without newlines."""
     facts = {name: getattr(recording, name) for name in _FACTS}
     facts["injected"] = dict(recording.injected)
+    facts["excused"] = dict(recording.excused)
     yield json.dumps({"recording": FORMAT, **facts, "nodes": recording.nodes, "notes": recording.notes})
     for interval in recording.faults:
         fields = {"fault": interval.what, "nodes": interval.nodes, "began": interval.began, "ended": interval.ended}
@@ -115,6 +117,8 @@ def _check_result(fields: Fields) -> CheckResult:
 
 def _verdict_fields(verdict: Verdict) -> Fields:
     fields: Fields = {"answer": verdict.answer.value, "findings": verdict.findings, "steps": verdict.steps}
+    if verdict.excused:
+        fields["excused"] = sorted(verdict.excused)
     if isinstance(verdict, IsolationVerdict):
         fields["anomalies"] = [[anomaly.name, anomaly.description] for anomaly in verdict.anomalies]
     if (counterexample := verdict.counterexample) is not None:
@@ -137,7 +141,8 @@ def _verdict(fields: Fields) -> Verdict:
         fields["steps"],
     )
     if "anomalies" not in fields:
-        return Verdict(*common)
+        excused = frozenset(Excused(Reason(reason), subject) for reason, subject in fields.get("excused", ()))
+        return Verdict(*common, excused=excused)
     return IsolationVerdict(
         *common, anomalies=tuple(Anomaly(name, tuple(lines)) for name, lines in fields["anomalies"])
     )

@@ -68,6 +68,7 @@ class Seed:
         figures = CampaignTotals()
         if self.is_new:
             figures = CampaignTotals(seeds={self.mode: 1}, virtual_seconds=report.seconds, faults=faults)
+            figures.excused = dict(report.excused)
         command = f"kvstore chaos sim --mode {self.mode} --seed {self.seed} --seconds {self.seconds} --trace"
         return JobResult(what=str(self), figures=figures, violation=report.message, command=command)
 
@@ -129,6 +130,7 @@ class Live:
         if recording is not None:
             figures.live_client_seconds = {self.mode: recording.seconds}
             figures.operations = len(recording.history)
+            figures.excused = dict(recording.excused)
             figures.faults = dict(Counter(band.what for band in recording.faults))
         return JobResult(
             what=str(self),

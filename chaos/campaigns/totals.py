@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from chaos.checkers.excuses import excused_line
 from kvstore.core.errors import ConfigError
 
 HOUR = 3600.0
@@ -41,6 +42,8 @@ class CampaignTotals(msgspec.Struct):
     operations: int = 0
     """Client operations of live runs."""
     faults: dict[str, int] = {}
+    excused: dict[str, int] = {}
+    """Anomalies that the checkers excused, by reason."""
     bugs: list[Bug] = []
     claimed: dict[str, int] = {}
     """Numbers that `claim_number` has given out, by series."""
@@ -62,6 +65,7 @@ class CampaignTotals(msgspec.Struct):
             f"{self.operations:,} operations",
             f"live minutes with clients: {_format_counts(minutes)}",
             f"faults: {sum(self.faults.values()):,}; " + ", ".join(f"{name} {count:,}" for name, count in faults),
+            excused_line(self.excused),
             f"violations: {len(self.bugs)}",
         ]
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import accumulate
 from typing import Self
 
+from chaos.checkers.excuses import Excused, returned_write
 from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Instant, Operation, Outcome
 from chaos.models.crdt import KeyHistory, Value
@@ -127,24 +128,28 @@ def check_reads(histories: Iterable[KeyHistory], replicas: int) -> Verdict:
     value, so a read of the new one may lack the older elements.
     """
     findings: list[str] = []
+    excused: set[Excused] = set()
     for history in histories:
         if history.counts:
             findings += impossible_reads(history, replicas)
         if history.includes:
             findings += _read_errors(history, replicas)
-    return verdict_of(tuple(findings))
+        excused |= history.excused
+    return verdict_of(tuple(findings), excused)
 
 
 def check_final(histories: Iterable[KeyHistory], final: Mapping[str, Value | None]) -> Verdict:
     """Check the final value of each key."""
     findings: list[str] = []
+    excused: set[Excused] = set()
     for history in histories:
         value = final.get(str(history.key))
         errors = list(final_value_errors(history, value)) if history.counts else []
         if history.includes:
             errors += _element_errors(history, value, lambda write: write.outcome is Outcome.OK, lambda write: True)
         findings += (f"key {history.key!r} is {value!r} in the end: {what}" for what in errors)
-    return verdict_of(tuple(findings))
+        excused |= history.excused
+    return verdict_of(tuple(findings), excused)
 
 
 def _read_errors(history: KeyHistory, replicas: int) -> Iterator[str]:
@@ -176,8 +181,11 @@ def _element_errors(history: KeyHistory, value: object, must: Rule, may: Rule) -
         excludes = history.excludes.get(element, [])
         if element not in present and must(include) and not any(map(may, excludes)):
             yield f"{element} is missing, which was never removed: {include}"
-        if element in present and include.output is False and any(map(must, excludes)):
-            yield f"{element} is back: {next(filter(must, excludes))}"
+        if element in present and any(map(must, excludes)):
+            if include.output is False:
+                yield f"{element} is back: {next(filter(must, excludes))}"
+            else:
+                history.excused.add(returned_write(include))
     yield from (f"{element} was never added" for element in sorted(present - history.includes.keys()))
     early = (element for element in present & history.includes.keys() if not may(history.includes[element]))
     yield from (f"{element} was added later" for element in sorted(early))

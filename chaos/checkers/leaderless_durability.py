@@ -7,6 +7,7 @@ If the last writer wins, a write with a larger stamp is enough. A write of unkno
 
 from collections.abc import Hashable, Iterable, Iterator, Mapping
 
+from chaos.checkers.excuses import Excused
 from chaos.checkers.siblings import sibling_errors
 from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.models.causal_register import KeyHistory, Version
@@ -18,6 +19,7 @@ def check(
     """Check the final versions of each key, tombstones included. A key that is not in `final` was never written."""
     findings: list[str] = []
     judged_keys = set()
+    excused: set[Excused] = set()
     for history in histories:
         judged_keys.add(history.key)
         versions = final.get(history.key, ())
@@ -30,10 +32,11 @@ def check(
             findings.append(
                 f"key {history.key!r}: lost: {history.describe(missing)}; left: {_format_versions(versions)}"
             )
+        excused |= history.excused
     findings += (
         f"key {key!r}: {versions} were never written" for key, versions in final.items() if key not in judged_keys
     )
-    return verdict_of(tuple(findings))
+    return verdict_of(tuple(findings), excused)
 
 
 def _returned_versions(history: KeyHistory, versions: tuple[Version, ...], lww: bool) -> Iterator[str]:

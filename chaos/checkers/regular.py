@@ -13,6 +13,7 @@ from bisect import bisect_left
 from collections.abc import Iterable
 from operator import itemgetter
 
+from chaos.checkers.excuses import Excused
 from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Instant
 from chaos.models.causal_register import KeyHistory
@@ -38,6 +39,7 @@ class RequiredWrites:
 def check(histories: Iterable[KeyHistory], replicas: int, *, lww: bool = False) -> Verdict:
     """Check the reads that must be fresh, with `replicas` (N) replicas."""
     findings = []
+    excused: set[Excused] = set()
     for history in histories:
         acknowledged = (
             (write.operation.returned_at, replicas - write.quorum + 1, 1 << index)
@@ -46,19 +48,22 @@ def check(histories: Iterable[KeyHistory], replicas: int, *, lww: bool = False) 
         )
         required_writes = RequiredWrites(acknowledged, replicas)
         findings += _find_violations(history, required_writes, replicas, lww, "misses a write acknowledged before")
-    return verdict_of(tuple(findings))
+        excused |= history.excused
+    return verdict_of(tuple(findings), excused)
 
 
 def check_monotonic(histories: Iterable[KeyHistory], replicas: int, quorum_min: int, *, lww: bool = False) -> Verdict:
     """Check all reads against the earlier ones whose quorum was at least `quorum_min`."""
     findings = []
+    excused: set[Excused] = set()
     for history in histories:
         reads = [read for read in history.reads if read.quorum >= quorum_min and not read.is_scan]
         found = ((read.returned_at, replicas - read.quorum + 1, history.set_of(read.versions)) for read in reads)
         findings += _find_violations(
             history, RequiredWrites(found, replicas), replicas, lww, "misses a write read before"
         )
-    return verdict_of(tuple(findings))
+        excused |= history.excused
+    return verdict_of(tuple(findings), excused)
 
 
 def _find_violations(

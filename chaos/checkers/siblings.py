@@ -7,21 +7,24 @@ contain both a write and another one whose client had read it. Whether a concurr
 
 from collections.abc import Iterable, Iterator
 
+from chaos.checkers.excuses import Excused
 from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Instant
-from chaos.models.causal_register import KeyHistory, Version, members
+from chaos.models.causal_register import KeyHistory, Version
 
 
 def check(histories: Iterable[KeyHistory], *, lww: bool = False) -> Verdict:
     """Check every read. With `lww` (last writer wins) a key never has more than one version."""
     findings = []
+    excused: set[Excused] = set()
     for history in histories:
         for read in history.reads:
             findings += [
                 f"{finding}, in {read.operation}"
                 for finding in sibling_errors(history, read.versions, read.returned_at, lww)
             ]
-    return verdict_of(tuple(findings))
+        excused |= history.excused
+    return verdict_of(tuple(findings), excused)
 
 
 def sibling_errors(history: KeyHistory, versions: tuple[Version, ...], at: Instant | None, lww: bool) -> Iterator[str]:
@@ -44,7 +47,5 @@ def sibling_errors(history: KeyHistory, versions: tuple[Version, ...], at: Insta
             yield f"{where} a refused write is present: {write.operation}"
         if write.is_delete is not is_tombstone and not (is_tombstone and write.ttl_ms):
             yield f"{where} {name!r} has become {'a tombstone' if is_tombstone else 'a value'}"
-    present = history.set_of(versions)
-    for number in members(present & history.replaced_by(present) & ~history.repeated):
-        by = next(each for each in members(present) if history.must[each] >> number & 1)
-        yield f"{where} {history.describe(1 << number)} is present beside its replacement: {history.describe(1 << by)}"
+    for by, replaced in history.find_returned(versions, history.set_of(versions), lww=False).items():
+        yield f"{where} {history.describe(replaced)} is present beside its replacement: {history.describe(1 << by)}"

@@ -1,9 +1,10 @@
 """Verdicts of checkers: valid, invalid with a counterexample, or unknown with the reason."""
 
 import enum
-from collections.abc import Hashable
-from dataclasses import dataclass
+from collections.abc import Hashable, Iterable
+from dataclasses import dataclass, field
 
+from chaos.checkers.excuses import Excused
 from chaos.history import Operation
 
 
@@ -38,11 +39,13 @@ class Verdict:
     findings: tuple[str, ...] = ()
     counterexample: Counterexample | None = None
     steps: int = 0  # configurations examined: the cost of the check
+    excused: frozenset[Excused] = field(default=frozenset(), kw_only=True)
+    """The anomalies that it found, and that are inherent in the mode."""
 
     def __str__(self) -> str:
         return self.answer.value + (f": {'; '.join(self.findings)}" if self.findings else "")
 
 
-def verdict_of(findings: tuple[str, ...]) -> Verdict:
+def verdict_of(findings: tuple[str, ...], excused: Iterable[Excused] = ()) -> Verdict:
     """Return the verdict of a checker that always finishes: valid exactly if there are no findings."""
-    return Verdict(Answer.INVALID if findings else Answer.VALID, findings)
+    return Verdict(Answer.INVALID if findings else Answer.VALID, findings, excused=frozenset(excused))

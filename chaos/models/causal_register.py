@@ -12,15 +12,16 @@ Operations as recorded (every write has a unique name; `versions` are those that
                     concerns this key. It finds what a read finds, but does no read repair, so later reads may miss it
 
 A write replaces exactly what its client had seen: the versions that it read, and everything that these replaced. The
-context returned by a write can cover less. It leaves out siblings that the client has not seen, and a replica without
-the write itself may be unable to replace it. So a write with such a context `may` replace its predecessor, and `must`
-replace what the predecessor had to. Such a context also covers versions that other writes had replaced by then at the
-replica that returned it, although the client has not seen the replacements. Only the stored record of the predecessor
-shows that, so a read whose quorum need not overlap with the predecessor's may miss those versions.
+context returned by a write can cover less: it leaves out siblings that the client has not seen. A write with such a
+context replaces its predecessor, and `must` replace what the predecessor had read. Only if the quorums of the two need
+not overlap is a predecessor that stays excused. Such a context also covers versions that other writes had replaced by
+then at the replica that returned it, although the client has not seen the replacements. Only the stored record of the
+predecessor shows that, so a read whose quorum need not overlap with the predecessor's may miss those versions.
 
 A write that was tried again, at another coordinator, may exist twice. A write that replaced one of the two need not
-know of the other, which then reappears. So the model does not require that such a write stays replaced, nor one that
-was never answered. The same holds if the network repeats a request, and a node forwards only one of the copies.
+know of the other, which then reappears. That is excused and counted, also for a write that was never answered, and if
+the network repeats a request. `chaos/runner/retry_log.py` decides which retries count. The simulator also knows each
+`Execution` of a write, and excuses only what these explain.
 
 A tombstone may be collected some time after the delete (`forgets_after`): reads no longer return it, and what it
 replaced must stay away all the same. An expired value is returned as a tombstone, and is replaced by the next write,
@@ -28,16 +29,30 @@ whatever that write's context; it is collected like a tombstone.
 """
 
 from bisect import bisect_right
-from collections.abc import Collection, Container, Hashable, Iterable, Sequence
+from collections.abc import Collection, Container, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
+from chaos.checkers.excuses import Excused, Reason, returned_write
 from chaos.history import Instant, Operation, Outcome
 from kvstore.core.hybrid_clock import Stamp, wall_of
 
 Version = tuple[str, int, bool]
 """(name of its write, stamp, whether it is a tombstone)."""
+ANY_STAMP = 1 << 64
 LATE_TRY_S = 5.0
 """How long after the answer to a retry a replica with a stalled disk may still execute the first try."""
+
+
+class Execution(NamedTuple):
+    """One copy of a write in the logs of the replicas."""
+
+    stamp: int
+    logged_at: Instant
+
+
+Executions = Mapping[str, Sequence[Execution]]
+"""By the name of the write."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,9 +128,22 @@ class SupersededWrites:
 class KeyHistory:
     """All operations of one key. Sets of writes are integers: bit i is the i-th write by invocation."""
 
-    def __init__(self, key: Hashable, operations: Iterable[Operation], forgets_after: Instant | None = None) -> None:
-        """`forgets_after`: how long after a delete its tombstone may be collected; None: never."""
+    def __init__(
+        self,
+        key: Hashable,
+        operations: Iterable[Operation],
+        forgets_after: Instant | None = None,
+        executions: Executions | None = None,
+        replicas: int = 0,
+    ) -> None:
+        """`forgets_after`: how long after a delete its tombstone may be collected; None: never. `replicas`: N of a
+        leaderless keyspace; 0 if every write waits for the versions in its context.
+        """
         self.key = key
+        self._replicas = replicas
+        self._executions = executions
+        self.excused: set[Excused] = set()
+        """What the checks of this key have excused so far."""
         self.writes: list[RecordedWrite] = []
         self.reads: list[RecordedRead] = []
         self.indexes: dict[str, int] = {}
@@ -144,12 +172,14 @@ class KeyHistory:
         for index, replaced in enumerate(self.must):
             for number in members(replaced):
                 self._replacers[number] |= 1 << index
+            if (predecessor := self.indexes.get(self.writes[index].after, index)) < index:
+                self._replacers[predecessor] |= 1 << index
         self.repeated = sum(1 << index for index, write in enumerate(self.writes) if write.was_repeated)
         swept = 0
         for index in members(self.repeated):
-            sweep = self.writes[index].operation
-            if sweep.kind == "sweep":
-                swept |= self._begun_before(sweep.returned_at and sweep.returned_at + LATE_TRY_S) & ~(1 << index)
+            sweep = self.writes[index]
+            if sweep.operation.kind == "sweep":
+                swept |= self._begun_before(self._last_executed_at(sweep)) & ~(1 << index)
         self.swept = self.covered_by(swept)
         """The writes that a retried sweep may have replaced without a trace: it ran twice, and one of its tombstones
         was replaced itself.
@@ -166,7 +196,9 @@ class KeyHistory:
     def _place(self, index: int, write: RecordedWrite) -> None:
         """Compute what a write replaces. Versions from the future are ignored: the checkers report such reads."""
         if write.operation.kind == "sweep":
-            self.may[index] = self._begun_before(write.operation.returned_at) & ~(1 << index)
+            is_answered = write.operation.known_outcome is not Outcome.UNKNOWN
+            end = write.operation.returned_at if is_answered else self._last_executed_at(write)
+            self.may[index] = self._begun_before(end) & ~(1 << index)
         for name in write.read:
             seen = self.indexes.get(name, index)
             if seen < index:
@@ -191,6 +223,36 @@ class KeyHistory:
         begun = (number for number, write in enumerate(self.writes) if end is None or write.operation.invoked_at <= end)
         return sum(1 << number for number in begun)
 
+    def _last_executed_at(self, write: RecordedWrite) -> Instant | None:
+        """Return by when all tries of a write were executed; None: at any time."""
+        operation = write.operation
+        if self._executions is None:
+            return operation.returned_at and operation.returned_at + LATE_TRY_S
+        return max((each.logged_at for each in self._executions.get(write.name, ())), default=operation.invoked_at)
+
+    def _possible_stamps(self, write: RecordedWrite) -> list[int]:
+        """Return the stamps of all tries of a write. Without its executions, one of them may be of any size."""
+        if self._executions is None:
+            return [write.stamp or ANY_STAMP, ANY_STAMP]
+        stamps = [each.stamp for each in self._executions.get(write.name, ())]
+        return stamps if write.stamp in (0, *stamps) else [write.stamp, *stamps]
+
+    def _excuse_return(self, index: int, by: int) -> bool:
+        """Excuse that a write is present although the write `by` has replaced it. Return whether there is a reason."""
+        write = self.writes[index]
+        if write.was_repeated and len(self._possible_stamps(write)) > 1:
+            self.excused.add(returned_write(write.operation))
+        elif not self.must[by] >> index & 1 and not self._must_meet(write, self.writes[by]):
+            self.excused.add(Excused(Reason.UNREACHED_VERSION, str(write.operation)))
+        else:
+            return False
+        return True
+
+    def _must_meet(self, first: RecordedWrite, second: RecordedWrite) -> bool:
+        """Return whether each coordinator of the second write has reached a replica with the first one."""
+        has_quorums = first.is_strict and second.is_strict and not second.was_repeated
+        return not self._replicas or (has_quorums and first.quorum + second.quorum > self._replicas)
+
     def learn_stamps(self, versions: Collection[Version]) -> None:
         """Learn the stamps of unacknowledged writes from reads. Of two tries, the smaller stamp counts."""
         for name, stamp, _ in versions:
@@ -212,13 +274,6 @@ class KeyHistory:
             covered |= self.may[index]
         return covered
 
-    def replaced_by(self, writes: int) -> int:
-        """Return everything that these writes have certainly replaced."""
-        replaced = 0
-        for index in members(writes):
-            replaced |= self.must[index]
-        return replaced
-
     def _forgettable(self, after: Instant) -> Iterable[tuple[Instant, int]]:
         """Yield deletes and values that expire, each with the time from which its tombstone may be collected."""
         for index, write in enumerate(self.writes):
@@ -234,7 +289,7 @@ class KeyHistory:
         when the read returned (None: at the end).
         """
         there = self.set_of(versions)
-        missing = required & ~self.covered_by(there) & ~self.swept
+        missing = required & ~self.covered_by(there)
         if not missing:
             return 0  # nearly always
         forgotten, covered = self._forgotten.over_at(at)
@@ -246,22 +301,30 @@ class KeyHistory:
             for index in members(there):
                 for quorum, writes in self.maybe_covered[index].items():
                     missing &= ~writes if quorum <= missed else -1
-        if not lww or not missing:
-            return missing
-        newest = max((stamp for _, stamp, _ in versions), default=-1)
-        if forgotten & self.repeated:  # a second try has a stamp of its own, which no client has seen
-            return 0
-        if forgotten:
-            newest = max(newest, *(self.stamps[index] or 1 << 64 for index in members(forgotten)))
-        return sum(1 << index for index in members(missing) if self.stamps[index] > newest)
+        excusable = self.swept
+        if lww and missing:
+            tries = [self._possible_stamps(self.writes[index]) for index in members(forgotten & self.repeated)]
+            winners = [stamp for _, stamp, _ in versions]
+            winners += [self.stamps[index] for index in members(forgotten)]
+            winners += [min(stamps, default=0) for stamps in tries]
+            missing &= ~self._not_newer(missing, winners)
+            excusable |= self._not_newer(missing, [stamp for stamps in tries for stamp in stamps])
+        self.excused.update(Excused(Reason.RETRIED_DELETE, self.describe(1 << n)) for n in members(missing & excusable))
+        return missing & ~excusable
+
+    def _not_newer(self, writes: int, stamps: Iterable[int]) -> int:
+        """Return those of the writes that lose to one of these stamps."""
+        newest = max(stamps, default=-1)
+        return sum(1 << index for index in members(writes) if self.stamps[index] <= newest)
 
     def find_returned(self, versions: Collection[Version], by: int, lww: bool) -> dict[int, int]:
-        """Return the versions that writes in `over_at` had replaced, by replacing write; with `lww`, only older
+        """Return the versions that writes in `by` had replaced, by replacing write; with `lww`, only older
         versions."""
         found: dict[int, int] = {}
-        for number in members(self.set_of(versions) & ~self.repeated):
+        for number in members(self.set_of(versions)):
             for index in members(by & self._replacers[number]):
-                if not lww or self.stamps[number] < self.stamps[index]:
+                is_older = not lww or self.stamps[number] < self.stamps[index]
+                if is_older and not self._excuse_return(number, index):
                     found[index] = found.get(index, 0) | 1 << number
         return found
 
@@ -303,12 +366,17 @@ def members(writes: int) -> list[int]:
     return found
 
 
-def key_histories(operations: Sequence[Operation], forgets_after: Instant | None = None) -> list[KeyHistory]:
+def key_histories(
+    operations: Sequence[Operation],
+    forgets_after: Instant | None = None,
+    executions: Executions | None = None,
+    replicas: int = 0,
+) -> list[KeyHistory]:
     """Return the history of each key, in order of first use. Raises ValueError for operations of another workload."""
     by_key: dict[Hashable, list[Operation]] = {}
     for operation in operations:
         by_key.setdefault(operation.key, []).append(operation)
-    return [KeyHistory(key, each, forgets_after) for key, each in by_key.items()]
+    return [KeyHistory(key, each, forgets_after, executions, replicas) for key, each in by_key.items()]
 
 
 def as_repeated(operation: Operation, names: Container[object]) -> Operation:

@@ -8,12 +8,13 @@
 
 A counter is the sum of all acknowledged adds and of some of those without a response. An element is in a set if it was
 included and no client that had seen it excluded it. An include that was tried again may have two dots, of which the
-excluding client may have seen only one: such an element may reappear.
+excluding client may have seen only one: such an element may reappear, which is excused and counted.
 """
 
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
 
+from chaos.checkers.excuses import Excused
 from chaos.history import Operation, Outcome
 
 Value = int | tuple[str, ...]
@@ -31,6 +32,8 @@ class KeyHistory:
     carries: dict[str, list[Operation]] = field(default_factory=dict)
     """By element: the includes whose clients had seen it, and which wrote it again as part of a new value."""
     reads: list[Operation] = field(default_factory=list)
+    excused: set[Excused] = field(default_factory=set)
+    """What the checks of this key have excused so far."""
 
     def carriers(self, include: Operation) -> list[Operation]:
         """Return the includes that replaced the value written by this one, and wrote its element again."""

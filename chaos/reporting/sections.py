@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from chaos.availability import FaultImpact, recovery_times
+from chaos.checkers.excuses import excused_line
 from chaos.checkers.verdict import Answer
 from chaos.history import Outcome
 from chaos.recording import CheckResult, Recording
@@ -50,7 +51,7 @@ def checks_section(recording: Recording) -> Markup:
     for keyspace, results in groups.items():
         content += [element("h3", f"Keyspace {keyspace}")] if keyspace else []
         content.append(element("ul", *map(_check_item, results), class_="checks"))
-    return section("Checks", *content)
+    return section("Checks", *content, element("p", excused_line(recording.excused)))
 
 
 def _check_item(result: CheckResult) -> Markup:

@@ -6,6 +6,7 @@ from statistics import median
 from typing import TYPE_CHECKING
 
 from chaos.availability import FaultImpact
+from chaos.checkers.excuses import excused_line
 from chaos.checkers.verdict import Answer
 from chaos.recording import CheckResult, FaultInterval, Recording
 from chaos.reporting.formatting import (
@@ -45,6 +46,7 @@ def print_report(recording: Recording, console: "Console") -> None:
     _print_timeline(console, recording, figures)
     for result in recording.check_results:
         _print(console, _format_check(result), STYLES[result.verdict.answer])
+    _print(console, excused_line(recording.excused))
     for violation in violations_of(recording):
         _print(console)
         for sentence in violation.sentences:

@@ -7,6 +7,7 @@ from random import Random
 from typing import NamedTuple, TypeVar
 
 from chaos.history import REFUSED, HistoryRecorder, Outcome
+from chaos.runner.retry_log import RetryLog
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.records import Receipt
@@ -66,11 +67,16 @@ class RecordingClient:
     is_read_only: bool = False
     is_final: bool = False
     """Whether its calls are final reads."""
+    retries: RetryLog = field(default_factory=RetryLog)
 
     @property
     def db(self) -> AsyncSpace[bytes]:
         """The keyspace of the workload."""
         return self.client.keyspace(self.keyspace)
+
+    def may_exist_twice(self, key: str, began: float, receipt: Receipt) -> bool:
+        """Return whether the client had to retry this write, and has reported that."""
+        return receipt.repeated and self.retries.had_to_retry(key, began)
 
     async def call(
         self, kind: str, key: Hashable, input: Hashable, response: Awaitable[CallResult], due: float | None = None

@@ -18,7 +18,7 @@ from chaos.runner.member_changes import MemberChanges
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve
 from chaos.schedules import ScheduledFault
-from chaos.workloads.workload import READER, Workload, check_leaders_agree
+from chaos.workloads.workload import LEADER, READER, Workload, check_leaders_agree
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError, NotReady
 from kvstore.sim.faults import Heal
@@ -105,6 +105,8 @@ class Run:
                 await caller(f"w{number}", number) for number in range(1, workload.background_clients + 1)
             ]
             callers = [await caller(f"c{number}", number) for number in range(1, workload.clients + 1)]
+            for writer in callers if mode != LEADER else ():
+                writer.retries.follow(writer.client, testbed.now)
             for reading in callers[: workload.read_only_clients]:
                 reading.is_read_only = True
             loaded = Calls(testbed.now, on_end=self.calls.on_end)

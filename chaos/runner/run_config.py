@@ -133,7 +133,13 @@ class RunPlan:
         replicas = min(REPLICAS_MAX, len(testbed.nodes))
         only_network = {name for choice in self.choices for name in choice} <= {"pause", *PARTITIONS, *NETWORK_FAULTS}
         restarts = not only_network or self._has("members") or self.schedule is not None or bool(self.previous)
-        config = WorkloadConfig(self.mode, replicas, Random(f"{self.seed} workload"), restarts_nodes=restarts)
+        config = WorkloadConfig(
+            self.mode,
+            replicas,
+            Random(f"{self.seed} workload"),
+            restarts_nodes=restarts,
+            has_older_nodes=bool(self.previous),
+        )
         return kind_for(self.workload, self.mode)(config)
 
     async def inject_faults(self, run: Run) -> None:

@@ -13,6 +13,7 @@ from typing import Final
 import click
 from rich.console import Console
 
+from chaos.checkers.excuses import excused_line
 from chaos.checkers.verdict import Answer
 from chaos.mixed_versions.nodes import mixed_nodes
 from chaos.mixed_versions.package import Package, package_of
@@ -74,13 +75,17 @@ def run_all(plans: Sequence[RunPlan], saved: str | None) -> int:
     `saved`: the path of the schedule of injected faults. Raises ConfigError if git does not have the other revision.
     """
     worst, previous = Answer.VALID, plans[0].previous
+    excused: Counter[str] = Counter()
     with package_of(previous) if previous else nullcontext() as package:
         for plan in plans:
             recording, result = run_simulated(plan, package)
             worst = max(worst, recording.answer, key=list(EXIT).index)
+            excused += recording.excused
             if len(plans) > 1:
                 click.echo(f"seed {plan.seed}: {verdict_line(recording, statistics_of(recording))}")
             if len(plans) == 1 or recording.answer is not Answer.VALID:
                 OutputFiles(schedule=saved).save(recording, result)
                 print_report(recording, Console())
+    if len(plans) > 1:
+        click.echo(f"{worst.value}: {len(plans)} seeds; {excused_line(excused)}")
     return EXIT[worst]

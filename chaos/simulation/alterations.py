@@ -35,7 +35,7 @@ TIMEOUT_S: Final = 5.0
 
 
 def with_alterations(config: RunConfig) -> RunConfig:
-    """Let settings change, in one run of five, from a separate random stream."""
+    """Let settings change, in two runs of five, from a separate random stream."""
     rng = Random(f"{config.seed}/{ALTERATIONS_STREAM}")
     if config.newest_level < GROUPS_LEVEL or rng.random() >= ALTERING_SHARE:
         return config

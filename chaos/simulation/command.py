@@ -14,6 +14,7 @@ from pathlib import Path
 import click
 from click.core import ParameterSource
 
+from chaos.checkers.excuses import excused_line
 from chaos.runner.cli_options import parse_plan, show_menu, show_workloads
 from chaos.shrinking.case import read as read_case
 from chaos.simulation.determinism_guard import forbid_nondeterminism
@@ -151,6 +152,7 @@ def _trace_seed(seed: int, seconds: int, mode: str) -> int:
     click.echo(str(config_of(seed, mode)))
     with forbid_nondeterminism():
         report = run_seed(seed, seconds, print, mode)
+    click.echo(excused_line(report.excused))
     click.echo(f"trace {report.digest}")
     click.echo("valid" if report.valid else f"invalid: {report.message}")
     return 0 if report.valid else 1
@@ -163,6 +165,7 @@ def _repeat_case(path: Path, trace: bool) -> int:
     except ConfigError as error:
         raise click.UsageError(str(error)) from error
     report = case.run(print if trace else None).report
+    click.echo(excused_line(report.excused))
     click.echo("valid" if report.valid else f"invalid: {report.message}")
     return 0 if report.valid else 1
 
@@ -179,6 +182,7 @@ class Total:
         self.changes: Counter[str] = Counter()
         self.frames: Counter[str] = Counter()
         self.outcomes: Counter[str] = Counter()
+        self.excused: Counter[str] = Counter()
 
     def add(self, report: Report) -> None:
         self.seeds += 1
@@ -192,6 +196,7 @@ class Total:
         self.changes += report.changes
         self.frames += report.frames
         self.outcomes += report.outcomes
+        self.excused += report.excused
         if not report.valid:
             self.broken.append(report)
             click.echo(f"seed {report.seed} at {report.seconds:.3f} s: {report.message}")
@@ -213,6 +218,7 @@ class Total:
             click.echo(f"changes: {_counted(self.changes)}")
         click.echo(f"frames: {_counted(self.frames)}")
         click.echo(f"calls: {_counted(self.outcomes)}")
+        click.echo(excused_line(self.excused))
         if self.unchecked:
             click.echo(f"the histories of {self.unchecked} keys were too hard to check")
         if not self.broken:

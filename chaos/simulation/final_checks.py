@@ -5,8 +5,9 @@ replicas must end.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from contextlib import suppress
+from typing import Any
 
 from msgspec import json
 
@@ -70,6 +71,7 @@ class FinalChecks:
             self._await_clients()
         self._check_convergence("after the last fault")
         self._await_pending()
+        self._check_sessions()
         self._check_disks()
         self._check_power_cut()
 
@@ -252,6 +254,15 @@ class FinalChecks:
         if not self._run_for(self.timeout, lambda: self._traffic.is_idle):
             raise Violation("progress", "the outcomes of unknown writes cannot be looked up")
 
+    def _check_sessions(self) -> None:
+        self._traffic.reconnect_if_stranded()
+        self._complete(self._traffic.resume_sessions(), "the last read of sessions")
+
+    def _complete(self, work: Coroutine[Any, Any, None], what: str) -> None:
+        """Run the requests of a check to their end. Raises Violation."""
+        if not self._run_for(10 * self.timeout, self._traffic.testbed.loop.spawn(work).done):
+            raise Violation("progress", f"{what} never ends")
+
     def _check_disks(self) -> None:
         """Wait until every flush has ended and no rows of deleted states are left. Raises Violation."""
         machines = self._cluster.in_service()
@@ -422,6 +433,8 @@ class TransactionFinalChecks(LeaderFinalChecks):
             ]
             raise Violation("transactions end", f"still open: {'; '.join(left)}; {self._describe_cluster()}")
         self._invariants.snapshot_reads.check_all()
+        traffic = self._traffic
+        self._complete(self._until_done(lambda: traffic.cross_keyspace.check(traffic.admin)), "the read of commits")
 
 
 def _open_transactions(machine: Machine) -> list[str]:

@@ -24,7 +24,9 @@ from operator import itemgetter
 
 import msgspec
 
+from chaos.checkers.excuses import Excused, Reason
 from chaos.simulation.configuration_invariants import ConfigurationInvariants
+from chaos.simulation.disk_losses import DiskLosses
 from chaos.simulation.membership_invariants import PlacementHistory, possible_voters
 from chaos.simulation.oracle import GroupOracle, Oracle, Violation
 from chaos.simulation.read_invariants import SnapshotReadInvariants, check_feed
@@ -104,6 +106,8 @@ class Invariants:
         self.oracle = Oracle()
         self.placement, self._configurations = PlacementHistory(), ConfigurationInvariants()
         self.machines: dict[NodeId, Machine] = {}
+        self.losses: DiskLosses
+        self.excused: set[Excused] = set()
         self.acknowledged: dict[GroupId, list[tuple[Micros, int]]] = {}
         """By group: (time, largest index acknowledged by then)."""
         self.snapshot_reads = SnapshotReadInvariants(self.oracle)
@@ -125,6 +129,7 @@ class Invariants:
     def set_cluster(self, cluster: Simulator) -> None:
         """Set the cluster that is checked."""
         self.machines = cluster.machines
+        self.losses = DiskLosses(cluster)
 
     # --- steps of nodes -----------------------------------------------------------------------------------------------
 
@@ -132,6 +137,7 @@ class Invariants:
         """Check a node that has just read its disk: its state must be what was committed."""
         for key in [key for key in self._observed if key[0] == machine.name]:
             del self._observed[key]
+        self.losses.observe(machine)
         is_lost = machine.wipes or machine.has_bit_rot
         # A founding node whose heartbeats were lost, so that founded peers do not know it yet, starts as if it had been
         # wiped.
@@ -153,7 +159,8 @@ class Invariants:
         assert machine.node is not None, "a machine without a node does not step"
         self.steps += 1
         self.placement.observe(machine)
-        if machine.node.damage and not machine.had_bit_rot:
+        self.losses.observe(machine)
+        if machine.node.damage and not machine.flipped_rows:
             raise Violation("no damage on an intact disk", f"{machine.name}: {machine.node.damage[0]}")
         if stepped := machine.node.groups.stepped:
             self._check_applied(machine, stepped)
@@ -265,7 +272,8 @@ class Invariants:
         if last.applied < last.consistent_from <= applied:
             self._check_state(machine, host, RESTORED_STATE)
         last.applied = applied
-        _check_log_end(machine, host)
+        if not self.losses.is_recovering(machine):
+            _check_log_end(machine, host)
         if isinstance(host.state, SharedState) and applied == oracle.length:
             check_partitions(oracle, host.state, machine.name)
 
@@ -274,7 +282,7 @@ class Invariants:
 
         def has_entry(name: NodeId) -> bool:
             machine = self.machines[name]
-            return bool(machine.wipes or machine.has_bit_rot) or is_on_disk(machine, raft.group, applied, raft.term)
+            return self._may_have_lost(machine, machine.now) or is_on_disk(machine, raft.group, applied, raft.term)
 
         self._configurations.add_committed(raft.group, committed)
         self._configurations.check_replica(raft, applied)
@@ -367,7 +375,7 @@ class Invariants:
         results = decode_results(answer.results)
         if isinstance(batch, Release) or (isinstance(batch, CommitRequest) and results[0].status != Status.WRITTEN):
             return  # locks are not logged, and a refused commit is in the log of a participant
-        if batch == DecisionForgotten([]):
+        if isinstance(batch, DecisionForgotten) and not batch.transactions:
             return  # the query before a drop
         assert not isinstance(batch, Decision | DecisionQuery | DecisionForgotten), "clients do not send these"
         is_one = isinstance(batch, PrepareRequest | CommitRequest)
@@ -406,17 +414,27 @@ class Invariants:
         log, index = self.oracle.group(request.group).locate(receipt.index)
         sets = self.placement.sets_since(log.group, asked_at)
         nodes = {name: self.machines[name] for replicas in sets for name in replicas.nodes}
-        if any(each.wipes or each.has_bit_rot for each in nodes.values()):
-            return
-        have = {name for name, each in nodes.items() if is_on_disk(each, log.group, index, log.entries[index - 1][0])}
-        quorums = [voters for voters in possible_voters(sets[-1]) if len(have & voters) >= majority(len(voters))]
+        term = log.entries[index - 1][0]
         throughout = set.intersection(*(voters for replicas in sets for voters in possible_voters(replicas)))
-        if not quorums or (request.acks == Acks.ALL and not throughout <= have):
+
+        def is_enough(disks: set[NodeId]) -> bool:
+            is_quorum = any(len(disks & voters) >= majority(len(voters)) for voters in possible_voters(sets[-1]))
+            return is_quorum and (request.acks != Acks.ALL or throughout <= disks)
+
+        have = {name for name, each in nodes.items() if is_on_disk(each, log.group, index, term)}
+        if is_enough(have):
+            return
+        if not is_enough(have | {name for name, each in nodes.items() if self._may_have_lost(each, asked_at)}):
             raise Violation(
                 "acknowledged is on disk",
                 f"group {request.group}: {machine.name} acknowledges entry {receipt.index}, "
                 f"which is on the disks of {sorted(have)}, of {sets[-1].change or list(sets[-1].replicas)}",
             )
+        self.excused.add(Excused(Reason.LOST_COPY, f"entry {index} of group {log.group}"))
+
+    def _may_have_lost(self, machine: Machine, since: Micros) -> bool:
+        """Return whether a disk may lack entries that it has acknowledged. Any damaged row can cost a whole log."""
+        return machine.has_bit_rot or self.losses.overlaps(machine, since)
 
     def _place_of(self, group: GroupId) -> Place | None:
         rings = [machine.node.ring for machine in self.machines.values() if machine.node and machine.node.ring]
@@ -519,7 +537,7 @@ def has_entry(raft: RaftReplica, oracle: GroupOracle, index: int) -> bool:
 
 def _check_log_end(machine: Machine, host: RaftGroup) -> None:
     """Check that the log on an idle disk ends where the one in memory does."""
-    if machine.node is None or machine.node.batches_open or machine.has_bit_rot or machine.wipes:
+    if machine.node is None or machine.node.batches_open or machine.has_bit_rot:
         return
     last = host.raft.last
     if machine.disk.engine.get(log_key(host.group, Index(last.index + 1))) is not None:
@@ -599,6 +617,13 @@ def _check_outcomes(oracle: GroupOracle, state: PartitionState, name: str) -> No
 
 def is_on_disk(machine: Machine, group: GroupId, index: int, term: int) -> bool:
     """Return whether the machine's disk has that entry, or a state that includes it, after the worst possible crash."""
+    try:
+        return _is_stored(machine, group, index, term)
+    except Corruption:
+        return False
+
+
+def _is_stored(machine: Machine, group: GroupId, index: int, term: int) -> bool:
     engine = machine.disk.engine
     row = engine.get(log_key(group, Index(index)))
     if row is not None:

@@ -13,7 +13,6 @@ from chaos.simulation.leaderless_disk_state import replicas_of
 from chaos.simulation.leaderless_invariants import LeaderlessInvariants
 from chaos.simulation.multileader_invariants import MultileaderInvariants
 from chaos.simulation.oracle import Violation
-from chaos.simulation.traffic import require_valid
 from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.crdt import MergedValues
 from kvstore.client.aio.space import AsyncSpace
@@ -28,7 +27,7 @@ from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.merkle import Tree
 from kvstore.replication.multileader.conflict_policies import build_versions
 from kvstore.sim.machine import Machine
-from kvstore.sim.scheduler import MILLI
+from kvstore.sim.scheduler import MILLI, SECOND
 
 PAGE = 1_000
 Records = tuple[tuple[bytes, bytes], ...]
@@ -127,7 +126,7 @@ class LeaderlessConvergence(FinalChecks):
 
     def _check_replicas(self, when: str) -> None:
         verdict = convergence.check({group: self._records(group) for group in self._traffic.groups})
-        require_valid(CheckResult(check="convergence", verdict=verdict))
+        self._traffic.require_valid(CheckResult(check="convergence", verdict=verdict))
         self._check_trees(when)
         self._check_values()
 
@@ -196,9 +195,13 @@ class LeaderlessFinalChecks(LeaderlessConvergence):
         assert isinstance(workload, CausalRegisters), "the keyspace has plain values"
         if self._traffic.repeats_requests and isinstance(self._invariants, LeaderlessInvariants):
             workload.executed_twice = self._invariants.executed_twice
+        assert isinstance(self._invariants, LeaderlessInvariants | MultileaderInvariants), "there is no single leader"
+        workload.learn_executions({sibling: at / SECOND for sibling, at in self._invariants.logged_at.items()})
         histories = workload.key_histories(self._traffic.history(workload))
         known = self._known(str(history.key) for history in histories)
-        require_valid(workload.check_final(histories, {key: workload.versions_in(each) for key, each in known.items()}))
+        self._traffic.require_valid(
+            workload.check_final(histories, {key: workload.versions_in(each) for key, each in known.items()})
+        )
 
 
 class MultileaderFinalChecks(LeaderlessFinalChecks):
@@ -233,7 +236,7 @@ class MergedValueFinalChecks(LeaderlessConvergence):
                 if len(set(values.values())) > 1:
                     raise Violation("merged values agree", f"{key}: {values}")
                 final[key] = next(iter(values.values()))
-            require_valid(workload.check_final(histories, final))
+            self._traffic.require_valid(workload.check_final(histories, final))
 
     def _replicas_of(self, key: str) -> tuple[NodeId, ...]:
         return replicas_of(self._cluster, self._traffic.group_of(key))

@@ -8,11 +8,13 @@ All other guarantees are checked from the clients' history (`chaos.checkers.sibl
 
 import msgspec
 
+from chaos.checkers.excuses import Excused, Reason
+from chaos.simulation.disk_losses import was_flipped
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.leaderless_disk_state import DiskView, is_leaderless
 from chaos.simulation.oracle import Violation
-from chaos.simulation.tombstone_invariants import TombstoneInvariants
-from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode
+from chaos.simulation.tombstone_invariants import TombstoneInvariants, logged_steps
+from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, covers, decode
 from kvstore.core.commands import Status, decode_batch, decode_results
 from kvstore.core.crdt.state import EMPTY_EXPIRES
 from kvstore.core.errors import Corruption
@@ -40,6 +42,8 @@ class LeaderlessInvariants(Invariants):
         self._views: dict[tuple[NodeId, GroupId], DiskView] = {}
         self.alters_quorums = False
         self._first_answers: dict[bytes, Written] = {}
+        self.logged_at: dict[Sibling, Micros] = {}
+        """When a replica first logged each copy of a write."""
         self.executed_twice: set[OperationId] = set()
         """Operations that two coordinators have acknowledged, each with a stamp of its own."""
 
@@ -49,8 +53,10 @@ class LeaderlessInvariants(Invariants):
         self._tombstones = TombstoneInvariants(cluster, self._view)
 
     def stepped(self, machine: Machine, effects: Effects) -> None:
-        if effects.batch is not None:
-            self._tombstones.check_batch(machine, effects.batch)
+        for group, step in logged_steps(machine, effects.batch) if effects.batch is not None else ():
+            self._tombstones.check_step(machine, group, step)
+            for sibling in (each for _, record in step.records for each in decode(record).siblings):
+                self.logged_at.setdefault(sibling, machine.now)
         super().stepped(machine, effects)
 
     def replied(self, machine: Machine, request: Request, answer: Answer, asked_at: Micros) -> None:
@@ -136,8 +142,6 @@ class LeaderlessInvariants(Invariants):
         history = self.placement.sets_since(request.group, asked_at)
         if receipt.sloppy or not history or (len(history) > 1 and receipt.node != machine.name):
             return  # a forwarded answer may be from an earlier step of a change
-        if any(self.machines[name].wipes or self.machines[name].has_bit_rot for name in history[-1].nodes):
-            return
         own = {Acks.MAJORITY: 0, Acks.ALL: REPLICAS_MAX}.get(Acks(request.acks), self._quorums_of(request.group)[1])
         batch = decode_batch(request.commands)
         for command, result in zip(batch.commands, decode_results(answer.results), strict=True):
@@ -146,7 +150,9 @@ class LeaderlessInvariants(Invariants):
                 operation = (batch.client, command.sequence, result.stamp)
                 for replicas in _read_later(history[-1]):
                     needed = min(request.write_quorum or own, len(replicas)) or majority(len(replicas))
-                    self._check_on_disks(request.group, replicas, operation, command.key, receipt.node, needed)
+                    self._check_on_disks(
+                        request.group, replicas, operation, command.key, receipt.node, needed, asked_at
+                    )
 
     def _check_on_disks(
         self,
@@ -156,11 +162,15 @@ class LeaderlessInvariants(Invariants):
         key: bytes,
         coordinator: str,
         needed: int,
+        asked_at: Micros,
     ) -> None:
         """Check one write; `operation` is (client, sequence, stamp). A write that has been replaced already passes."""
         node = self.machines[NodeId(coordinator)].node
         host = node.groups.leaderless_partition(group) if node is not None else None
-        known = host.state.known(key) if host is not None else EMPTY_VERSIONS
+        try:
+            known = host.state.known(key) if host is not None else EMPTY_VERSIONS
+        except Corruption:
+            return  # only the coordinator's row tells the dot of the write
         dots = [each.dot for each in known.siblings if (*each.operation, each.stamp) == operation]
         # Two tries may have the same stamp by chance: then the acknowledgement refers to one of them.
         found = [
@@ -170,12 +180,16 @@ class LeaderlessInvariants(Invariants):
         if host is not None:
             rounds = host.replica.gc_epochs.collected
             have += [name for name in replicas if name not in have and self._has_collected(name, group, key, rounds)]
-        if len(have) < needed:
+        if len(have) >= needed:
+            return
+        others = (self.machines[name] for name in replicas if name not in have)
+        if len(have) + sum(self.losses.overlaps(each, asked_at) or was_flipped(each, key) for each in others) < needed:
             raise Violation(
                 "acknowledged is on disk",
                 f"group {group}: {coordinator} acknowledges {operation} on {key!r}, which requires {needed} disks; "
                 f"it is on those of {have}, of {list(replicas)}",
             )
+        self.excused.add(Excused(Reason.LOST_COPY, f"{operation} on {key!r}"))
 
     def _has_collected(self, name: NodeId, group: GroupId, key: bytes, rounds: int) -> bool:
         """Return whether a replica has completed a collection of tombstones that the coordinator does not know of,
@@ -183,7 +197,9 @@ class LeaderlessInvariants(Invariants):
         """
         node = self.machines[name].node
         host = node.groups.leaderless_partition(group) if node is not None else None
-        return host is not None and host.replica.gc_epochs.collected > rounds and not host.state.record(key)
+        if host is None or was_flipped(self.machines[name], key):
+            return False
+        return host.replica.gc_epochs.collected > rounds and not host.state.record(key)
 
     def _view(self, name: NodeId, group: GroupId) -> DiskView:
         view = self._views.get((name, group))

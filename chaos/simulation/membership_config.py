@@ -19,7 +19,7 @@ NEED_TOLERANT_GROUPS: Final = {"wipe", "bitflip", "rollback", "scenario"}
 
 
 def with_moves(config: RunConfig) -> RunConfig:
-    """Let replicas move, in three runs of eight, from a separate random stream. Most of these get spare nodes."""
+    """Let replicas move, in most runs, from a separate random stream. Most of these get spare nodes."""
     rng = Random(f"{config.seed}/{MOVES_STREAM}")
     if config.newest_level < GROUPS_LEVEL or not SHAPES[config.keyspace.mode] or rng.random() >= MOVING_SHARE:
         return config

@@ -8,14 +8,16 @@ collected. The metadata group is checked as in mode leader.
 """
 
 from bisect import insort
-from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from functools import reduce
 from operator import or_
 
 import msgspec
 
+from chaos.checkers.excuses import Excused, Reason
+from chaos.simulation.disk_losses import was_flipped
 from chaos.simulation.invariants import Invariants
+from chaos.simulation.ledger_invariants import LedgerInvariants
 from chaos.simulation.multileader_disk_state import applied_on_disk
 from chaos.simulation.oracle import Violation
 from kvstore.core.causality import Context, Dot, Sibling, Versions, covers, decode, includes, joined, write_order
@@ -23,7 +25,7 @@ from kvstore.core.commands import Status, decode_batch, decode_results
 from kvstore.core.crdt.deltas import EMPTY_CONTEXT, without
 from kvstore.core.crdt.deltas import decode as decode_delta
 from kvstore.core.crdt.maps import Fields, merged_fields
-from kvstore.core.dropped_values import operation_id_of
+from kvstore.core.errors import Corruption
 from kvstore.core.ids import ClientId, GroupId, Index, NodeId, OperationId
 from kvstore.node.effects import Effects
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -49,10 +51,12 @@ STEPS = 1_000_000
 class KnownCommit:
     """A commit. `bit` is its place in the set of all commits of its group, `causes` a set of such bits."""
 
-    __slots__ = ("bit", "causes", "changes")
+    __slots__ = ("bit", "causes", "causes_elsewhere", "changes")
 
     def __init__(self, bit: int, causes: int, changes: list[Change]) -> None:
         self.bit, self.causes, self.changes = bit, causes, changes
+        self.causes_elsewhere: dict[GroupId, int] = {}
+        """What its leader had applied in other partitions."""
 
 
 class Leader:
@@ -122,8 +126,12 @@ class MultileaderInvariants(Invariants):
         self.cluster: Simulator
         self._commits: dict[GroupId, CommitIndex] = {}
         self._open_leaders: dict[tuple[NodeId, GroupId], Leader] = {}
-        self._unrecorded: dict[tuple[NodeId, int], int] = {}
-        """By process: dropped values that its ledger could not take, because its disk was full."""
+        self._just_applied: list[tuple[GroupId, KnownCommit]] = []
+        self._ledgers = LedgerInvariants()
+        self._executed_on: dict[tuple[OperationId, NodeId], set[int]] = {}
+        """By operation and node: the numbers of the node's disks on which it was executed."""
+        self.logged_at: dict[Sibling, Micros] = {}
+        """When a replica first logged each copy of a write."""
 
     def set_cluster(self, cluster: Simulator) -> None:
         super().set_cluster(cluster)
@@ -137,8 +145,7 @@ class MultileaderInvariants(Invariants):
 
     def stepped(self, machine: Machine, effects: Effects) -> None:
         self.check_leaders(machine)
-        if (node := machine.node) is not None and node.ledger.dropped.evicted:
-            self._unrecorded[node.me, node.identity.boot] = node.ledger.dropped.evicted
+        self._ledgers.observe(machine, effects)
         super().stepped(machine, effects)
 
     def check_leaders(self, machine: Machine, in_cluster: Callable[[GroupId], GroupId] | None = None) -> None:
@@ -156,6 +163,16 @@ class MultileaderInvariants(Invariants):
                 for index, step in log.after(leader.checked_upto, STEPS):
                     self._check_step(machine, leader, index, step)
                 leader.checked_upto = log.last
+        self._count_early_commits(machine)
+
+    def _count_early_commits(self, machine: Machine) -> None:
+        """Count the commits that a step has applied before their causes in another partition of the same node."""
+        for group, known in self._just_applied:
+            for other, causes in known.causes_elsewhere.items():
+                leader = self._open_leaders.get((machine.name, other))
+                if leader is not None and causes & ~leader.applied and _is_open(machine, leader):
+                    self.excused.add(Excused(Reason.OTHER_PARTITION, f"commit {known.bit.bit_length()} of {group}"))
+        self._just_applied.clear()
 
     def _observe_leader(self, machine: Machine, host: MultileaderPartition, group: GroupId) -> Leader:
         """Start to observe a leader that was opened from its disk, and check its rows."""
@@ -169,7 +186,7 @@ class MultileaderInvariants(Invariants):
                 for (name, _), other in self._open_leaders.items()
                 if other.group == group and name != machine.name and other.applied & lost.bit
             ]
-            if applied_by and machine.wipes:
+            if applied_by and self.losses.is_recovering(machine):
                 continue  # an older disk was restored: it gets what it lost from other leaders
             del commits.commits[origin, last]
             if applied_by:
@@ -210,6 +227,7 @@ class MultileaderInvariants(Invariants):
             known = commits.commits.get((logged.origin, logged.last))
             if known is None and logged.origin == step.actor:
                 known = commits.add(logged, leader.applied)
+                self._record_execution(machine, group, known)
                 if any(not includes(step.vector, change.context) for change in known.changes):
                     raise Violation(
                         "writes follow reads",
@@ -226,15 +244,32 @@ class MultileaderInvariants(Invariants):
             if known.causes & ~leader.applied and not host.replica.is_recovering:
                 raise Violation("causal order", f"{what} before its causes")
             leader.applied |= known.bit
+            self._just_applied.append((group, known))
             if host.replica.settings.policy is LAST_WRITER_WINS and not host.replica.is_recovering:
                 self._check_winners(machine, leader, known)
+
+    def _record_execution(self, machine: Machine, group: GroupId, known: KnownCommit) -> None:
+        """Record where and when a new commit was made."""
+        for (name, other), leader in self._open_leaders.items():
+            if name == machine.name and other != group and _is_open(machine, leader):
+                known.causes_elsewhere[other] = leader.applied
+        for sibling in (change.sibling for change in known.changes):
+            operation = OperationId(ClientId(sibling.client), sibling.sequence)
+            self._executed_on.setdefault((operation, machine.name), set()).add(machine.wipes)
+            self.logged_at.setdefault(sibling, machine.now)
 
     def _check_winners(self, machine: Machine, leader: Leader, known: KnownCommit) -> None:
         for change in known.changes:
             winner = self._commits[leader.group].last_write(change.key, leader.applied)
-            if winner is change.sibling or change.sibling.value is None or machine.had_bit_rot:
+            if winner is change.sibling or change.sibling.value is None:
                 continue
-            if change.sibling in leader.host.state.known(change.key).siblings:
+            try:
+                is_kept = change.sibling in leader.host.state.known(change.key).siblings
+            except Corruption:
+                continue  # no reader gets this row
+            if is_kept and was_flipped(machine, change.key):
+                self.excused.add(Excused(Reason.DAMAGED_ROW, repr(change.key)))
+            elif is_kept:
                 what = f"{machine.name} keeps {change.sibling.dot} of {change.key!r}, but has applied {winner.dot}"
                 raise Violation("deleted values stay deleted", f"group {leader.group}: {what}")
 
@@ -261,65 +296,36 @@ class MultileaderInvariants(Invariants):
         needed = min(needed, *(len(each.replicas) for each in sets))
         if receipt.on_disk < needed:
             raise Violation("responses have a quorum", f"{receipt} has fewer than {needed} acknowledgements")
-        replicas = sets[-1].nodes
-        if any(self.machines[name].wipes for each in sets for name in each.nodes):
-            return
-        vectors = [applied_on_disk(self.machines[name], group) for name in replicas]
+        lost = {name for each in sets for name in each.nodes if self.losses.overlaps(self.machines[name], asked_at)}
+        vectors = {name: applied_on_disk(self.machines[name], group) for name in sets[-1].nodes}
+        promised = min(receipt.on_disk, len(sets[-1].replicas))
         for command, result in zip(batch.commands, results, strict=True):
             dots = commits.operations.get((batch.client, command.sequence, result.stamp), [])
             if result.status != Status.WRITTEN or not dots:
                 continue
-            have = max(sum(covers(vector, dot) for vector in vectors) for dot in dots)
-            if have < min(receipt.on_disk, len(sets[-1].replicas)):
+            have = max(({name for name, vector in vectors.items() if covers(vector, dot)} for dot in dots), key=len)
+            if len(have | lost) < promised:
                 raise Violation(
                     "acknowledged is on disk",
                     f"group {group}: {receipt.node} acknowledges {command.key!r} on {receipt.on_disk} disks, but "
-                    f"it is on {have}",
+                    f"it is on {sorted(have)}",
                 )
+            if len(have) < promised:
+                self.excused.add(Excused(Reason.LOST_COPY, f"{dots[0]} of {command.key!r}"))
 
     def executed_again_after_disk_loss(self) -> set[OperationId]:
-        """Return the operations with several stamps, if a disk was lost.
+        """Return the operations that one node executed both before and after the loss of its disk.
 
         The network may repeat a forwarded request, which TCP does not do. A leader that has lost its disk meanwhile
         does not recognise a write that was replaced since.
         """
-        if not any(machine.wipes for machine in self.machines.values()):
-            return set()
-        stamps = Counter(key[:2] for commits in self._commits.values() for key in commits.operations)
-        return {OperationId(ClientId(client), sequence) for (client, sequence), count in stamps.items() if count > 1}
+        return {operation for (operation, _), disks in self._executed_on.items() if len(disks) > 1}
 
     def check_ledgers(self) -> None:
-        """Check last writer wins: every value is still there, was overwritten by a client that had seen it, or is in
-        a ledger of dropped values.
-        """
-        ledgers = [machine.node.ledger for machine in self.machines.values() if machine.node is not None]
-        if any(machine.wipes for machine in self.machines.values()):
-            return  # entries that were only on lost disks are lost with them
-        excused = sum(self._unrecorded.values())
+        """Check that the values which last writer wins has dropped are in a ledger."""
         for group, commits in self._commits.items():
-            changes = list(commits.changes_in(self._applied_anywhere(group)))
-            writes = Counter(operation_id_of(change.sibling) for change in changes)
-            for key, found in _by_key(changes).items():
-                left = max(found, key=lambda change: write_order(change.sibling))
-                for change in found:
-                    sibling = change.sibling
-                    is_overwritten = any(covers(other.context, sibling.dot) for other in found)
-                    if change is left or is_overwritten or sibling.value is None or sibling.expires:
-                        continue
-                    name = operation_id_of(sibling)
-                    is_recorded_elsewhere = any(
-                        other.sibling.value == sibling.value for other in found if other is not change
-                    )
-                    if (
-                        writes[name] == 1
-                        and not is_recorded_elsewhere
-                        and not any(ledger.dropped.get(name) for ledger in ledgers)
-                        and (excused := excused - 1) < 0
-                    ):
-                        raise Violation(
-                            "dropped values are in the ledger",
-                            f"group {group}: {sibling.dot} of {key!r} was dropped without an entry in a ledger",
-                        )
+            for changes in _by_key(commits.changes_in(self._applied_anywhere(group))).values():
+                self.excused.update(self._ledgers.check_key(changes, self.machines))
 
     def _applied_anywhere(self, group: GroupId) -> int:
         """Return the commits that some leader has, as bits. A crash may have undone the first ones of an actor."""
@@ -329,7 +335,7 @@ class MultileaderInvariants(Invariants):
         """Check that a read returns only versions on the leader's disk, which a crash cannot take back."""
         node = self.machines[NodeId(answer.receipt.node)]
         has_left = any(node.name not in each.nodes for each in self.placement.sets_since(group, asked_at))
-        if has_left or node.wipes:
+        if has_left or self.losses.overlaps(node, asked_at):
             return  # another node may pass an answer on after the replica is deleted
         vector = applied_on_disk(node, group)
         for record in _FOUND.decode(answer.versions):
@@ -341,10 +347,15 @@ class MultileaderInvariants(Invariants):
                 )
 
 
+def _is_open(machine: Machine, leader: Leader) -> bool:
+    return machine.node is not None and leader.host in machine.node.groups.multileader_partitions()
+
+
 def _is_as_expected(found: bytes | None, expected: bytes | None) -> bool:
     """Return whether a record is as expected, apart from tombstones and values that expire.
 
-    If the other leader of a state transfer has collected such a value, this one keeps a tombstone in its place.
+    If the other leader of a state transfer has collected such a value, this one keeps a tombstone in its place. After
+    a collection, an older tombstone may arrive, such as that of a retry which has lost to the collected value.
     """
     if found == expected:
         return True
@@ -352,6 +363,7 @@ def _is_as_expected(found: bytes | None, expected: bytes | None) -> bool:
     due = decode(expected).siblings if expected else ()
     missing = [each for each in due if each not in there]
     tombstones = {msgspec.structs.replace(each, value=None, expires=0) for each in due if each.expires}
+    tombstones |= {each for each in there if each.value is None and any(each.stamp <= gone.stamp for gone in missing)}
     return {*there} <= {*due, *tombstones} and all(each.value is None or each.expires for each in missing)
 
 

@@ -5,11 +5,13 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 
+from chaos.checkers.excuses import count_by_reason
 from chaos.mutations.patching import replaced
 from chaos.nemesis.recorder import FaultReplayer, FaultSource, RecordedFault
 from chaos.nemesis.simulated import SimNemesis
 from chaos.runner.sim_cluster import SimTestbed
 from chaos.simulation.alterations import with_alterations
+from chaos.simulation.drills import run_drill
 from chaos.simulation.final_checks import FinalChecks, LeaderFinalChecks, TransactionFinalChecks
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.leaderless_config import draw_crdt_config, draw_leaderless_config
@@ -35,6 +37,7 @@ from chaos.simulation.run_config import (
     with_suspensions,
     with_watchers,
 )
+from chaos.simulation.slowness_config import with_slowness
 from chaos.simulation.traffic import Traffic, tolerates_repeats
 from chaos.simulation.transaction_config import draw_transaction_config
 from kvstore.core import format_levels
@@ -68,6 +71,8 @@ class Report:
     """Changes of replicas and members, by how they ended."""
     unchecked: int = 0
     """Number of histories that the checker could not decide within its limits."""
+    excused: Counter[str] = field(default_factory=Counter)
+    """Number of anomalies that the checks excused, by reason."""
 
     @property
     def valid(self) -> bool:
@@ -148,6 +153,7 @@ class SimulationRun:
             return
         self.final_checks.run()
         self.report.unchecked = traffic.check_history()
+        run_drill(self.testbed, self.config)
 
     def _fill(self, report: Report) -> None:
         cluster = self.cluster
@@ -159,6 +165,7 @@ class SimulationRun:
         report.elections, report.installs = self.invariants.elections, self.invariants.installs
         report.hand_overs = self.invariants.oracle.hand_overs
         report.changes = self.invariants.placement.changes
+        report.excused = count_by_reason(self.invariants.excused | self.traffic.excused)
 
 
 def _traceback_tail(error: BaseException | None) -> str:
@@ -194,7 +201,7 @@ def config_of(seed: int, mode: str) -> RunConfig:
         behavior = replace(config.load.behavior, repeat_per_mille=0)
         config = replace(config, load=replace(config.load, behavior=behavior))
     config = with_level(with_rollbacks(with_suspensions(with_deferred_appends(config))))
-    return with_alterations(with_moves(config))
+    return with_alterations(with_moves(with_slowness(config)))
 
 
 def run_seed(

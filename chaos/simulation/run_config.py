@@ -94,6 +94,11 @@ SUSPENSIONS_STREAM = "suspensions 14710"
 ROLLBACKS_STREAM = "rollbacks 3"
 """Label of the random stream, chosen like `DEVICE_FAULTS_STREAM`."""
 
+FIRST_LEVEL_STREAM = "first level 569"
+"""Label of the random stream, chosen like `DEVICE_FAULTS_STREAM`."""
+FIRST_LEVEL_SHARE = 0.05
+"""Share of the runs that stay at format level 1, which no new cluster uses."""
+
 MULTI_NODE_FAULT_KINDS = (
     "partition", "isolate-leader", "kill-several", "wipe", "transfer", "scenario", "bitflip", "bad-link", "narrow-link",
 )  # fmt: skip
@@ -167,6 +172,8 @@ class RunConfig:
     """Whether machines are suspended in place of stopping a process."""
     transactions: str = ""
     """Isolation level, if clients run transactions only; else empty."""
+    spans_keyspaces: bool = False
+    """Whether some transactions include a second keyspace, which is dropped beside them."""
     newest_level: int = format_levels.FIRST_LEVEL
     """The newest format level that the nodes read. From level 2 on, groups carry many partitions."""
     upgrade_ms: int = 0
@@ -219,6 +226,7 @@ class RunConfig:
             f"{'an offline leader, ' * self.has_offline_leader}{load.sessions} sessions, {load.watchers} watchers, "
             f"{f'{load.lockers} want a lock, ' * bool(load.lockers)}"
             f"{self.transactions and f'{self.transactions} transactions, '}"
+            f"{'some across keyspaces, ' * self.spans_keyspaces}"
             f"{load.expiring_per_mille // 10} % for {'|'.join(map(str, load.ttls_ms))} ms; "
             f"faults: {', '.join(self.fault_kinds) or 'none'} "
             f"{scenarios}every {self.fault_gap_ms} ms for {self.fault_duration_ms} ms, "
@@ -469,15 +477,16 @@ def with_rollbacks(config: "RunConfig") -> "RunConfig":
 
 
 def with_level(config: "RunConfig") -> "RunConfig":
-    """In one run of two, the nodes read format level 2. This has a separate random stream.
+    """Draw the format level, from separate random streams: about 80 % of the runs begin at the newest level, 15 %
+    upgrade to it during the faults, so that the partitions migrate, and 5 % stay at level 1.
 
-    In some of these they do so only from a later time on, so that the partitions migrate. In most runs with a leader,
-    partitions are handed over at random, and many calls span partitions.
+    In most runs with a leader above level 1, partitions are handed over at random, and many calls span partitions.
     """
-    rng = Random(f"{config.seed}/format level")
-    if rng.choice((format_levels.FIRST_LEVEL, GROUPS_LEVEL)) == format_levels.FIRST_LEVEL:
+    if Random(f"{config.seed}/{FIRST_LEVEL_STREAM}").random() < FIRST_LEVEL_SHARE:
         return replace(config, newest_level=format_levels.FIRST_LEVEL)
-    upgrade_ms = rng.choice((0, 0, rng.randrange(1, 10_000)))
+    rng = Random(f"{config.seed}/format level")
+    may_upgrade = rng.choice((False, True))
+    upgrade_ms = rng.choice((0, 0, rng.randrange(1, 10_000))) if may_upgrade else 0
     pause_ms = rng.choice((0, 100, 500, 2_000)) if config.keyspace.mode == "leader" else 0
     if config.keyspace.mode == "leader" and config.keyspace.partitions > 1 and config.load.mix and rng.random() < 0.7:
         config = replace(config, load=replace(config.load, mix=(*config.load.mix, ("many", 12))))

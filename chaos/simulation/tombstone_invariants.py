@@ -28,16 +28,15 @@ class TombstoneInvariants:
         self._removed: dict[tuple[GroupId, bytes], Versions] = {}
         """The merge of all tombstones of each key that a replica has removed."""
 
-    def check_batch(self, machine: Machine, batch: DiskBatch) -> None:
-        """Check what a step logs. The batch is not on disk yet, so the disk still has the removed tombstones."""
-        for group, step in _logged_steps(machine, batch):
-            for key in step.removed:
-                tombstone = self._disk_of(machine.name, group).versions_of(key)
-                self._removed[group, key] = merged(self._removed.get((group, key), EMPTY_VERSIONS), tombstone)
-                self._check_replicas(group, key)
-            for key, record in step.records:
-                if (group, key) in self._removed:
-                    self._check_record(machine.name, group, key, decode(record))
+    def check_step(self, machine: Machine, group: GroupId, step: LoggedStep) -> None:
+        """Check what a step logs. It is not on disk yet, so the disk still has the removed tombstones."""
+        for key in step.removed:
+            tombstone = self._disk_of(machine.name, group).versions_of(key)
+            self._removed[group, key] = merged(self._removed.get((group, key), EMPTY_VERSIONS), tombstone)
+            self._check_replicas(group, key)
+        for key, record in step.records:
+            if (group, key) in self._removed:
+                self._check_record(machine.name, group, key, decode(record))
 
     def _check_replicas(self, group: GroupId, key: bytes) -> None:
         for name, machine in self._cluster.machines.items():
@@ -56,7 +55,7 @@ class TombstoneInvariants:
                 raise Violation(CHECK, f"group {group}: {name} has {each} of {key!r}, after the removal of {tombstone}")
 
 
-def _logged_steps(machine: Machine, batch: DiskBatch) -> Iterator[tuple[GroupId, LoggedStep]]:
+def logged_steps(machine: Machine, batch: DiskBatch) -> Iterator[tuple[GroupId, LoggedStep]]:
     """Yield the entries that the node's leaderless replicas append."""
     assert machine.node is not None, "a machine without a node does not step"
     for key, row, _ in batch.operations:

@@ -8,13 +8,17 @@ from typing import Any, Final
 
 from msgspec import structs
 
+from chaos.checkers.excuses import Excused, Reason
 from chaos.checkers.verdict import Answer as Judgement
 from chaos.history import HistoryRecorder, Operation
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve
+from chaos.runner.retry_log import RetryLog
 from chaos.runner.sim_cluster import PinnedTransport, SimTestbed
 from chaos.simulation.alterations import keep_altering
+from chaos.simulation.cross_keyspace import CrossKeyspaceCommits
+from chaos.simulation.disk_losses import was_flipped
 from chaos.simulation.offline_leader import OfflineLeaderDriver
 from chaos.simulation.oracle import Violation
 from chaos.simulation.run_config import KEYSPACE, RunConfig
@@ -100,6 +104,11 @@ class Traffic:
             for workload in (*self.workloads, self._sessions, self._locks)
         }
         self._resolved: dict[Workload, tuple[Operation, ...]] = {}
+        self._retries: dict[AsyncClient, RetryLog] = {}
+        self.cross_keyspace = CrossKeyspaceCommits(
+            self.cluster.streams.stream("cross keyspace"), config.keyspace.replicas, lambda: self.closed
+        )
+        self.excused: set[Excused] = set()
 
     def begin(self) -> None:
         """Create the keyspace, and let the clients work as soon as it exists."""
@@ -155,7 +164,13 @@ class Traffic:
         self, workload: Workload, name: str, client: AsyncClient, *, is_read_only: bool = False
     ) -> RecordingClient:
         rng = self.cluster.streams.stream(f"work of {name}")
-        return RecordingClient(name, client, KEYSPACE, rng, self._calls[workload], is_read_only)
+        if client not in self._retries:
+            self._retries[client] = RetryLog()
+            if self.config.is_causal:
+                self._retries[client].follow(client, self.testbed.now)
+        return RecordingClient(
+            name, client, KEYSPACE, rng, self._calls[workload], is_read_only, retries=self._retries[client]
+        )
 
     def _start_clients(self) -> None:
         load, nodes = self.config.load, self.cluster.names
@@ -181,6 +196,8 @@ class Traffic:
             self._start_work(self._locks, f"l{number}", client, load.pause_ms)
         if self.config.has_offline_leader and isinstance(self.workloads[0], CausalRegisters):
             self.start(OfflineLeaderDriver(self).run())
+        if self.config.spans_keyspaces:
+            self.start(self.cross_keyspace.run(self._client("cross keyspace", nodes[0])))
         if self.config.hand_over_pause_ms:
             self.start(self._hand_over())
         if self.config.alter_pause_ms:
@@ -295,12 +312,20 @@ class Traffic:
     def _check_refusal(self, error: KvError) -> None:
         """Raise Violation if a valid request was refused with an error that it must never receive."""
         is_expected = error.facts.get("reason") is False or str(error) == UNKNOWN_WRITES
-        if isinstance(error, Corruption):  # some clients reach only the node with the damaged row
-            is_expected = any(machine.had_bit_rot for machine in self.cluster.machines.values())
+        if isinstance(error, Corruption) and self._is_caused_by_flip(error):
+            self.excused.add(Excused(Reason.DAMAGED_ROW, repr(error.facts.get("key", error))))
+            return  # some clients reach only the node with the damaged row
         if type(error).__name__ in NEVER_VALID_ERRORS and not is_expected:
             raise Violation(
                 "valid requests are accepted", f"a valid request was refused: {type(error).__name__}: {error}"
             )
+
+    def _is_caused_by_flip(self, error: Corruption) -> bool:
+        """Return whether a bit has flipped in the refused key. In mode leader, any row can damage a whole replica."""
+        machines = self.cluster.machines.values()
+        if self.config.is_causal:
+            return any(was_flipped(machine, error.facts.get("key", b"")) for machine in machines)
+        return any(machine.flipped_rows for machine in machines)
 
     # --- results ------------------------------------------------------------------------------------------------------
 
@@ -308,6 +333,10 @@ class Traffic:
     def is_idle(self) -> bool:
         """Whether all clients have ended their last request."""
         return not self._working
+
+    async def resume_sessions(self) -> None:
+        """Let every session read again, now that the cluster is healed."""
+        await self._sessions.finish(self.recording_client(self._sessions, "last reader", self.admin))
 
     async def look_up_unknown(self) -> None:
         """Look up the outcome of every unknown write."""
@@ -333,17 +362,32 @@ class Traffic:
         )
         for calls in self._calls.values():
             counts += calls.unrecorded
-        return counts
+        counts["txn across keyspaces ok"] = len(self.cross_keyspace.acknowledged)
+        counts["drop beside txn ok"] = self.cross_keyspace.drops
+        return +counts
 
     def check_history(self) -> int:
         """Check what the clients saw. Raises Violation. Return the number of checks without a result."""
         unchecked = 0
         for workload in self._calls:
-            history = [each for each in self.history(workload) if not self._precedes_detection(each)]
-            for result in workload.check_history(history, _limit(SEARCH_CHECKS_MAX)) if history else ():
-                require_valid(result)
+            for result in self._check_workload(workload):
+                self.require_valid(result)
                 unchecked += result.verdict.answer is Judgement.UNKNOWN and result.check in SEARCHES
         return unchecked
+
+    def _check_workload(self, workload: Workload) -> list[CheckResult]:
+        """Check a history. If that fails, check it without the reads that may have met an older disk."""
+        history = self.history(workload)
+        results = list(workload.check_history(history, _limit(SEARCH_CHECKS_MAX))) if history else []
+        findings = [
+            text for each in results if each.verdict.answer is Judgement.INVALID for text in each.verdict.findings
+        ]
+        early = set(filter(self._precedes_detection, history)) if findings else set()
+        if not early:
+            return results
+        stale = (read for read in map(str, early) if any(read in finding for finding in findings))
+        self.excused.update(Excused(Reason.OLDER_DISK, read) for read in stale)
+        return list(workload.check_history([each for each in history if each not in early], _limit(SEARCH_CHECKS_MAX)))
 
     def _precedes_detection(self, operation: Operation) -> bool:
         """Return whether a leaderless read of one replica may have met an older disk before a peer has exposed it."""
@@ -351,13 +395,13 @@ class Traffic:
             return False
         return any(0 <= operation.invoked_at - at / SECOND < DETECTION_S for at in self.cluster.restored_at)
 
-
-def require_valid(result: CheckResult) -> None:
-    """Raise Violation if a check failed."""
-    findings = result.verdict.findings
-    if result.verdict.answer is Judgement.INVALID:
-        more = f" (and {len(findings) - 3} more)" if len(findings) > 3 else ""
-        raise Violation(result.check, "; ".join(findings[:3]) + more)
+    def require_valid(self, result: CheckResult) -> None:
+        """Raise Violation if a check failed, and keep what it has excused."""
+        self.excused |= result.verdict.excused
+        findings = result.verdict.findings
+        if result.verdict.answer is Judgement.INVALID:
+            more = f" (and {len(findings) - 3} more)" if len(findings) > 3 else ""
+            raise Violation(result.check, "; ".join(findings[:3]) + more)
 
 
 async def _perform(workload: CausalRegisters, me: RecordingClient, kind: str, key: str, quorum: int) -> None:

@@ -30,6 +30,7 @@ def draw_transaction_config(seed: int) -> RunConfig:
         config,
         cluster=replace(config.cluster, wall_offsets_ms=offsets),
         transactions=rng.choice(("serializable", "serializable", "serializable", "snapshot")),
+        spans_keyspaces=Random(f"{seed}/keyspaces").random() < 0.3,
         keyspace=structs.replace(
             config.keyspace, partitions=partitions, history_versions=versions, history_seconds=600
         ),

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 from chaos.checkers import leaderless_durability, regular, siblings
 from chaos.checkers.verdict import verdict_of
 from chaos.history import Operation
-from chaos.models.causal_register import KeyHistory, Version, as_repeated, key_histories
+from chaos.models.causal_register import Execution, Executions, KeyHistory, Version, as_repeated, key_histories
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient, Request
 from chaos.workloads.workload import (
@@ -72,6 +72,7 @@ class CausalRegisters(Workload):
         """Names of writes by operation, since a tombstone has no value that names it."""
         self.executed_twice: Collection[OperationId] = ()
         """Operations that two coordinators executed because the network repeated them. A receipt does not show that."""
+        self._executions: Executions | None = None
         self._wrong_scans: list[str] = []
         self.is_lww = config.keyspace is not None and config.keyspace.conflicts == "lww"
 
@@ -174,17 +175,21 @@ class CausalRegisters(Workload):
     async def _write(
         self, me: RecordingClient, key: str, name: str, seen: ObservedVersions, quorum: WriteQuorum, ttl_ms: int
     ) -> CallResult:
+        began = me.calls.now()
         ttl = ttl_ms / 1000 if ttl_ms else None
         written = await self._send(
             name, me.db.write(key, self.encoded(name), context=seen.context, ttl=ttl, **quorum.options)
         )
         assert written.version is not None, "a put has a version"
         self._keep_context(me, key, name, seen, written.version)
-        return CallResult((int(written.version.stamp), written.receipt.repeated), written.receipt)
+        return CallResult(
+            (int(written.version.stamp), me.may_exist_twice(key, began, written.receipt)), written.receipt
+        )
 
     async def _delete(
         self, me: RecordingClient, kind: str, key: str, name: str, seen: ObservedVersions, quorum: WriteQuorum
     ) -> CallResult:
+        began = me.calls.now()
         sending = (
             _sweep(me, key, quorum) if kind == "sweep" else me.db.erase(key, context=seen.context, **quorum.options)
         )
@@ -194,7 +199,9 @@ class CausalRegisters(Workload):
                 raise OutcomeUnknown(operation=str(written.operation))
             raise NotFound(f"{key} does not exist")
         self._keep_context(me, key, name, seen, written.version)
-        return CallResult((int(written.version.stamp), written.receipt.repeated), written.receipt)
+        return CallResult(
+            (int(written.version.stamp), me.may_exist_twice(key, began, written.receipt)), written.receipt
+        )
 
     async def _send(self, name: str, sending: Awaitable[Written]) -> Written:
         """Send a write, and keep the name of its operation."""
@@ -216,6 +223,7 @@ class CausalRegisters(Workload):
     async def _write_many(self, me: RecordingClient, keys: Sequence[str]) -> None:
         """Write several keys in one batch."""
         quorum = self.draw_write_quorum(me)
+        began = me.calls.now()
         writes = [(key, self._new_name(me), self._seen.pop((me.name, key), NOTHING)) for key in keys]
 
         async def send() -> Sequence[CallResult | KvError]:
@@ -233,7 +241,7 @@ class CausalRegisters(Workload):
                     ends.append(batch.failed.get(key) or failure or NotFound(key))
                 else:
                     self._keep_context(me, key, name, seen, version)
-                    ends.append(CallResult((int(version.stamp), True)))  # a batch does not report its retries
+                    ends.append(CallResult((int(version.stamp), me.retries.had_to_retry(key, began))))
             return ends
 
         requests = [
@@ -268,7 +276,18 @@ class CausalRegisters(Workload):
 
     def key_histories(self, history: Sequence[Operation]) -> list[KeyHistory]:
         twice = {self._names.get(operation) for operation in self.executed_twice}
-        return key_histories([as_repeated(each, twice) for each in history] if twice else history, forgets_after=0)
+        marked = [as_repeated(each, twice) for each in history] if twice else history
+        replicas = self.config.copies if self.config.mode == LEADERLESS and not self.is_lww else 0
+        if self.config.has_older_nodes:
+            replicas *= 2  # then no two quorums count as overlapping
+        return key_histories(marked, forgets_after=0, executions=self._executions, replicas=replicas)
+
+    def learn_executions(self, logged_at: Mapping[Sibling, float]) -> None:
+        """Let the checks know all copies of writes that replicas have logged, and when. Only the simulator can tell."""
+        executions: dict[str, list[Execution]] = {}
+        for sibling, at in logged_at.items():
+            executions.setdefault(self._name_of(sibling), []).append(Execution(sibling.stamp, at))
+        self._executions = executions
 
     def check_final(
         self, histories: Iterable[KeyHistory], final: Mapping[Hashable, tuple[Version, ...]]

@@ -185,8 +185,9 @@ class Sets(MergedValues):
             element = f"{me.name}.{self._added}"
 
             async def add(db: AsyncSpace[bytes]) -> CallResult:
+                began = me.calls.now()
                 receipt = (await db.set(key).add_in_full(element)).receipt
-                return CallResult(receipt.repeated, receipt)
+                return CallResult(me.may_exist_twice(key, began, receipt), receipt)
 
             await self.write(me, "include", key, element, add)
 

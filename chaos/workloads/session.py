@@ -9,22 +9,24 @@ is the last one under its key, because it may happen at any time.
     read    input the smallest number that the session may find, output the number
 """
 
+import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
+from chaos.checkers.excuses import Excused, Reason
 from chaos.checkers.verdict import Answer as Judgement
 from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
-from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, Workload, WorkloadConfig
+from chaos.workloads.workload import LEADER, LEADERLESS, MULTILEADER, RETRY_INTERVAL_S, TRIES, Workload, WorkloadConfig
 from kvstore.client.aio.session import AsyncSession
 from kvstore.core.errors import KvError
 from kvstore.core.session_token import UNKNOWN_WRITES
 
 FAILURES_MAX: Final = 3
-"""Consecutive failures after which a client assumes that the data it has seen is lost, and begins a new session."""
+"""Consecutive failures after which a client puts its session aside until the end, and begins a new one."""
 WRITE_SHARE: Final = 0.3
 TAKE_OVER_SHARE: Final = 0.05
 
@@ -62,6 +64,10 @@ class Sessions(Workload):
         self._acknowledged: Counter[str] = Counter()
         """By key: the last acknowledged number."""
         self._lost: list[str] = []
+        self._refused: dict[tuple[str, str], int] = {}
+        """By the token of a session and a key for which it got an error: the smallest number that it may find."""
+        self._stuck: list[str] = []
+        self._excused: list[Excused] = []
 
     async def turn(self, me: RecordingClient) -> None:
         user = self._users.get(me.name) or self._users.setdefault(me.name, User(me))
@@ -81,23 +87,20 @@ class Sessions(Workload):
             written = await user.session.write(key, b"%d" % number, **quorum)  # type: ignore[arg-type]
             return CallResult(None, written.receipt)
 
-        answer = await me.call("write", key, number, self._watched(me, user, write()))
+        began = me.calls.now()
+        answer = await me.call("write", key, number, self._watched(me, user, key, write()))
         if answer is None:
             user.use_new_key()
             return
         user.smallest_allowed[key] = max(number, user.smallest_allowed.get(key, 0))
         self._acknowledged[key] = number
-        if answer.receipt is not None and answer.receipt.repeated and self.config.mode != LEADER:
+        if answer.receipt is not None and me.may_exist_twice(key, began, answer.receipt):
             user.use_new_key()  # the other try may still arrive, and win over later writes where the last one does
 
     async def _read(self, me: RecordingClient, user: User, key: str) -> None:
         least = user.smallest_allowed.get(key, 0)
 
-        async def read() -> CallResult:
-            record = await user.session.read(key)
-            return CallResult(max((int(each.value) for each in record.siblings), default=0), record.receipt)
-
-        answer = await me.call("read", key, least, self._watched(me, user, read()))
+        answer = await me.call("read", key, least, self._watched(me, user, key, _read_number(user.session, key)))
         if answer is None:
             return
         number: Any = answer.output
@@ -105,10 +108,8 @@ class Sessions(Workload):
             number = min(number, self._acknowledged[key])
         user.smallest_allowed[key] = max(number, user.smallest_allowed.get(key, 0))
 
-    async def _watched(self, me: RecordingClient, user: User, request: Any) -> CallResult:
-        """Send a request of a session. If the data that the session has seen is lost, begin a new one. That is allowed
-        only where one disk is enough for a write.
-        """
+    async def _watched(self, me: RecordingClient, user: User, key: str, request: Any) -> CallResult:
+        """Send a request of a session. If no replica seems to have what the session has seen, begin a new one."""
         try:
             answer: CallResult = await request
         except KvError as error:
@@ -117,13 +118,26 @@ class Sessions(Workload):
             if is_lost and self.config.mode == LEADER:
                 self._lost.append(f"no node has what {me.name} has seen")
             if is_lost or (user.failures >= FAILURES_MAX and self.config.mode == MULTILEADER):
+                self._refused[user.session.token, key] = user.smallest_allowed.get(key, 0)
+                self._excused.append(Excused(Reason.SESSION_REFUSED, f"{me.name} at {me.calls.now():.3f} s"))
                 user.begin_session(me)
             raise
         user.failures = 0
         return answer
 
     async def finish(self, me: RecordingClient) -> None:
-        """Read nothing: only the order of a session's reads matters."""
+        """Read with each session that is in use or was put aside: after the healing all must be served."""
+        in_use = {
+            (user.session.token, user.key): user.smallest_allowed.get(user.key, 0) for user in self._users.values()
+        }
+        for (token, key), least in (self._refused | in_use).items():
+            for _ in range(TRIES):
+                if await me.call("read", key, least, _read_number(me.db.session(token), key)) is not None:
+                    break
+                await asyncio.sleep(RETRY_INTERVAL_S)
+            else:
+                self._stuck.append(f"the session {token} cannot read {key!r} after the healing")
+                return
 
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         reads: list[Any] = [each for each in history if each.kind == "read" and each.outcome is Outcome.OK]
@@ -132,3 +146,9 @@ class Sessions(Workload):
         back = tuple(f"{read}: too small" for read in reads if read.output < read.input)
         yield CheckResult(check="sessions do not go back", verdict=verdict_of(back))
         yield CheckResult(check="sessions lose no writes", verdict=verdict_of(tuple(self._lost)))
+        yield CheckResult(check="sessions are served in the end", verdict=verdict_of(tuple(self._stuck), self._excused))
+
+
+async def _read_number(session: AsyncSession[bytes], key: str) -> CallResult:
+    record = await session.read(key)
+    return CallResult(max((int(each.value) for each in record.siblings), default=0), record.receipt)

@@ -11,7 +11,8 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Seq
 from typing import Any, Final
 
 from chaos.checkers import durability
-from chaos.checkers.verdict import verdict_of
+from chaos.checkers.excuses import Excused, returned_write
+from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.runner.recording_client import CallResult, RecordingClient
@@ -44,8 +45,9 @@ class UniqueKeys(Workload):
         found: list[Written] = []
 
         async def write() -> CallResult:
+            began = me.calls.now()
             found.append(await me.db.write(key, key.encode()))
-            return CallResult(found[0].receipt.repeated, found[0].receipt)
+            return CallResult(me.may_exist_twice(key, began, found[0].receipt), found[0].receipt)
 
         return None if await me.call("put", key, key, write()) is None else (key, found[0])
 
@@ -118,25 +120,32 @@ class Deletes(UniqueKeys):
     def check_history(self, history: Sequence[Operation], out_of_time: Callable[[], bool]) -> Iterable[CheckResult]:
         yield from check_readable(history)
         is_fresh = self.config.read_quorum + self.config.write_quorum > self.config.copies
-        findings = tuple(find_returned(history, is_fresh, self.config.mode == LEADER))
-        yield CheckResult(check="nothing deleted returns", verdict=verdict_of(findings))
+        verdict = check_deleted(history, is_fresh, self.config.mode == LEADER)
+        yield CheckResult(check="nothing deleted returns", verdict=verdict)
         yield CheckResult(check="nothing acknowledged is lost", verdict=verdict_of(tuple(find_lost(history))))
 
 
-def find_returned(history: Sequence[Operation], is_fresh: bool, is_led: bool) -> Iterator[str]:
-    """Yield reads that found a value deleted before. If reads may be stale (`is_fresh` is false), only the final
+def check_deleted(history: Sequence[Operation], is_fresh: bool, is_led: bool) -> Verdict:
+    """Check that no read found a value deleted before. If reads may be stale (`is_fresh` is false), only the final
     reads count.
     """
-    twice = {each.key for each in history if each.kind == "put" and each.output is not False and not is_led}
+    findings: list[str] = []
+    excused: list[Excused] = []
+    twice = {each.key: each for each in history if each.kind == "put" and each.output is not False and not is_led}
     deleted = {each.key: each for each in history if each.kind == "delete" and each.outcome is Outcome.OK}
     last = final_reads(history).values()
     for read in (each for each in history if each.kind == "get" and each.output is not None) if is_fresh else last:
         delete = deleted.get(read.key)
-        if delete is None or read.output is None or read.key in twice:
+        if delete is None or read.output is None:
             continue
         assert delete.returned_at is not None, "the delete was acknowledged"
-        if delete.returned_at < read.invoked_at:
-            yield f"deleted value returned: {read}, after {delete}"
+        if delete.returned_at >= read.invoked_at:
+            continue
+        if read.key in twice:
+            excused.append(returned_write(twice[read.key]))
+        else:
+            findings.append(f"deleted value returned: {read}, after {delete}")
+    return verdict_of(tuple(findings), excused)
 
 
 def find_lost(history: Sequence[Operation]) -> Iterator[str]:

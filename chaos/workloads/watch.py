@@ -1,6 +1,7 @@
 """Change feeds: clients write while others watch. Watchers must receive every write, in order, and nothing else.
 
     put     the value, unique in the run
+    watch   a watcher has started
     seen    an event that a watcher received for a key; its process is the watcher
     gap     a watcher was notified that it missed events, and started again
 
@@ -17,6 +18,7 @@ from itertools import pairwise
 from math import inf
 from typing import Final
 
+from chaos.checkers.excuses import Excused, Reason
 from chaos.checkers.verdict import Answer as Judgement
 from chaos.checkers.verdict import Verdict, verdict_of
 from chaos.history import Instant, Operation, Outcome
@@ -65,8 +67,7 @@ class Watches(Workload):
         while True:
             try:
                 async with me.db.watch() as events:
-                    if me.name in self._received:
-                        me.record_event("gap", None, None)
+                    me.record_event("gap" if me.name in self._received else "watch", None, None)
                     self._received[me.name] = set(self._tried)
                     ready()
                     async for event in events:
@@ -79,7 +80,9 @@ class Watches(Workload):
                 me.calls.errors[type(error).__name__] += 1
 
     async def finish(self, me: RecordingClient) -> None:
-        """Wait until all watchers have received all acknowledged writes, or until the timeout."""
+        """Wait until all watchers have received all acknowledged writes, or until the timeout. The check of
+        the history reports what is missing then.
+        """
         for _ in range(int(RECEIVE_TIMEOUT_S / POLL_S)):
             if not any(self._acknowledged - received for received in self._received.values()):
                 return
@@ -106,7 +109,13 @@ def check(history: Sequence[Operation], *, once: bool) -> Verdict:
     puts = {each.input: each for each in history if each.kind == "put"}
     findings: list[str] = []
     orders: dict[Hashable, list[list[Hashable]]] = {}
-    for watcher, received, since in _streams(history):
+    excused: list[Excused] = []
+    acknowledged = [put for put in puts.values() if put.outcome is Outcome.OK]
+    streams = list(_streams(history))
+    if acknowledged and not streams:
+        findings.append("no watcher has started")
+    events = {(each.process, each.output) for each in history if each.kind == "seen"}
+    for watcher, received, since, gap_at in streams:
         values = [each.output for each in received]
         known = set(values)
         findings += (
@@ -115,8 +124,13 @@ def check(history: Sequence[Operation], *, once: bool) -> Verdict:
         if once:
             twice = [value for value, count in Counter(values).items() if count > 1]
             findings += (f"{watcher} received {value!r} more than once" for value in twice)
-        required = (put for put in puts.values() if put.outcome is Outcome.OK and put.invoked_at > since)
-        findings += (f"{watcher} never received: {put}" for put in required if put.input not in known)
+        last_begun = {each.key: puts[each.output].invoked_at for each in received if each.output in puts}
+        for put in (put for put in acknowledged if since < put.invoked_at <= gap_at and put.input not in known):
+            is_skipped = put.returned_at is not None and put.returned_at < last_begun.get(put.key, -inf)
+            if gap_at == inf or is_skipped:
+                findings.append(f"{watcher} never received: {put}")
+            elif (watcher, put.input) not in events:
+                excused.append(Excused(Reason.WATCH_GAP, f"{watcher}: {put}"))
         by_key: dict[Hashable, list[Hashable]] = {}
         for each in received:
             by_key.setdefault(each.key, []).append(each.output)
@@ -128,23 +142,23 @@ def check(history: Sequence[Operation], *, once: bool) -> Verdict:
         for key, received in orders.items()
         if once and _orders_differ(received)
     )
-    return verdict_of(tuple(findings))
+    return verdict_of(tuple(findings), excused)
 
 
-def _streams(history: Iterable[Operation]) -> Iterator[tuple[Hashable, list[Operation], Instant]]:
-    """Yield the events of each watcher between gaps, with the time from which it must receive every write: never
-    (inf), if a gap followed.
-    """
+def _streams(history: Iterable[Operation]) -> Iterator[tuple[Hashable, list[Operation], Instant, Instant]]:
+    """Yield the events of each watcher between gaps, with the time of their start and of the next gap (inf: none)."""
     received: dict[Hashable, list[Operation]] = {}
     since: dict[Hashable, Instant] = {}
     for each in history:
         if each.kind == "gap":
-            yield each.process, received.get(each.process, []), inf
-            received[each.process], since[each.process] = [], each.invoked_at
+            yield each.process, received.get(each.process, []), since.get(each.process, -inf), each.invoked_at
+            since[each.process] = each.invoked_at
+        if each.kind in ("watch", "gap"):
+            received[each.process] = []
         elif each.kind == "seen":
             received.setdefault(each.process, []).append(each)
     for watcher, events in received.items():
-        yield watcher, events, since.get(watcher, -1)
+        yield watcher, events, since.get(watcher, -inf), inf
 
 
 def _has_write(puts: dict[Hashable, Operation], event: Operation) -> bool:

@@ -71,6 +71,8 @@ class WorkloadConfig:
     """Whether faults may end a node, which loses what it has only in memory."""
     alters_quorums: bool = False
     """Whether R and W of the keyspace change. They continue to overlap, but two read quorums may not."""
+    has_older_nodes: bool = False
+    """Whether some nodes run an earlier revision, which may not fetch the version that a write replaces."""
 
     @property
     def read_quorum(self) -> int:

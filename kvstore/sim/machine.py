@@ -159,8 +159,8 @@ class Machine:
         """The latest copy of the disk."""
         self.has_bit_rot = False
         """Whether a bit of the disk was flipped since it was new."""
-        self.had_bit_rot = False
-        """The same for any disk of this machine: an error about a lost disk may still be on its way to a client."""
+        self.flipped_rows: set[bytes] = set()
+        """The rows with a flipped bit, on any of its disks: an error about a lost disk may still be on its way."""
         self.starts = 0
         self.steps = 0
         self.stepped_at: Micros = 0
@@ -259,8 +259,9 @@ class Machine:
     def flip_bit(self, tables: bytes) -> None:
         """Flip one bit of one row in these tables, if there is any."""
         key = self.disk.engine.flip_bit(self._rng, [bytes([table]) for table in tables])
-        self.has_bit_rot |= key is not None
-        self.had_bit_rot |= key is not None
+        if key is not None:
+            self.has_bit_rot = True
+            self.flipped_rows.add(key)
         self._log(f"has a flipped bit in row {key!r}")
 
     def wipe(self) -> None:

@@ -47,4 +47,4 @@ def read(begin: int, *versions: Version, end: int | None = None, quorum: int = 2
 
 def histories_of(*operations: Operation) -> list[KeyHistory]:
     """The history, whose only key is "k"."""
-    return [KeyHistory("k", operations)]
+    return [KeyHistory("k", operations, replicas=3)]

@@ -59,7 +59,8 @@ class Play:
         sibling = Sibling(at + 1, now, now, value, 1, now)
         kind = "delete" if value is None else "write"
         self.history.append(write(f"w{now}", now, read=names, after=after, kind=kind))
-        before = self.known[at]
+        is_fetched = any(actor < 0 for actor in context)  # the context names a single write
+        before = self.healed() if is_fetched else self.known[at]
         if self.rng.random() < self.skip_merge:
             before = Versions(before.context)
         self.known[at] = after_write(before, sibling, context)

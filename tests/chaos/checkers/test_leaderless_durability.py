@@ -27,7 +27,7 @@ REFUSED = write("f", 1, outcome=Outcome.FAILED)
         ((A, U), (seen("u", 4),)),
         ((A, B, U), (seen("b", 3), seen("u", 4))),
         ((A, write("x", 3, after="a")), (seen("x", 3),)),
-        ((A, write("x", 3, after="a")), (seen("a", 1), seen("x", 3))),
+        ((A, write("x", 3, after="a", quorum=1)), (seen("a", 1), seen("x", 3))),
         ((A, U, write("x", 6, read=("u",))), (seen("x", 6),)),
     ),
 )

@@ -9,7 +9,7 @@ from tests.chaos.leaderless_histories import delete, histories_of, read, seen, u
 
 A, B, C = write("a", 1), write("b", 3, read=("a",)), write("c", 3)
 REFUSED = write("f", 1, outcome=Outcome.FAILED)
-CHAINED = write("x", 3, after="a")
+CHAINED = write("x", 3, after="a", quorum=1)
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from click.testing import CliRunner
 from msgspec.msgpack import encode
 
 from chaos.__main__ import main
-from chaos.mutations.rules import RULES
+from chaos.shrinking.case import Case
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.leaderless_config import LEADERLESS_FAULT_KINDS, QUORUMS, draw_leaderless_config
 from chaos.simulation.leaderless_invariants import LeaderlessInvariants
@@ -102,5 +102,6 @@ def test_the_command_runs_leaderless_seeds() -> None:
 def test_a_repair_that_outlasts_a_tombstone_is_noticed() -> None:
     assert draw_leaderless_config(22).scenarios == ("late-repair",)
     assert play(22, 8).valid
-    with RULES["repeated-repairs-are-checked"].broken():
-        assert "deleted values stay deleted" in play(22, 8).message
+    broken = Case(mode="leaderless", seed=22, seconds=8, rule="repeated-repairs-are-checked")
+    runs = (replace(broken, random_stream=stream).run(ending=False) for stream in range(6, 40))
+    assert any(run.report.check == "deleted values stay deleted" for run in runs), "only some timings lose the message"

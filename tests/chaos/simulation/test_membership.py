@@ -42,6 +42,8 @@ def play(faults, seconds=1, *, timeout_s=None):
         load=replace(load, behavior=ClientBehavior(), expiring_per_mille=0),
         faults_from_start=False,
         newest_level=GROUPS_LEVEL,
+        hand_over_pause_ms=0,
+        alter_pause_ms=0,
         member_pause_ms=1_000,
         replicas_min=1,
     )
@@ -107,7 +109,7 @@ def test_a_commit_by_one_majority_and_an_outdated_configuration_are_found():
 
 def test_runs_that_damage_disks_keep_three_replicas():
     configs = [config for seed in range(300) if (config := config_of(seed, "leader")).moves_replicas]
-    assert 80 < len(configs) < 150 and {config.replicas_min for config in configs} == {1, 3}
+    assert 180 < len(configs) < 250 and {config.replicas_min for config in configs} == {1, 3}
     assert all(config.replicas_min == 3 for config in configs if {"wipe", "bitflip"} & set(config.fault_kinds))
     moves = [draw_move(Random(seed), "leader", 1, NODES[:3], NODES) for seed in range(50)]
     assert {len(set(move.replicas)) for move in moves} == {3, 4}

@@ -2,7 +2,9 @@
 
 from collections import Counter
 
+from chaos.simulation.run import config_of
 from chaos.simulation.run_config import FAULT_KINDS, draw_config
+from chaos.simulation.slowness_config import SLOW_FAULT_KINDS
 from kvstore.sim.scheduler import TRUE_RATE
 
 CONFIGS = [draw_config(seed) for seed in range(400)]
@@ -36,3 +38,16 @@ def test_clocks_drift_apart_as_much_as_is_allowed_and_no_more() -> None:
         assert min(rates) / max(rates) >= allowed - 1e-9
         used.append(min(rates) / max(rates) < allowed + 1e-4)
     assert sum(used) > len(CONFIGS) // 5
+
+
+def test_most_runs_begin_at_the_newest_level():
+    configs = [config_of(seed, "leader") for seed in range(1_000)]
+    assert 30 < sum(config.newest_level == 1 for config in configs) < 70
+    assert 120 < sum(config.upgrade_ms > 0 for config in configs) < 190
+
+
+def test_some_runs_are_merely_slow_and_some_span_a_wide_area():
+    configs = [config_of(seed, "leaderless") for seed in range(200)]
+    only_slow = [config for config in configs if set(config.fault_kinds) <= set(SLOW_FAULT_KINDS)]
+    assert {kind for config in only_slow for kind in config.fault_kinds} == set(SLOW_FAULT_KINDS)
+    assert any(config.cluster.network.delay_us_min >= 40_000 for config in configs)

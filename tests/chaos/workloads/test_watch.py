@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from chaos.checkers.excuses import Reason
 from chaos.checkers.verdict import Answer
 from chaos.history import Instant, Operation, Outcome
 from chaos.runner.recording_client import Calls, RecordingClient
@@ -37,6 +38,9 @@ A, B, MAYBE = put("a", 1, 2), put("b", 3, 4), put("maybe", 3, None)
         ((A, B, MAYBE, seen("a", 2), seen("b", 5), seen("maybe", 9)), ""),
         ((A, seen(None, 2.5), B, seen("b", 5)), ""),
         ((A, seen("a", 2), seen(None, 2.5), B, seen("b", 5)), ""),
+        ((A, B), "no watcher has started"),
+        ((Operation("w2", "watch", None, None, None, 0, 0, Outcome.OK), A, seen("a", 2)), "w2 never received: [1, 2]"),
+        ((A, B, seen("b", 5), seen(None, 6)), "w1 never received: [1, 2]"),
         ((A, B, seen("a", 2)), "w1 never received: [3, 4]"),
         ((A, B, seen("b", 5), seen("a", 6)), "wrong order"),
         ((A, LONG, B, seen("b", 5), seen("long", 6), seen("a", 7)), "wrong order"),
@@ -67,6 +71,11 @@ def test_a_gap_without_a_restart_is_a_violation():
     watches = Watches(WorkloadConfig(LEADERLESS, 3, Random(1), restarts_nodes=False))
     judgements = watches.check_history((A, seen(None, 2.5)), lambda: False)
     assert Answer.INVALID in {each.verdict.answer for each in judgements}
+
+
+def test_events_that_a_gap_has_cost_are_counted():
+    (excused,) = check((A, seen("a", 2), B, seen(None, 5)), once=False).excused
+    assert excused == (Reason.WATCH_GAP, f"w1: {B}")
 
 
 class Forgetful:

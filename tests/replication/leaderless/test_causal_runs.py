@@ -234,7 +234,7 @@ def reported(versions: Versions) -> tuple[Version, ...]:
 
 
 def judge(run: CausalRun) -> list[str]:
-    histories = key_histories(run.history.operations(), 0 if run.collects else None)
+    histories = key_histories(run.history.operations(), 0 if run.collects else None, replicas=N)
     verdicts = [
         siblings.check(histories, lww=run.lww),
         regular.check(histories, N, lww=run.lww),
