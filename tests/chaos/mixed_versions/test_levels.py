@@ -60,7 +60,7 @@ def test_a_single_node_can_go_back_if_its_configuration_holds_the_level(tree, mo
     def make_node(config, *more):
         return releases.make_node(replace(config, cluster=replace(config.cluster, hold_level=not releases.old)), *more)
 
-    monkeypatch.setattr("kvstore.testing.sim_cluster._with_functions", lambda functions: make_node)
+    monkeypatch.setattr(SimCluster, "_make_node", staticmethod(make_node))
     with SimCluster(nodes=1) as cluster:
         db = cluster.client()
         releases.old.clear()
@@ -74,7 +74,7 @@ def test_a_single_node_can_go_back_if_its_configuration_holds_the_level(tree, mo
 
 def test_the_level_rises_after_the_last_old_node(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     releases = Releases(Package(tree), {"n1", "n2", "n3"})
-    monkeypatch.setattr("kvstore.testing.sim_cluster._with_functions", lambda functions: releases.make_node)
+    monkeypatch.setattr(SimCluster, "_make_node", staticmethod(releases.make_node))
     with SimCluster(nodes=3, seed=11) as cluster:
         db = cluster.client()
         machines = cluster._cluster.machines
