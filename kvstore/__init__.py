@@ -56,6 +56,8 @@ if TYPE_CHECKING:
     from kvstore.client.backup.catalog import verify_backups as verify_backups
     from kvstore.client.deadlines import timeout as timeout
     from kvstore.client.discovery import discover as discover
+    from kvstore.client.key_replicas import KeyReplicas as KeyReplicas
+    from kvstore.client.key_replicas import ReplicaCopy as ReplicaCopy
     from kvstore.client.options import Acks as Acks
     from kvstore.client.options import Consistency as Consistency
     from kvstore.client.records import KeyspaceInfo as KeyspaceInfo
@@ -78,6 +80,7 @@ if TYPE_CHECKING:
     from kvstore.core import errors as errors
     from kvstore.core.ids import OperationId as OperationId
     from kvstore.core.merge_functions.functions import merge_function as merge_function
+    from kvstore.core.vector_clocks import VectorClock as VectorClock
     from kvstore.core.versions import Version as Version
     from kvstore.local import embedded
 
@@ -98,6 +101,7 @@ _DEFINED_IN = {
     "Consistency": "kvstore.client.options",
     "Event": "kvstore.client.results",
     "EventKind": "kvstore.client.results",
+    "KeyReplicas": "kvstore.client.key_replicas",
     "KeyspaceInfo": "kvstore.client.records",
     "Lock": "kvstore.client.sync.lock",
     "LostValue": "kvstore.client.results",
@@ -106,10 +110,12 @@ _DEFINED_IN = {
     "Partition": "kvstore.client.records",
     "Receipt": "kvstore.client.records",
     "Record": "kvstore.client.records",
+    "ReplicaCopy": "kvstore.client.key_replicas",
     "Sibling": "kvstore.client.records",
     "Session": "kvstore.client.sync.session",
     "Space": "kvstore.client.sync.space",
     "Transaction": "kvstore.client.sync.transaction",
+    "VectorClock": "kvstore.core.vector_clocks",
     "Version": "kvstore.core.versions",
     "Written": "kvstore.client.records",
     "connect": "kvstore.client.sync.client",

@@ -12,6 +12,8 @@ Start reading at `cluster.py`.
     fault_injector.py   applies the faults of kvstore/sim/faults.py
     injected_faults.py  the active faults that nodes apply to themselves
     fault_store.py      stores them and sends them to nodes
+    network_report.py   describes them in words
+    own_cluster.py      lets the page of a node show and change them
     embedded.py         a node in this process, without ports; it may be an offline leader of a cluster
 
 Signals are only sent to processes that were started and recorded here. A process is identified by its id together with

@@ -39,6 +39,7 @@ from kvstore.server.storage.data_directory import ENGINE_FOLDER, MANIFEST_FILE, 
 from kvstore.sim import faults as sim_faults
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine
+from kvstore.tls.credentials import CallMetadata
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, testing_pb2_grpc
 from kvstore.v1 import testing_pb2 as pb
 
@@ -51,7 +52,10 @@ R = TypeVar("R")
 
 
 def set_faults(
-    faults: Mapping[str, pb.Faults], nodes: Sequence[NodeRecord], timeout_s: float = _ANSWER_S_MAX
+    faults: Mapping[str, pb.Faults],
+    nodes: Sequence[NodeRecord],
+    timeout_s: float = _ANSWER_S_MAX,
+    login: CallMetadata = (),
 ) -> dict[str, pb.FaultsSet]:
     """Send each of these nodes its faults. Return the counts of injected faults, by node.
 
@@ -59,7 +63,7 @@ def set_faults(
     have received their faults.
     """
     with ExitStack() as stack:
-        stubs = {node.id: testing_pb2_grpc.TestingStub(stack.enter_context(channel_to(node))) for node in nodes}
+        stubs = {node.id: testing_pb2_grpc.TestingStub(stack.enter_context(channel_to(node, login))) for node in nodes}
 
         def call(node: NodeRecord) -> "grpc.Future[pb.FaultsSet]":
             set_faults: Any = stubs[node.id].SetFaults

@@ -13,6 +13,7 @@ from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.ids import NodeId
 from kvstore.local import cluster_files
 from kvstore.local.cluster_files import FAULTS, ClusterRecord
+from kvstore.tls.credentials import CallMetadata
 
 if TYPE_CHECKING:
     from kvstore.local.injected_faults import InjectedFaults
@@ -42,7 +43,9 @@ def faults_in_force(folder: Path) -> FaultsInForce:
     )
 
 
-def change_faults(folder: Path, record: ClusterRecord, update: "Callable[[InjectedFaults], None]") -> None:
+def change_faults(
+    folder: Path, record: ClusterRecord, update: "Callable[[InjectedFaults], None]", login: CallMetadata = ()
+) -> None:
     """Change the faults, store them, and send them to the nodes concerned, to all at once.
 
     Raises InvalidRequest or NotConnected; then the previous faults are restored, also on nodes that had received the
@@ -63,11 +66,11 @@ def change_faults(folder: Path, record: ClusterRecord, update: "Callable[[Inject
     ]
     conditions.save(folder / FAULTS, now)
     try:
-        set_faults(messages, affected)
+        set_faults(messages, affected, login=login)
     except KvError:
         conditions.save(folder / FAULTS, before)
         with suppress(KvError):
-            set_faults({name: before.message_for(NodeId(name)) for name in names}, affected, timeout_s=0)
+            set_faults({name: before.message_for(NodeId(name)) for name in names}, affected, timeout_s=0, login=login)
         raise
 
 

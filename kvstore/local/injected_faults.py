@@ -5,6 +5,7 @@ of each node; `fault_store.py` stores and sends them.
 """
 
 from collections.abc import Callable, Collection, Iterable
+from dataclasses import replace
 from itertools import permutations
 from pathlib import Path
 from typing import assert_never
@@ -28,6 +29,7 @@ from kvstore.sim.faults import (
     SlowDisk,
     StallAt,
     Weather,
+    between,
 )
 from kvstore.sim.scheduler import TRUE_RATE
 from kvstore.v1 import testing_pb2 as pb
@@ -148,6 +150,19 @@ class InjectedFaults(msgspec.Struct):
         links = tuple((a, b) for a in self.nodes for b in self.nodes if side_of.get(a) != side_of.get(b))
         self.partitions = [Partition("sides", links)] if links else []
 
+    def set_link(self, one: str, other: str, *, is_cut: bool) -> None:
+        """Cut or heal the link between two nodes, in both directions. Raises InvalidRequest."""
+        if one == other or not {one, other} <= self.nodes.keys():
+            raise InvalidRequest(f"a link connects two of {', '.join(self.nodes)}, not {one!r} and {other!r}")
+        directions = between([NodeId(one)], [NodeId(other)])
+        remaining = [
+            replace(partition, links=tuple(link for link in partition.links if link not in directions))
+            for partition in self.partitions
+        ]
+        self.partitions = [partition for partition in remaining if partition.links]
+        if is_cut:
+            self.partitions.append(Partition("link", directions))
+
     def conditions_of(self, link: Link) -> NetworkFaults:
         return dict(self.links).get(link, self.weather)
 
@@ -260,6 +275,8 @@ def load(file: Path, nodes: Iterable[str]) -> InjectedFaults:
 
 def save(file: Path, conditions: InjectedFaults) -> None:
     """Store the faults for other processes, and for each node's next start. Must be called under the cluster's lock."""
-    file.write_bytes(msgspec.json.format(msgspec.json.encode(conditions), indent=2))
+    draft = file.with_suffix(".new")
+    draft.write_bytes(msgspec.json.format(msgspec.json.encode(conditions), indent=2))
+    draft.replace(file)  # nodes read it without the lock
     for node in conditions.nodes:
         (file.parent / node / NODE_FILE).write_bytes(conditions.message_for(node).SerializeToString())

@@ -31,12 +31,13 @@ class _LoginInterceptor(grpc.UnaryUnaryClientInterceptor):
         return continuation(client_call_details._replace(metadata=self._login), request)
 
 
-def channel_to(node: NodeRecord) -> grpc.Channel:
+def channel_to(node: NodeRecord, login: CallMetadata = ()) -> grpc.Channel:
+    login = login or node.login()
     if node.ca:
         channel = grpc.secure_channel(node.client, credentials_of(TlsFiles(node.ca).load()), CHANNEL_OPTIONS)
     else:
         channel = grpc.insecure_channel(node.client, CHANNEL_OPTIONS)
-    return grpc.intercept_channel(channel, _LoginInterceptor(login)) if (login := node.login()) else channel
+    return grpc.intercept_channel(channel, _LoginInterceptor(login)) if login else channel
 
 
 def move_replicas(nodes: Sequence[NodeRecord], group: GroupId, replicas: Sequence[NodeId]) -> None:

@@ -1,4 +1,4 @@
-"""Describes the network faults of a local cluster in words, for `kvstore local status`."""
+"""Describes the network faults of a local cluster in words, for `kvstore local status` and the page."""
 
 from collections.abc import Iterator, Sequence
 from itertools import permutations
@@ -13,23 +13,23 @@ def network_faults(faults: InjectedFaults, nodes: Sequence[NodeId]) -> list[str]
     """Return a line for each fault in force between these nodes, such as `loss 10% on the links of n3`."""
     links_by_fault: dict[str, set[Link]] = {}
     for link in permutations(nodes, 2):
-        for name in _names_of(faults.conditions_of(link)):
+        for name in condition_names(faults.conditions_of(link)):
             links_by_fault.setdefault(name, set()).add(link)
     lines = [f"{name} on {_links_in_words(links, nodes)}" for name, links in links_by_fault.items()]
     for node in nodes:
-        lines += [f"{name} between clients and {node}" for name in _names_of(faults.nodes[node].clients)]
-    if cut := _cut_links(faults, nodes):
+        lines += [f"{name} between clients and {node}" for name in condition_names(faults.nodes[node].clients)]
+    if cut := cut_links(faults, nodes):
         lines.insert(0, _partition_in_words(cut, nodes))
     return lines
 
 
 def cut_off_nodes(faults: InjectedFaults, nodes: Sequence[NodeId]) -> set[NodeId]:
     """Return the nodes that a network partition separates from the majority."""
-    cut = _cut_links(faults, nodes)
+    cut = cut_links(faults, nodes)
     return {node for node in nodes if 2 * len(_side_of(node, cut, nodes)) <= len(nodes)}
 
 
-def _cut_links(faults: InjectedFaults, nodes: Sequence[NodeId]) -> set[Link]:
+def cut_links(faults: InjectedFaults, nodes: Sequence[NodeId]) -> set[Link]:
     return {link for partition in faults.partitions for link in partition.links if set(link) <= set(nodes)}
 
 
@@ -63,7 +63,7 @@ def _links_in_words(links: set[Link], nodes: Sequence[NodeId]) -> str:
     return ", ".join(parts)
 
 
-def _names_of(conditions: NetworkFaults) -> Iterator[str]:
+def condition_names(conditions: NetworkFaults) -> Iterator[str]:
     shares = {
         "loss": conditions.loss_per_mille,
         "duplicate": conditions.repeat_per_mille,

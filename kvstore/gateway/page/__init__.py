@@ -6,6 +6,8 @@ and uses the HTTP API for keys. A node does nothing for the page while no browse
     routes.py        the files, and the documents that the browser polls
     overview.py      the state of all nodes, which all open pages share
     findings.py      what is wrong with a cluster, and what to do
+    faults.py        shows and changes the faults of a local cluster
+    replicas.py      the copies of one key
     keyspaces.py     the keyspaces that a user may see
     key_counter.py   counts their keys in the background
 """

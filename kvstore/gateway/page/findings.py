@@ -1,8 +1,8 @@
 """Explains what is wrong with a cluster, and what to do about it (pure)."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -43,6 +43,17 @@ class Finding(msgspec.Struct, frozen=True):
     text: str
     advice: str = ""
     command: str = ""
+    last_resort: str = ""
+    """A command for machines that are lost for good. The page offers it last, and without a button to copy it."""
+
+
+class LocalNodes(NamedTuple):
+    """What a node of a local cluster knows of the others without their reports."""
+
+    cluster: str
+    processes: Mapping[str, str]
+    cut_off: Sequence[str]
+    has_faults: bool
 
 
 def health_of(findings: Sequence[Finding]) -> Health:
@@ -50,12 +61,12 @@ def health_of(findings: Sequence[Finding]) -> Health:
     return max((each.health for each in findings), key=list(Health).index, default=Health.HEALTHY)
 
 
-def findings_of(view: ClusterView, unserved: Sequence[str]) -> list[Finding]:
+def findings_of(view: ClusterView, unserved: Sequence[str], local: LocalNodes | None = None) -> list[Finding]:
     """Return the findings, the worst first. `unserved` are the keyspaces that the serving node cannot serve."""
     silent = [node.id for node in view.nodes if node.state == "DOWN" and node.membership != "dead"]
     slow = [name for name in silent if (name, NO_ANSWER) in view.problems]
     down = [name for name in silent if name not in slow]
-    found = [*_unavailable(view, unserved), *_down(view, down)]
+    found = [*_unavailable(view, unserved), *_down(view, down, local)]
     found += [_advised(Health.DEGRADED, f"{name} {NO_ANSWER}") for name in slow]
     explained = {f"{name} is down" for name in down}
     for node in view.nodes:
@@ -82,15 +93,33 @@ def _unavailable(view: ClusterView, unserved: Sequence[str]) -> Iterator[Finding
         yield _advised(Health.UNAVAILABLE, f"Partitions with no leader: {format_names(leaderless, NAMES_MAX)}")
 
 
-def _down(view: ClusterView, down: Sequence[str]) -> Iterator[Finding]:
+def _down(view: ClusterView, down: Sequence[str], local: LocalNodes | None) -> Iterator[Finding]:
     if not down:
         return
-    text = f"{format_names(down, NAMES_MAX)} {'is' if len(down) == 1 else 'are'} down"
-    start = f"Start {'it' if len(down) == 1 else 'them'} again, or repair the network."
-    short = f": {format_count(view.under_replicated, 'partition')} short of a replica" * bool(view.under_replicated)
+    is_cut_off = local is not None and all(name in local.cut_off for name in down)
+    state = "cut off from this node" if is_cut_off else "down"
+    text = f"{format_names(down, NAMES_MAX)} {'is' if len(down) == 1 else 'are'} {state}"
+    advice, command = _harmless_remedy(down, local)
     if 2 * len(down) < view.members:
-        advice = f"{start} If a machine is lost for good, join a new node and replace the old one:"
-        yield Finding(Health.DEGRADED, text + short, advice, f"kvstore cluster replace {down[0]} NEW")
+        if view.under_replicated:
+            text += f": {format_count(view.under_replicated, 'partition')} short of a replica"
+        last_resort = f"kvstore cluster replace {down[0]} NEW"
     else:
-        advice = f"This node reaches no majority. {start} If they are lost for good, see what can be recovered:"
-        yield Finding(Health.DEGRADED, text, advice, f"kvstore cluster recover {' '.join(down)} --dry-run")
+        advice = f"This node reaches no majority. {advice}"
+        last_resort = f"kvstore cluster recover {' '.join(down)} --dry-run"
+    yield Finding(Health.DEGRADED, text, advice, command, "" if is_cut_off else last_resort)
+
+
+def _harmless_remedy(down: Sequence[str], local: LocalNodes | None) -> tuple[str, str]:
+    """Return advice and a command that bring nodes back with their data."""
+    start = "Start it again. It catches up by itself." if len(down) == 1 else "Start them again. They catch up."
+    if local is not None:
+        ended = [name for name in down if local.processes.get(name) in ("killed", "stopped", "ended")]
+        paused = [name for name in down if local.processes.get(name) == "paused"]
+        if ended:
+            return start, f"kvstore local start {' '.join(ended)} -c {local.cluster}"
+        if paused:
+            return "Resume what is paused.", f"kvstore local resume {' '.join(paused)} -c {local.cluster}"
+        if local.has_faults:
+            return "Network faults were injected. End them:", f"kvstore local heal -c {local.cluster}"
+    return f"{start} If a node is running, check the network between the peer addresses.", ""

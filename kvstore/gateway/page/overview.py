@@ -4,16 +4,17 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import accumulate, groupby
+from itertools import accumulate, combinations, groupby
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 
 from kvstore.client.cluster_view import ClusterView, NodeView, OfflineLeaderView, PartitionView, Report, combine_reports
 from kvstore.client.request_rates import MetricsSample, Rates, rates
 from kvstore.core.errors import KvError
-from kvstore.gateway.page.findings import Finding, Health, findings_of, health_of
+from kvstore.gateway.page.faults import own_cluster
+from kvstore.gateway.page.findings import Finding, Health, LocalNodes, findings_of, health_of
 from kvstore.node.replicas import can_serve
 from kvstore.placement.cluster_plan import ClusterPlan, RunningMove
 from kvstore.server.access.caller import Caller
@@ -32,6 +33,7 @@ TRAFFIC_POINTS_MAX: Final = 150
 MAPPED_KEYSPACES_MAX: Final = 8
 MAPPED_PARTITIONS_MAX: Final = 64
 """Of each keyspace."""
+PICTURED_NODES_MAX: Final = 12
 SLICE_PARTITIONS: Final = 500
 
 
@@ -53,6 +55,13 @@ class NodeRow(msgspec.Struct, frozen=True):
     view: NodeView
     traffic: Traffic | None
     free_bytes: int | None
+
+
+class Link(msgspec.Struct, frozen=True):
+    """The connection of two nodes: down if either does not hear the other, and unknown without a report of either."""
+
+    ends: tuple[str, str]
+    state: Literal["up", "down", "unknown"]
 
 
 class MappedKeyspace(msgspec.Struct, frozen=True):
@@ -82,6 +91,8 @@ class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
     health: Health
     findings: list[Finding]
     nodes: list[NodeRow]
+    links: list[Link]
+    """Empty if there are too many nodes for a picture."""
     keyspaces: int
     partitions: int
     map: list[MappedKeyspace]
@@ -122,7 +133,7 @@ class OverviewSource:
         texts = list(status.nodes_json)
         reports = [await asyncio.to_thread(msgspec.json.decode, text) for text in texts]
         view = await asyncio.to_thread(combine_reports, reports, all(report["healthy"] for report in reports))
-        findings = findings_of(view, [] if view.healthy else await self._unserved())
+        findings = findings_of(view, [] if view.healthy else await self._unserved(), await self._local_nodes())
         traffic = self._measure_traffic(reports, asked_at, at_ms)
         free = {report["node"]: report.get("storage_free_bytes") for report in reports}
         overview = ClusterOverview(
@@ -130,6 +141,7 @@ class OverviewSource:
             health=health_of(findings),
             findings=findings,
             nodes=[NodeRow(node, traffic.get(node.id), free.get(node.id)) for node in view.nodes],
+            links=links_of(view, reports),
             keyspaces=view.keyspaces,
             partitions=view.partition_count,
             map=partition_map(view),
@@ -140,6 +152,13 @@ class OverviewSource:
         )
         self._fresh_until = time.monotonic() + max(FRESH_S, FRESH_S_PER_MB * sum(map(len, texts)) / 1e6)
         return msgspec.Raw(msgspec.json.encode(overview))
+
+    async def _local_nodes(self) -> LocalNodes | None:
+        config = self._runtime.config
+        cluster = await own_cluster(config)
+        if cluster is None:
+            return None
+        return LocalNodes(cluster.name, cluster.processes, cluster.cut_off_from(config.node.id), bool(cluster.faults))
 
     async def _unserved(self) -> list[str]:
         """Return the keyspaces that this node cannot serve. Reports lack partitions whose replicas are all down."""
@@ -211,6 +230,19 @@ def _traffic_of(done: Rates, at_ms: int) -> Traffic:
     figures = (done.p50_ms.get("read"), done.p99_ms.get("read"), done.p50_ms.get("write"), done.p99_ms.get("write"))
     reads, writes = (round(done.operations.get(kind, 0.0), 1) for kind in ("read", "write"))
     return Traffic(at_ms, reads, writes, *(None if ms is None else round(ms, 2) for ms in figures))
+
+
+def links_of(view: ClusterView, reports: Iterable[Report]) -> list[Link]:
+    """Return the links between all members, as their failure detectors see them."""
+    members = [node.id for node in view.nodes if node.membership != "dead"]
+    if len(members) > PICTURED_NODES_MAX:
+        return []
+    hears = {(report["node"], name): peer["up"] for report in reports for name, peer in report.get("peers", {}).items()}
+    links = []
+    for ends in combinations(members, 2):
+        known = [hears[direction] for direction in (ends, ends[::-1]) if direction in hears]
+        links.append(Link(ends, "unknown" if not known else "up" if all(known) else "down"))
+    return links
 
 
 def partition_map(view: ClusterView) -> list[MappedKeyspace]:

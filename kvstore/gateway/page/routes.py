@@ -15,9 +15,11 @@ from kvstore.client import codecs
 from kvstore.core.rights import Right
 from kvstore.core.typed_values import ValueType, to_plain_value, type_of
 from kvstore.gateway.http.routing import Call, Route
-from kvstore.gateway.http.schema import Data, Input, KeyspaceName, Record, bytes_of
+from kvstore.gateway.http.schema import Input, KeyspaceName, Record, bytes_of
+from kvstore.gateway.page.faults import Faults, change_faults, faults_for
 from kvstore.gateway.page.keyspaces import KeyspaceList, KeyspaceRow, KeyspaceSource
 from kvstore.gateway.page.overview import OverviewSource
+from kvstore.gateway.page.replicas import Key, get_replicas, read_all_replicas
 from kvstore.node.config_schema import split_address
 from kvstore.server.http_messages import HttpError, Response
 from kvstore.server.runtime import NodeRuntime
@@ -92,6 +94,8 @@ class Overview(msgspec.Struct, frozen=True, kw_only=True):
     """The address of the page of each node."""
     cluster: msgspec.Raw | None
     """A `ClusterOverview`; None without the right to read the cluster."""
+    faults: Faults | None
+    """None also unless this is a local cluster with fault injection."""
 
 
 async def get_overview(call: Call) -> Overview:
@@ -110,6 +114,7 @@ async def get_overview(call: Call) -> Overview:
         redis_url=f"redis{secure}://{_reachable(redis, host)}" if redis else "",
         pages={node.id: f"http{secure}://{node.http_address}/" for node in nodes if node.http_address},
         cluster=cluster,
+        faults=await faults_for(call),
     )
 
 
@@ -132,22 +137,21 @@ async def get_keyspace(call: Call, keyspace: KeyspaceName) -> KeyspaceRow:
     return await _sources_of(call.runtime).keyspaces.describe(call.caller, call.client, keyspace)
 
 
-class Key(Input):
-    key: Data
-
-
 class OpenedKey(msgspec.Struct, frozen=True):
     """A record with the type of its value. Only a string can be saved again: the other types are rendered as JSON."""
 
     record: Record
     type: ValueType
+    clocks: list[str]
+    """The vector clock of each value; none in leader mode."""
 
 
 async def open_key(call: Call, keyspace: KeyspaceName, body: Key) -> OpenedKey:
     stored = await call.client.keyspace(keyspace).space(codec=codecs.stored).read(bytes_of(body.key))
     types = (type_of(each.value) for each in stored.siblings)
     record = Record.of(stored.decoded(to_plain_value, stored.key))
-    return OpenedKey(record, next((each for each in types if each != "string"), "string"))
+    clocks = [str(each.clock) for each in stored.siblings if each.clock is not None]
+    return OpenedKey(record, next((each for each in types if each != "string"), "string"), clocks)
 
 
 ROUTES: Final = (
@@ -157,4 +161,7 @@ ROUTES: Final = (
     Route("GET", "/page/keyspaces", list_keyspaces),
     Route("GET", "/page/keyspaces/{keyspace}", get_keyspace),
     Route("POST", "/page/keyspaces/{keyspace}/open", open_key, only_reads=True),
+    Route("POST", "/page/keyspaces/{keyspace}/replicas", get_replicas, only_reads=True),
+    Route("POST", "/page/keyspaces/{keyspace}/read-all", read_all_replicas, only_reads=True),
+    Route("POST", "/page/faults", change_faults),
 )

@@ -44,6 +44,24 @@ def test_faults_add_up_until_heal(local, cluster):
     assert status(local)["faults"] == []
 
 
+def test_with_repair_paused_a_replica_stays_stale_until_it_is_read(local, cluster):
+    db = cluster.client(timeout=60)
+    db.create_keyspace("carts", mode="leaderless", partitions=1)
+    db.route_to(node="n1")
+    carts = db.keyspace("carts").with_options(read="all")
+    first = carts.with_options(write="all").put("cart", b"milk")
+    local("pause-repair")
+    local("partition n3")
+    carts.put("cart", b"tea", context=first)
+    assert carts.replicas("cart").stale == ["n3"]
+    local("heal")
+    assert status(local)["repair_paused"] and carts.replicas("cart").is_repair_paused
+    assert carts.read("cart").receipt.repaired_nodes == ("n3",)
+    local("resume-repair")
+    found = carts.replicas("cart")
+    assert found.agree and not found.is_repair_paused
+
+
 def test_zero_ends_a_fault(local):
     for line in ("delay 80ms", "reorder", "loss 0.5%", "delay 0", "reorder --within 0", "loss 0% n1"):
         assert local(line).code == 0

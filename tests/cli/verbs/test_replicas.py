@@ -68,6 +68,7 @@ def test_a_replica_that_is_down_is_unknown(cluster, kvstore):
     run = kvstore("replicas", "cart", "-o", "json")
     assert run.code == 5
     assert [copy["state"] for copy in json.loads(run.text)["replicas"]] == ["current", "unknown", "current"]
+    assert "--node n2 allows no other node" in kvstore("get", "cart", "--node", "n2").err
 
 
 def test_an_unknown_node_is_refused(kvstore):

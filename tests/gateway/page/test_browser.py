@@ -4,6 +4,7 @@ import re
 from contextlib import ExitStack
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from itertools import combinations
 
 import pytest
 from playwright.sync_api import expect
@@ -12,6 +13,7 @@ from kvstore.client.sync.client import Client
 from kvstore.core.edits import SetFields
 from kvstore.core.errors import SiblingsExceeded
 from kvstore.local.cluster import ProcessCluster
+from kvstore.local.fault_store import faults_in_force
 from kvstore.local.topology import Topology
 from tests.gateway.page.browser import DESKTOP, PHONE, Tab, chromium, fill_shop, load
 
@@ -200,6 +202,10 @@ def test_any_key_is_shown_as_text_and_can_be_edited(new_tab, db, viewport):
         tab.press("Save")
         tab.waits_for_close()
     assert dict(db.keyspace("odd").scan()) == {key: key.hex().encode() for key in ODD_KEYS}
+    db.keyspace("odd").put(MARKUP, MARKUP.encode())
+    tab.open(f"replicas/odd/{MARKUP.encode().hex()}")
+    expect(tab.page.get_by_label("Copy on n2")).to_contain_text(MARKUP)
+    tab.sees("Log position")
     db.drop_keyspace("odd")
 
 
@@ -208,6 +214,7 @@ def test_a_conflict_is_decided(new_tab, db):
     tab.page.get_by_role("link", name="Decide the conflicts of carts").click()
     tab.press("cart:42")
     tab.sees("Value 2")
+    tab.sees(re.compile(r"clock \{n\d: "))
     tab.look("conflict")
     tab.dialog.locator(".version", has_text="tea").get_by_role("button", name="Keep this one").click()
     tab.sees("No conflicts")
@@ -230,12 +237,75 @@ def test_a_lost_value_is_restored(new_tab, db):
     db.drop_keyspace("crowded")
 
 
+def test_a_replica_is_made_stale_and_a_read_repairs_it(new_tab, cluster, db):
+    with Client(cluster.url, keyspace="carts", write="all", timeout=60) as carts:
+        carts.route_to(node="n2")
+        carts.put("cart:1001", b"milk")
+    tab = new_tab("keys/carts")
+    tab.page.get_by_role("row", name="cart:1001").get_by_role("link", name="Replicas").click()
+    tab.sees("All 3 replicas agree")
+    tab.press("Pause repair")
+    tab.sees("anti-entropy paused")
+    tab.press("Cut off n3")
+    tab.sees("partition n1 n2 | n3")
+    tab.press("Edit")
+    tab.fill("Value", "milk, tea")
+    tab.press("Save")
+    tab.sees(re.compile(r"n3 is stale: \{n1: \d+, n2: \d+\} on n1 descends from its \{n2: \d+\}"))
+    expect(tab.page.get_by_label("Copy on n3")).to_contain_text("A hint waits on n1")
+    expect(tab.page.locator("#toast")).to_be_empty()
+    tab.look("replicas")
+    phone = new_tab(f"replicas/carts/{b'cart:1001'.hex()}", PHONE, "dark")
+    phone.sees("n3 is stale")
+    phone.look("replicas-phone")
+    tab.press("Heal the network")
+    expect(tab.page.get_by_role("button", name="Link n1 to n3: up")).to_be_visible()
+    tab.press("Read and repair")
+    tab.sees("The read repaired n3")
+    tab.sees("All 3 replicas agree")
+    tab.press("Run repair")
+    expect(tab.page.get_by_text("A hint waits")).to_have_count(0)
+
+
+def test_the_picture_and_the_command_line_change_the_same_faults(new_tab, cluster):
+    tab = new_tab()
+    tab.press("Link n2 to n3: up")
+    tab.sees("cut n2 ↔ n3")
+    tab.page.get_by_role("button", name="Link n1 to n3: up").press("Enter")
+    tab.sees("n3 is cut off")
+    tab.press("Lose 10%")
+    tab.sees("loss 10% on all links")
+    assert faults_in_force(cluster.folder).lines == ("partition n1 n2 | n3", "loss 10% on all links")
+    tab.look("faults")
+    tab.press("Link n2 to n3: cut")
+    tab.sees("cut n1 ↔ n3")
+    cluster.heal()
+    expect(tab.page.locator("#network .in-force li")).to_have_text(["●none"])
+    tab.sees("All 3 nodes are up")
+
+
+def test_the_picture_of_a_larger_cluster_without_fault_injection_has_no_controls(new_tab):
+    names = [f"n{number}" for number in range(1, 7)]
+    tab = new_tab()
+    overview = tab.page.request.get(f"{tab.url}page/overview").json() | {"faults": None}
+    first = overview["cluster"]["nodes"][0]
+    overview["cluster"]["nodes"] = [first | {"view": first["view"] | {"id": name}} for name in names]
+    overview["cluster"]["links"] = [
+        {"ends": ends, "state": "down" if "n6" in ends else "up"} for ends in combinations(names, 2)
+    ]
+    tab.page.route("**/page/overview", lambda route: route.fulfill(json=overview))
+    expect(tab.page.get_by_role("img", name=re.compile("Link .*: down"))).to_have_count(5)
+    expect(tab.page.locator("#network").get_by_role("button")).to_have_count(0)
+    tab.look("six-nodes")
+
+
 def test_failures_are_explained_and_the_page_recovers(new_tab, cluster, db):
     tab = new_tab()
     tab.sees("All 3 nodes are up")
     cluster.kill("n3")
     tab.sees("Every keyspace is still available")
-    tab.sees("kvstore cluster replace n3 NEW")
+    expect(tab.page.locator(".findings .copyable code")).to_have_text(["kvstore local start n3 -c shop"])
+    tab.sees("lost for good: kvstore cluster replace n3 NEW")
     tab.look("node-down")
     cluster.kill("n2")
     tab.sees("keyspaces not available: carts")

@@ -3,8 +3,8 @@
 import pytest
 
 from kvstore.client.cluster_view import ClusterView, PartitionView, combine_reports
-from kvstore.gateway.page.findings import FINDINGS_MAX, Health, findings_of, health_of
-from kvstore.gateway.page.overview import MAPPED_KEYSPACES_MAX, MAPPED_PARTITIONS_MAX, partition_map
+from kvstore.gateway.page.findings import FINDINGS_MAX, Health, LocalNodes, findings_of, health_of
+from kvstore.gateway.page.overview import MAPPED_KEYSPACES_MAX, MAPPED_PARTITIONS_MAX, links_of, partition_map
 from tests.cli.fake_client import NODES, report
 
 
@@ -24,7 +24,30 @@ def test_a_healthy_cluster_has_no_findings():
 def test_a_node_that_is_down_is_named_once():
     (found,) = findings(**{node: report(node, problems=["n3 is down"]) for node in ("n1", "n2")}, n3=silent("n3"))
     assert (found.health, found.text) == (Health.DEGRADED, "n3 is down")
-    assert found.command == "kvstore cluster replace n3 NEW"
+    assert found.advice.startswith("Start it again")
+    assert (found.command, found.last_resort) == ("", "kvstore cluster replace n3 NEW")
+
+
+@pytest.mark.parametrize(
+    ("process", "cut_off", "text", "verb"),
+    [
+        ("killed", [], "down", "start n3"),
+        ("paused", [], "down", "resume n3"),
+        ("up", ["n3"], "cut off from this node", "heal"),
+    ],
+)
+def test_a_local_cluster_gets_the_command_that_brings_the_node_back(process, cut_off, text, verb):
+    reports = [*(report(node, problems=["n3 is down"]) for node in ("n1", "n2")), silent("n3")]
+    (found,) = findings_of(combine_reports(reports, False), (), LocalNodes("demo", {"n3": process}, cut_off, True))
+    assert (found.text, found.command) == (f"n3 is {text}", f"kvstore local {verb} -c demo")
+
+
+def test_a_link_is_down_if_one_end_says_so_and_unknown_if_neither_reports():
+    view = combine_reports([report(node) for node in NODES], True)
+    first = {"node": "n1", "peers": {"n2": {"up": True}, "n3": {"up": False}}}
+    second = {"node": "n2", "peers": {"n1": {"up": False}, "n3": {"up": True}}}
+    assert [link.state for link in links_of(view, [first, silent("n2")])] == ["up", "down", "unknown"]
+    assert [link.state for link in links_of(view, [first, second])] == ["down", "down", "up"]
 
 
 def test_a_late_report_is_no_reason_to_replace_a_node():
@@ -37,7 +60,7 @@ def test_without_a_majority_the_keyspaces_come_first_and_recovery_is_a_dry_run()
     found = findings([f"k{number}" for number in range(10_000)], n1=alone, n2=silent("n2"), n3=silent("n3"))
     assert health_of(found) is Health.UNAVAILABLE
     assert found[0].text.startswith("10,000 keyspaces not available: k0, ") and len(found[0].text) < 200
-    assert len(found) == 2 and found[1].command == "kvstore cluster recover n2 n3 --dry-run"
+    assert len(found) == 2 and found[1].last_resort == "kvstore cluster recover n2 n3 --dry-run"
 
 
 def test_a_partition_without_a_leader_is_named():

@@ -75,6 +75,18 @@ async def test_bad_requests_are_refused(api, path, status):
     assert (await api.get(f"/page/{path}")).problem[0] == status
 
 
+async def test_the_copies_of_a_key_come_with_their_clocks(api):
+    assert (await api.post("/page/keyspaces/carts/read-all", json={"key": "cart"})).status == 200
+    found = (await api.post("/page/keyspaces/carts/replicas", json={"key": "cart"})).json
+    assert [(copy["state"], copy["values"]) for copy in found["copies"]] == [("current", ["milk", "tea"])] * 3
+    assert re.fullmatch(r"\{n\d: \d.*\}", found["copies"][0]["position"])
+
+
+async def test_only_a_local_cluster_has_faults(api):
+    assert (await api.get("/page/overview")).json["faults"] is None
+    assert (await api.post("/page/faults", json={"cut": [["n1", "n2"]]})).problem == (403, "PermissionDenied")
+
+
 async def test_the_overview_has_all_nodes_with_their_traffic_and_the_events(api):
     async with asyncio.timeout(TIMEOUT_S):
         while True:
@@ -171,6 +183,8 @@ async def test_a_user_sees_and_counts_only_what_the_rights_allow(tmp_path):
         (row,) = listed["keyspaces"]
         assert (row["count"]["keys"], row["readable"], row["writable"]) == (2, [["613a", "613b"]], [])
         assert "secret" not in str(listed)
-        assert (await api.post("/page/keyspaces/default/open", json={"key": "b:1"}, headers=sam)).status == 403
+        for route in ("open", "replicas"):
+            assert (await api.post(f"/page/keyspaces/default/{route}", json={"key": "a:1"}, headers=sam)).status == 200
+            assert (await api.post(f"/page/keyspaces/default/{route}", json={"key": "b:1"}, headers=sam)).status == 403
         hidden, missing = [await api.get(f"/page/keyspaces/{name}", headers=sam) for name in ("secret", "absent")]
         assert hidden.status == 404 and hidden.body.replace(b"secret", b"absent") == missing.body

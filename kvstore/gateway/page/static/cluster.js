@@ -3,13 +3,11 @@
 import { chart } from "./charts.js";
 import { h } from "./dom.js";
 import { NONE, count, duration, millis, number, size, time } from "./format.js";
-import { card, empty, meter, nodeState, state, table } from "./widgets.js";
-
-const NODE_COLOURS = 6;
+import { card, empty, meter, nodeColours, nodeState, state, table } from "./widgets.js";
 
 export function clusterPanels(overview) {
   const { cluster } = overview;
-  const colours = new Map(cluster.nodes.map((node, index) => [node.view.id, `node-${index % NODE_COLOURS}`]));
+  const colours = nodeColours(cluster);
   return [
     nodes(overview, colours),
     h("div.pair", traffic(cluster)),
@@ -43,7 +41,7 @@ function nodes(overview, colours) {
       h("strong", view.id),
       view.id === overview.node && h("span.tag.wide", "this node"),
     ],
-    nodeState(view),
+    nodeState(view, overview.faults),
     view.zone || NONE,
     number(view.leads),
     number(view.replicas),

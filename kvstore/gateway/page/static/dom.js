@@ -1,6 +1,6 @@
 // Builds and updates elements. Strings always become text nodes: no code of the page parses HTML.
 
-const SVG_TAGS = new Set(["svg", "path", "rect", "line"]);
+const SVG_TAGS = new Set(["svg", "path", "rect", "line", "circle", "g", "text", "title"]);
 const HANDLERS = ["onclick", "onchange", "onsubmit", "onkeydown"];
 
 /** Return an element, such as h("p.muted", {title}, "text"). Attributes and children that are null or false are left out. */

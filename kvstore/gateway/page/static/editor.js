@@ -47,9 +47,10 @@ function downloadButton(data) {
   );
 }
 
-function factsOf({ value, written, expires }) {
+function factsOf({ value, written, expires, clock }) {
   const left = expires && `expires in ${duration(new Date(expires) - Date.now())}`;
-  return [size(bytesOf(value).length), written && `written ${time(written)}`, left].filter(Boolean).join(" · ");
+  const facts = [clock && `clock ${clock}`, size(bytesOf(value).length), written && `written ${time(written)}`, left];
+  return facts.filter(Boolean).join(" · ");
 }
 
 /** Return one of several values, with the buttons that apply to it. */
@@ -190,7 +191,7 @@ class Editor {
     );
     const explanation = h(
       "p.muted",
-      "These values were written concurrently. The one that you keep replaces the others.",
+      "These values are concurrent: no vector clock descends from another. The one that you keep replaces the others.",
     );
     const replace = () => other.open && this.#write(record, () => fields.change(), "Decided");
     this.#open(shown(record.key), [explanation, versions, other], this.#buttons(null, remove), replace);

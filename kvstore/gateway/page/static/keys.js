@@ -5,7 +5,7 @@ import { bytesOf, covers, shown, withPrefix } from "./bytes.js";
 import { byId, h, render } from "./dom.js";
 import { openKey, openLostValue, openNewKey } from "./editor.js";
 import { NONE, count, duration, size, time } from "./format.js";
-import { keysText, linkTo, sizeText } from "./keyspaces.js";
+import { keysText, linkTo, replicasLink, sizeText } from "./keyspaces.js";
 import { button, empty, notice, pager, sentence, state, table } from "./widgets.js";
 
 const PAGE_KEYS = 25;
@@ -114,6 +114,7 @@ function keys({ records, next }) {
     ["Size", "number wide"],
     ["Written", "number wide"],
     ["Expires in", "number wide"],
+    ["Copies", "number"],
   ];
   return [
     records.length ? table("Keys", columns, records.map(keyRow)) : nothing(next),
@@ -134,6 +135,7 @@ function keyRow(record) {
     size(values.reduce((sum, value) => sum + bytesOf(value).length, 0)),
     time(record.written),
     record.expires ? duration(new Date(record.expires) - Date.now()) : NONE,
+    replicasLink(name, record.key),
   ];
 }
 

@@ -1,6 +1,7 @@
 // The list of keyspaces, and the conflicts that wait in them.
 
 import { Poll, request } from "./api.js";
+import { bytesOf, hex } from "./bytes.js";
 import { byId, h, render } from "./dom.js";
 import { NONE, count, number, rounded, size } from "./format.js";
 import { empty, notice, pager, sentence, state, table } from "./widgets.js";
@@ -31,6 +32,8 @@ function turnTo(first) {
 }
 
 export const linkTo = (name, tab = "keys") => `#/${tab}/${encodeURIComponent(name)}`;
+export const replicasLink = (name, key) =>
+  h("a", { href: `${linkTo(name, "replicas")}/${hex(bytesOf(key))}` }, "Replicas");
 export const keysText = ({ keys, precision }) =>
   SIGNS[precision] + (precision === "about" ? rounded(keys) : number(keys));
 export const sizeText = ({ bytes, precision }) => SIGNS[precision] + size(bytes);

@@ -8,11 +8,18 @@ import { closeEditor } from "./editor.js";
 import { duration, time } from "./format.js";
 import { keyList, openKeyspace } from "./keys.js";
 import { keyspaceList } from "./keyspaces.js";
+import { faultChanges, networkPanel } from "./network.js";
+import { openReplicas, replicaList, showKeyNetwork } from "./replicas.js";
 import { VERDICTS, summary } from "./summary.js";
 import { button, notice, sentence, state } from "./widgets.js";
 
 const ANSWER_MS_MAX = 5_000;
 const THEME = "kvstore-theme";
+/** The elements that are emptied when a login ends. */
+const PRIVATE_PARTS = [
+  ...["lost", "session", "summary", "network", "details", "keyspaces"],
+  ...["keyspace-head", "tabs", "keys", "key-head", "copies", "key-network"],
+];
 const login = byId("login");
 /** The last overview, and when it arrived. */
 let last = null;
@@ -57,7 +64,16 @@ function showOverview(overview, problem) {
   );
   render(byId("summary"), summary(overview, Boolean(problem)));
   render(byId("details"), overview.cluster && clusterPanels(overview));
+  render(byId("network"), networkPanel(overview));
+  showKeyNetwork(overview);
 }
+
+faultChanges.addEventListener("change", ({ detail: faults }) => {
+  if (!last) return;
+  last.overview.faults = faults;
+  showOverview(last.overview);
+  overviews.start();
+});
 
 function lostNotice(problem) {
   const node = last?.overview.node ?? "the node";
@@ -76,14 +92,20 @@ function lostNotice(problem) {
 }
 
 function showOnly(id) {
-  for (const view of ["login", "overview", "keyspace"]) byId(view).hidden = view !== id;
+  for (const view of ["login", "overview", "keyspace", "key"]) byId(view).hidden = view !== id;
   keyList.stop();
+  replicaList.stop();
   keyspaceList.stop();
   closeEditor();
 }
 
-/** Show the view of the address: #/ or #/TAB/KEYSPACE. */
+/** Show the view of the address: #/, #/TAB/KEYSPACE, or #/replicas/KEYSPACE/KEY in hexadecimal digits. */
 function showView() {
+  const [, keyspace, key] = location.hash.match(/^#\/replicas\/([A-Za-z0-9][\w.-]*)\/((?:[0-9a-f]{2})+)$/) ?? [];
+  if (key) {
+    showOnly("key");
+    return openReplicas(keyspace, key);
+  }
   const [, tab, name] = location.hash.match(/^#\/(keys|conflicts|lost)\/([A-Za-z0-9][\w.-]*)$/) ?? [];
   showOnly(name ? "keyspace" : "overview");
   if (name) openKeyspace(name, tab);
@@ -107,8 +129,7 @@ refusals.addEventListener("unauthenticated", ({ detail: problem }) => {
   setCredentials(null);
   last = null;
   document.body.classList.remove("is-lost");
-  for (const id of ["lost", "session", "summary", "details", "keyspaces", "keyspace-head", "tabs", "keys"])
-    render(byId(id));
+  for (const id of PRIVATE_PARTS) render(byId(id));
   showOnly("login");
   render(byId("login-error"), reason);
   login.elements[login.elements.user.value ? "secret" : "user"].focus();

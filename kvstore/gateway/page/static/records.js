@@ -12,9 +12,11 @@ export class Changed extends Error {
 
 // Keys travel in the body, because a browser would remove the keys "." and ".." from a path.
 
-/** Return the record of a key, with the `type` of its value. */
+/** Return the record of a key, with the `type` of its value and the vector `clock` of each value. */
 export async function read(keyspace, key) {
-  const { record, type } = await request(`page/keyspaces/${encodeURIComponent(keyspace.name)}/open`, { body: { key } });
+  const path = `page/keyspaces/${encodeURIComponent(keyspace.name)}/open`;
+  const { record, type, clocks } = await request(path, { body: { key } });
+  siblingsOf(record).forEach((each, index) => (each.clock = clocks[index]));
   return { ...record, type };
 }
 

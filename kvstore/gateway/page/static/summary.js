@@ -17,7 +17,7 @@ const running = (cluster) => members(cluster).filter((node) => node.view.state !
 
 export function summary(overview, isLost) {
   const { cluster } = overview;
-  const main = cluster ? [verdict(cluster, isLost), !isLost && findings(cluster), figures(cluster)] : welcome(overview);
+  const main = cluster ? [verdict(overview, isLost), !isLost && findings(cluster), figures(cluster)] : welcome(overview);
   return h("section.card.hero", { "aria-label": "Summary" }, h("div.hero-main", main), addresses(overview));
 }
 
@@ -32,7 +32,7 @@ function welcome(overview) {
   );
 }
 
-function verdict(cluster, isLost) {
+function verdict({ cluster, faults }, isLost) {
   const health = isLost ? "unknown" : cluster.health;
   const { tone, title, sign } = VERDICTS[health];
   const nodes = members(cluster).length;
@@ -50,13 +50,13 @@ function verdict(cluster, isLost) {
       nodes <= CHIPS_MAX &&
       h(
         "ul.chips",
-        members(cluster).map(({ view }) => h("li", h("strong", view.id), nodeState(view))),
+        members(cluster).map(({ view }) => h("li", h("strong", view.id), nodeState(view, faults))),
       ),
   );
 }
 
 function findings(cluster) {
-  const item = ({ health, text, advice, command }) => {
+  const item = ({ health, text, advice, command, last_resort: lastResort }) => {
     const tone = health === "unavailable" ? "bad" : "warn";
     return h(
       "li.notice",
@@ -64,6 +64,7 @@ function findings(cluster) {
       state(tone, text),
       advice && h("p", sentence(advice)),
       command && copyable(command, "command"),
+      lastResort && h("p.hint", "Only if a machine is lost for good: ", h("code", lastResort)),
     );
   };
   return cluster.findings.length > 0 && h("ul.findings", cluster.findings.map(item));

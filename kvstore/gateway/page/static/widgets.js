@@ -3,14 +3,21 @@
 import { byId, h, render } from "./dom.js";
 
 const SIGNS = { good: "●", warn: "▲", bad: "✕", idle: "○" };
+const NODE_COLOURS = 6;
+export const COPY_TONES = { current: "good", stale: "warn", concurrent: "warn", unknown: "bad" };
 let toastTimer;
+
+/** Return the class that colours each node, by its name. */
+export const nodeColours = (cluster) =>
+  new Map(cluster.nodes.map((node, index) => [node.view.id, `node-${index % NODE_COLOURS}`]));
 
 /** Return a state with a sign beside its colour. */
 export const state = (tone, text) =>
   h("span.state", { class: tone }, h("span.sign", { "aria-hidden": "true" }, SIGNS[tone]), text);
 
-export function nodeState({ state: answer, membership, is_drained: isDrained }) {
+export function nodeState({ id, state: answer, membership, is_drained: isDrained }, faults) {
   if (membership === "dead") return state("idle", "dead");
+  if (answer === "DOWN" && faults?.cut_off.includes(id)) return state("bad", "cut off");
   const notes = [answer.toLowerCase(), membership !== "up" && membership, isDrained && "drained"].filter(Boolean);
   return state({ up: "good", DOWN: "bad" }[answer] ?? "warn", notes.join(", "));
 }
