@@ -21,6 +21,7 @@ these results.
     transactions.py       validation, locks, decisions and visibility of transactions
     transaction_states.py limits, expiries before a decision, shared lock objects
     drops.py              dropping a keyspace beside transactions
+    key_replicas.py       the copies of a key, and paused repair
     shared_groups.py      groups that carry many partitions
     hand_over.py          moving a partition to another group
     copies.py             data directories that are copied, or return

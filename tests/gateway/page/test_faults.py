@@ -59,10 +59,16 @@ def test_other_users_and_other_origins_change_nothing(cluster, send):
 
 
 @pytest.mark.parametrize(
-    "body", [{"cut": [["n1", "n2"], ["n1", "n9"]]}, {"cut": [["n1", "n1"]]}, {"loss_percent": 101}, {"kill": "n1"}]
+    ("body", "status"),
+    [
+        ({"cut": [["n1", "n2"], ["n1", "n9"]]}, 422),
+        ({"cut": [["n1", "n1"]]}, 422),
+        ({"loss_percent": 101}, 400),
+        ({"kill": "n1"}, 400),
+    ],
 )
-def test_a_bad_change_is_refused_as_a_whole(cluster, send, body):
-    assert send("root", "faults", body)[0] == 400
+def test_a_bad_change_is_refused_as_a_whole(cluster, send, body, status):
+    assert send("root", "faults", body)[0] == status
     assert faults_in_force(cluster.folder).lines == ()
 
 
