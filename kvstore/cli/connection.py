@@ -41,7 +41,7 @@ class Connection:
     login: "CallMetadata" = field(default=(), repr=False)
     """The credentials, as headers for the HTTP ports of the nodes."""
     _destination: tuple[str | None, str | None] = (None, None)
-    """The node and the zone that the client was last told to use."""
+    """The node and the zone of the last call of `route_to`."""
     _names: dict[str, str] = field(default_factory=dict)
     _modes: dict[str, str] = field(default_factory=dict)
 
