@@ -58,7 +58,7 @@ class NodeRow(msgspec.Struct, frozen=True):
 
 
 class Link(msgspec.Struct, frozen=True):
-    """The connection of two nodes: down if either does not hear the other, and unknown without a report of either."""
+    """The connection of two nodes: down if either reports the other down, and unknown without a report of either."""
 
     ends: tuple[str, str]
     state: Literal["up", "down", "unknown"]
@@ -237,10 +237,10 @@ def links_of(view: ClusterView, reports: Iterable[Report]) -> list[Link]:
     members = [node.id for node in view.nodes if node.membership != "dead"]
     if len(members) > PICTURED_NODES_MAX:
         return []
-    hears = {(report["node"], name): peer["up"] for report in reports for name, peer in report.get("peers", {}).items()}
+    is_up = {(report["node"], name): peer["up"] for report in reports for name, peer in report.get("peers", {}).items()}
     links = []
     for ends in combinations(members, 2):
-        known = [hears[direction] for direction in (ends, ends[::-1]) if direction in hears]
+        known = [is_up[direction] for direction in (ends, ends[::-1]) if direction in is_up]
         links.append(Link(ends, "unknown" if not known else "up" if all(known) else "down"))
     return links
 
