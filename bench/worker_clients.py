@@ -1,7 +1,7 @@
 """The ordinary synchronous Python client of each store, as a worker process of an application uses it."""
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from bench import etcd_messages
 from bench.workload import LoadPlan
@@ -29,8 +29,8 @@ def etcd_client(plan: LoadPlan) -> SyncClient:
     import grpc
 
     channel = grpc.insecure_channel(plan.endpoints[0], [("grpc.enable_http_proxy", 0)])
-    call_put: Callable[[bytes], bytes] = channel.unary_unary(etcd_messages.PUT_PATH)
-    call_range: Callable[[bytes], bytes] = channel.unary_unary(etcd_messages.RANGE_PATH)
+    call_put: Any = channel.unary_unary(etcd_messages.PUT_PATH)
+    call_range: Any = channel.unary_unary(etcd_messages.RANGE_PATH)
     return SyncClient(
         put=lambda key, value: call_put(etcd_messages.put_request(key, value)),
         get=lambda key: etcd_messages.value_in_range_response(call_range(etcd_messages.range_request(key))),

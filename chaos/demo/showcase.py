@@ -49,7 +49,7 @@ class Showcase:
         self._say(f"siblings: {far} is cut off, and both sides write {CART} in a leaderless keyspace")
         await asyncio.to_thread(self._cluster.partition, [far])
         for node, item in ((far, b"tea"), (near, b"milk")):
-            self._db.route_to(node=node)
+            await self._db.route_to(node=node)
             await self._carts.put(CART, item, write="one")
         await asyncio.to_thread(self._cluster.heal)
         siblings = (await self._carts.read(CART, read="all")).siblings
