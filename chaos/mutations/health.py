@@ -1,9 +1,12 @@
-"""Rules about readiness, and about nodes with bad disks."""
+"""Rules about readiness, nodes with bad disks, and committed entries that a leader contradicts."""
 
-from chaos.mutations.patching import Rule, do_nothing, replace_with
+from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false
 from kvstore.node.leader.raft_group import RaftGroup
 from kvstore.node.node import Node
+from kvstore.node.storage.commit_record import CommitRecord
 from kvstore.node.storage.disk_health import DiskHealth
+from kvstore.node.storage.lost_writes import LostWrites
+from kvstore.replication.raft import commitment, contradiction
 
 RULES = (
     Rule(
@@ -26,5 +29,30 @@ RULES = (
         "writes-need-a-quorum-with-room",
         "A leader refuses writes that would use up the reserve of a disk on which its quorum depends.",
         replace_with(DiskHealth, "check_write", do_nothing),
+    ),
+    Rule(
+        "contradicted-writes-are-set-aside",
+        "A replica saves and reports the writes of committed entries that the leader contradicts.",
+        replace_with(LostWrites, "record", do_nothing),
+    ),
+    Rule(
+        "commits-are-recorded",
+        "While a peer is away, a node stores how far its logs are committed.",
+        replace_with(CommitRecord, "save", do_nothing),
+    ),
+    Rule(
+        "probes-compare-content",
+        "A follower notices if its entry before a probe has the term and index of the leader's, but other content.",
+        replace_with(contradiction, "has_other_content", return_false),
+    ),
+    Rule(
+        "snapshots-are-compared",
+        "A follower compares a snapshot with its committed entries before it replaces them.",
+        replace_with(contradiction, "check_snapshot", do_nothing),
+    ),
+    Rule(
+        "leaders-resume-their-commit",
+        "A leader without a state applies what it had committed before its start, so that it can send a snapshot.",
+        replace_with(commitment, "resume_earlier_commit", do_nothing),
     ),
 )

@@ -162,6 +162,8 @@ class Invariants:
         self.losses.observe(machine)
         if machine.node.damage and not machine.flipped_rows:
             raise Violation("no damage on an intact disk", f"{machine.name}: {machine.node.damage[0]}")
+        if effects.set_aside:
+            raise Violation("no committed write is lost", f"{machine.name} sets {effects.set_aside[0].path} aside")
         if stepped := machine.node.groups.stepped:
             self._check_applied(machine, stepped)
         if effects.ring_changed:

@@ -16,6 +16,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} runs, but cannot serve all its partitions"
           action: Read the reason at /readyz of this node.
+      - alert: KvstoreWritesLost
+        expr: kvstore_unacknowledged_losses > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has set aside writes that the cluster has lost"
+          action: Import the files that `kvstore status` names, then run `kvstore cluster acknowledge-loss`.
       - alert: KvstoreGroupWithoutLeader
         expr: max by (group) (kvstore_raft_is_leader) == 0
         for: 15s

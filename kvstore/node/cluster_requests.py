@@ -59,6 +59,13 @@ class InventoryRequest(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+class AcknowledgeLossRequest(msgspec.Struct, frozen=True, gc=False):
+    """End the reports of lost writes at `node` (`storage/lost_writes.py`)."""
+
+    node: str
+    group: GroupId = METADATA_GROUP
+
+
 class RecoverRequest(msgspec.Struct, frozen=True):
     """Log the recovery from a disaster (`disaster_recovery.py`). The answer is JSON, a `RecoveryPlan`."""
 

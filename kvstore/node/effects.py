@@ -5,7 +5,7 @@ the disk has reported `Persisted`, and leave as `send` of a later step. `replies
 already: no message waits for them, and they may be written in parallel with batches.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from enum import IntEnum
 
 import msgspec
@@ -229,12 +229,35 @@ class ClusterFormation(msgspec.Struct, frozen=True):
     member_list: MemberList | None = None
 
 
+class LostKey(msgspec.Struct, frozen=True, gc=False):
+    """A key as writes have left it that the cluster has lost."""
+
+    key: bytes
+    value: bytes | None
+    """None if it was deleted."""
+    expires: int
+    """Milliseconds since 1970; 0: never."""
+
+
+class SetAside(msgspec.Struct, frozen=True):
+    """A file with such keys (`storage/lost_writes.py`)."""
+
+    path: str
+    """Relative to the data directory."""
+    keyspace: str
+    """Where an import puts the keys; empty if the operator has to choose."""
+    keys: Iterable[LostKey]
+    """They may come from the disk one by one, and can be read only once, before the next step."""
+
+
 class Effects(msgspec.Struct, eq=False):
     """Everything that one step requests, carried out by `environment.py` in a fixed order."""
 
     founding: ClusterFormation | None = None
     level: int = FIRST_LEVEL
     """The manifest must have this format level, or a later one, before any other effect is carried out."""
+    set_aside: tuple[SetAside, ...] = ()
+    """These files must be on disk before any of the following effects is carried out."""
     send: dict[NodeId, list[Addressed]] = {}
     batch: DiskBatch | None = None
     ticket: int = 0

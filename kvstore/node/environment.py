@@ -13,7 +13,7 @@ from typing import Generic, Protocol, TypeVar
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import Millis, NodeId
-from kvstore.node.effects import Addressed, ClusterFormation, Effects
+from kvstore.node.effects import Addressed, ClusterFormation, Effects, SetAside
 from kvstore.node.requests import Answer
 from kvstore.storage.engine import DiskBatch
 
@@ -29,6 +29,10 @@ class Environment(Protocol):
         """Write this format level into the manifest, unless it has this or a later one. It is on disk when this
         returns.
         """
+        ...
+
+    def set_aside(self, keys: SetAside) -> None:
+        """Write a file with lost writes. It is on disk when this returns."""
         ...
 
     def send(self, peer: NodeId, messages: list[Addressed]) -> None:
@@ -90,6 +94,8 @@ def execute_effects(effects: Effects, environment: Environment) -> None:
         return
     if effects.level > FIRST_LEVEL:
         environment.record_level(effects.level)
+    for keys in effects.set_aside:
+        environment.set_aside(keys)
     if effects.batch is None:
         for handle, answer in effects.replies:
             environment.reply(handle, answer)

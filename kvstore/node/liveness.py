@@ -422,6 +422,10 @@ class Liveness:
         level = self.suspicion(peer, now)
         return level if level >= SLOW_PHI else 0.0
 
+    def is_any_peer_away(self, now: Millis) -> bool:
+        """Return whether a peer is down, or likely to have failed."""
+        return any(not peer.up or self.slowness(name, now) for name, peer in self.peers.items())
+
     def on_link_lost(self, peer: NodeId) -> bool:
         """Mark a peer whose connection closed as down until its next frame. Return whether it was up."""
         known = self.peers.get(peer)

@@ -71,6 +71,7 @@ from kvstore.node.step_output import PendingWrites, StepOutput
 from kvstore.node.storage.disk_health import DiskHealth
 from kvstore.node.storage.disk_space import DiskSpace, needs_disk_space
 from kvstore.node.storage.flush_scheduler import FlushScheduler
+from kvstore.node.storage.lost_writes import LostWrites
 from kvstore.node.storage.quota_meter import QuotaMeter
 from kvstore.node.storage.rollback import PeerDisks, describe_rollback, is_rolled_back
 from kvstore.node.storage.scrubber import Scrubber
@@ -127,6 +128,8 @@ class Node:
         self.scrubber = Scrubber(config.storage, engine, now.monotonic, identity.boot)
         self.quota_meter = QuotaMeter(engine, self.groups, self.disk_space.quota_used_bytes)
         self.ledger = ConflictLedger(config.conflicts, engine)
+        self.lost_writes = LostWrites(engine)
+        self._records_commits = False
         self.backups = BackupService(self, now.monotonic)
         self.ledger_hand_over = LedgerHandOver(self)
         self.clock_rejections = ClockRefusals()
@@ -244,6 +247,10 @@ class Node:
             self.backups.on_heartbeat(out.now.monotonic)
         if out.lost:
             self.ledger.record(out)
+        for branch in out.lost_branches:
+            self.lost_writes.record(out, branch, groups.metadata.keyspaces)
+        if self._records_commits and (heartbeats or out.batch.operations):
+            groups.commit_record.save(out, groups.raft_groups(), at_once=heartbeats)
 
     def _on_rare_event(self, out: StepOutput, event: Event) -> None:
         match event:
@@ -280,6 +287,7 @@ class Node:
                     self.flush_scheduler.flush_all()
                 if self.identity.founded:
                     self._peer_disks.save(out.batch, out.now.monotonic, at_once=True)
+                    self.groups.commit_record.save(out, self.groups.raft_groups(), at_once=True)
             case CpuMeasured():
                 usage = self.usage.take(event.duration_ms, event.used_cores, event.idle_cores)
                 self._reporter.on_usage(usage)
@@ -507,6 +515,7 @@ class Node:
         self.disk_space.measure()
         self.disk_health.on_heartbeat(out)
         self.member_tracker.send_heartbeats(out)
+        self._records_commits = self.liveness.is_any_peer_away(out.now.monotonic)
         self.open_requests.expire(out)
         self.forwards.expire(out)
         self.open_requests.clock_ahead_ms = self.liveness.clock_ahead_ms()

@@ -40,6 +40,7 @@ from kvstore.node.replica_factory import (
     ReplicaFactory,
 )
 from kvstore.node.step_output import PendingBatch, StepOutput
+from kvstore.node.storage.commit_record import CommitRecord
 from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import HandOver
 from kvstore.placement.keyspace_table import Place
@@ -126,6 +127,7 @@ class Replicas:
     ) -> None:
         self.snapshots = SnapshotStore(engine, config.raft.snapshot_chunk_bytes, next_data_id(engine))
         self.factory = ReplicaFactory(config, me, engine, clock, rng, self.snapshots, forward, liveness, functions)
+        self.commit_record = CommitRecord(engine)
         self.removed_count = 0
         """The number of replicas that were removed since the start."""
         budget = HintBudget(config.leaderless.guest_hints_max, config.leaderless.guest_bytes_max)
@@ -160,6 +162,7 @@ class Replicas:
         if not isinstance(host, CausalHost):
             self._raft_groups[host.group] = host
             host.start_with_replicas(replica_set)
+            self.commit_record.restore(host)
         if where is not None and isinstance(host, PartitionGroup):
             self._leader_partitions[host.group] = self.factory.create_leader_partition(host.group, host, where)
 

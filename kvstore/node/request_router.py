@@ -24,6 +24,7 @@ from kvstore.core.errors import (
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, KeyspaceId, Millis, NodeId
 from kvstore.core.transaction_messages import PLAIN_BATCHES, CommitBatch, CommitRequest, Release
 from kvstore.node.cluster_requests import (
+    AcknowledgeLossRequest,
     BackupLogRequest,
     BackupMarkRequest,
     BackupPageRequest,
@@ -132,6 +133,7 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
             | ConflictsRequest(node=target)
             | HoldLevelRequest(node=target)
             | InventoryRequest(node=target)
+            | AcknowledgeLossRequest(node=target)
             | ForceVoterRequest(node=target)
         ) if target not in ("", node.me):
             node.forwards.forward(out, handle, request, NodeId(target))
@@ -169,6 +171,8 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
             node.level_raise.hold(out, handle, held=held)
         case InventoryRequest():
             out.reply(handle, AdminResult(msgspec.msgpack.encode(inventory_of(node))))
+        case AcknowledgeLossRequest():
+            node.lost_writes.acknowledge(out, handle)
         case ForceVoterRequest():
             on_force_request(node, out, handle, request)
         case ConflictsRequest():

@@ -15,6 +15,7 @@ from kvstore.core.log_entries import Seal
 from kvstore.core.text_format import shortened
 from kvstore.node.cluster_requests import (
     AccessRequest,
+    AcknowledgeLossRequest,
     AddressReport,
     AlterKeyspaceRequest,
     BackupRequest,
@@ -380,6 +381,7 @@ AdminRequest = (
     | ChangeReplicasRequest
     | ChangeReport
     | InventoryRequest
+    | AcknowledgeLossRequest
     | RecoverRequest
     | ForceVoterRequest
     | UsageReport

@@ -26,6 +26,7 @@ from kvstore.node.metadata.state import Metadata, is_being_founded
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.readiness import counted_replicas
 from kvstore.node.storage.disk_space import NEARLY_FULL_BYTES
+from kvstore.node.storage.lost_writes import Loss
 from kvstore.node.storage.scrubber import ScrubStatus
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
@@ -233,6 +234,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     call_durations: dict[str, list[int]] = {}
     """Reads and writes since its start, in each bucket of `kvstore_request_seconds`; not cumulative."""
     storage_free_bytes: int = 0
+    lost_writes: list[Loss] = []
+    """The losses that no operator has acknowledged."""
 
 
 def node_status(node: "Node", now: Instant) -> NodeStatus:
@@ -302,6 +305,7 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
         redis=node.config.listen.redis if node.config.listen is not None else "",
         operations=dict(node.operations),
         call_durations=node.call_durations,
+        lost_writes=node.lost_writes.losses,
         storage_free_bytes=max(0, node.disk_space.free_bytes),
     )
 
@@ -519,7 +523,7 @@ def _far_behind(node: "Node") -> Iterator[str]:
 
 def problems_of(node: "Node") -> list[str]:
     """Return what keeps a node from being healthy."""
-    problems = [*node.damage, *node.refused_peers.values()]
+    problems = [*map(str, node.lost_writes.losses), *node.damage, *node.refused_peers.values()]
     if node.identity.founded and node.groups.metadata_group.damage:
         problems.append(node.groups.metadata_group.damage)
     problems += [

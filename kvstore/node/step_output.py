@@ -6,17 +6,29 @@ batches of all earlier steps.
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
+from typing import Literal
 
 import msgspec
 
 from kvstore.core.dropped_values import DroppedValue
 from kvstore.core.ids import GroupId, Instant, NodeId
 from kvstore.core.log_entries import LogPosition
-from kvstore.node.effects import Addressed, Effects, PeerMessage
+from kvstore.node.effects import Addressed, Effects, LostKey, PeerMessage
 from kvstore.node.requests import Answer
 from kvstore.storage.engine import DiskBatch, Operation
+
+
+class LostBranch(msgspec.Struct, frozen=True):
+    """What is left of a log that the leader has contradicted (`replication/raft/contradiction.py`)."""
+
+    group: GroupId
+    end: LogPosition
+    keys: dict[GroupId, Iterable[LostKey]]
+    """By partition."""
+    extent: Literal["written", "all", "none"]
+    """The keys that the lost entries wrote; all keys, if these entries are unknown; or none, of a damaged state."""
 
 
 class StepOutput(msgspec.Struct, eq=False):
@@ -39,6 +51,7 @@ class StepOutput(msgspec.Struct, eq=False):
     """Groups that found a damaged row, and its description."""
     lost: list[tuple[GroupId, DroppedValue]] = []
     """Values that conflicts dropped, for the ledger."""
+    lost_branches: tuple[LostBranch, ...] = ()
     refusals: list[tuple[int, Answer]] = []
     """Answers to requests that were not admitted."""
     replies_after_fsync: list[tuple[int, Answer]] = []

@@ -421,6 +421,11 @@ class NodeCollector(Collector):
             "1 while the node catches up because its disk is an older copy.",
             int(recovers_from_older_disk(node)),
         )
+        yield _gauge(
+            "kvstore_unacknowledged_losses",
+            "Reports of lost writes that no operator has acknowledged.",
+            len(node.lost_writes.losses),
+        )
         ahead_ms = node.open_requests.clock_ahead_ms
         yield _gauge("kvstore_clock_ahead_seconds", "How far the wall clock is ahead of most peers.", ahead_ms / 1_000)
         yield _gauge("kvstore_clock_ahead_ms", "The released name of kvstore_clock_ahead_seconds, in ms.", ahead_ms)

@@ -28,6 +28,7 @@ from kvstore.node.effects import (
     Event,
     Persisted,
     RowsWritten,
+    SetAside,
     Stopping,
     TimePassed,
 )
@@ -52,6 +53,7 @@ from kvstore.server.storage.address_file import AddressFile
 from kvstore.server.storage.data_directory import DataDirectory
 from kvstore.server.storage.disk_writer import DiskWriter
 from kvstore.server.storage.journal import Journal
+from kvstore.server.storage.lost_write_files import write_set_aside
 from kvstore.server.storage.write_jobs import Completion
 from kvstore.server.tls.node_tls import NodeTls
 from kvstore.storage.engine import DiskBatch
@@ -191,7 +193,7 @@ class NodeRuntime:
         except VersionSkew as error:
             self.refusal = error
             self.fail(str(error))
-        except StorageFull as error:  # for the manifest, if the disk was full before space was kept for the next one
+        except StorageFull as error:  # for lost writes, or for a manifest for which no space was kept yet
             self.fail(f"{error}; free some space, and start the node again")
         except Exception as error:
             log.exception("the node failed in a step")
@@ -267,6 +269,10 @@ class NodeRuntime:
         self.directory.record_level(level)
         self.identity.place = self.directory.place
         self.peer_connections.level = level
+
+    def set_aside(self, keys: SetAside) -> None:
+        log.warning("the leader lacks writes that were committed: saving them in %s", self.directory.path / keys.path)
+        write_set_aside(self.directory.path, keys)
 
     def send(self, peer: NodeId, messages: list[Addressed]) -> None:
         self._write_replies()

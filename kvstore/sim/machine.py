@@ -22,12 +22,14 @@ from kvstore.node.effects import (
     Event,
     FrameArrived,
     LinkLost,
+    LostKey,
     MemberListArrived,
     OfflineLeaderConnected,
     OfflineLeaderDisconnected,
     OfflineLeaderMessages,
     Persisted,
     RowsWritten,
+    SetAside,
     Stopping,
     TimePassed,
 )
@@ -136,6 +138,7 @@ class Machine:
         """The newest ring that an ended process had. After a start, a node may have an older one for a while."""
         self.paused = False
         self._failpoints: PendingFailpoints[Failpoint] = PendingFailpoints()
+        self.lost_write_files: dict[str, list[LostKey]] = {}
         self._stalled_in: int | None = None
         """The number of the start whose process sleeps at a failpoint, as opposed to being stopped by Pause."""
         self._suspended_at: Micros | None = None
@@ -268,6 +271,7 @@ class Machine:
         """Cut the power and empty the disk. The next process starts as a new incarnation."""
         self._end_process()
         self.disk.wipe()
+        self.lost_write_files.clear()
         self.incarnation = self._new_incarnation()
         self.manifest, self.format_level, self.member_list = {}, FIRST_LEVEL, None
         self.wipes += 1
@@ -490,6 +494,9 @@ class Machine:
 
     def record_level(self, level: int) -> None:
         self.format_level = max(self.format_level, level)
+
+    def set_aside(self, keys: SetAside) -> None:
+        self.lost_write_files[keys.path] = list(keys.keys)
 
     def send(self, peer: NodeId, messages: list[Addressed]) -> None:
         self._network.send(self.name, self.incarnation, peer, messages, self.boot)

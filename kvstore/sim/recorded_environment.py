@@ -6,7 +6,7 @@
 from typing import Any
 
 from kvstore.core.ids import Millis, NodeId
-from kvstore.node.effects import Addressed, ClusterFormation
+from kvstore.node.effects import Addressed, ClusterFormation, SetAside
 from kvstore.node.environment import STEP_POINTS, Environment, PendingFailpoints
 from kvstore.node.requests import Answer
 from kvstore.sim.faults import CrashAt, StallAt
@@ -26,6 +26,9 @@ class RecordedEnvironment:
 
     def record_level(self, level: int) -> None:
         self.effects.append(("record_level", (level,)))
+
+    def set_aside(self, keys: SetAside) -> None:
+        self.effects.append(("set_aside", (keys,)))
 
     def send(self, peer: NodeId, messages: list[Addressed]) -> None:
         self.effects.append(("send", (peer, messages)))

@@ -27,6 +27,8 @@ are adjacent.
     p, ps                        the position of the disk, and which starts of the node wrote it (see `disk_history.py`)
     u                            present while the format level is held back here (see `node/metadata/level_raise.py`)
     pp                           the last known disk states of the peers (see `node/storage/rollback.py`)
+    pc                           commit positions of Raft groups (see `node/storage/commit_record.py`)
+    pl                           lost writes that no operator has acknowledged (see `node/storage/lost_writes.py`)
 
 No table begins with byte 0: the engine keeps the pieces of large rows there (see `lmdb_engine/split_rows.py`).
 
@@ -52,6 +54,8 @@ HARD_STATE, GROUP_METADATA, LOG, META, VALUE, HISTORY, OUTCOME, DELETING = (
 )
 FLOOR, JOURNAL_POSITION, EXPIRY, TRANSACTION = b"f", b"j", b"e", b"x"
 POSITION, STARTS, PEER_DISKS = b"p", b"ps", b"pp"
+COMMITS = b"pc"
+LOSSES = b"pl"
 LEVEL_HOLD = b"u"
 PARTITION, ARCHIVE, OUTCOME_RUNS, EDIT_REPLY = b"s", b"w", b"q", b"r"
 CONFLICT, CONFLICT_INDEX, CONFLICT_TOTALS = CONFLICT_TABLES = (b"c", b"i", b"t")

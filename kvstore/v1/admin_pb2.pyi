@@ -258,6 +258,16 @@ class HoldLevelReply(_message.Message):
     silent: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, silent: _Optional[_Iterable[str]] = ...) -> None: ...
 
+class AcknowledgeLossRequest(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
+
+class AcknowledgeLossReply(_message.Message):
+    __slots__ = ("silent",)
+    SILENT_FIELD_NUMBER: _ClassVar[int]
+    silent: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, silent: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class RecoverRequest(_message.Message):
     __slots__ = ("lost_nodes", "execute")
     LOST_NODES_FIELD_NUMBER: _ClassVar[int]

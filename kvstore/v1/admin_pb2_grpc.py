@@ -161,6 +161,11 @@ class AdminStub:
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.HoldLevelRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.HoldLevelReply.FromString,
                 _registered_method=True)
+        self.AcknowledgeLoss = channel.unary_unary(
+                '/kvstore.v1.Admin/AcknowledgeLoss',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.AcknowledgeLossRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.AcknowledgeLossReply.FromString,
+                _registered_method=True)
         self.ChangeAccess = channel.unary_unary(
                 '/kvstore.v1.Admin/ChangeAccess',
                 request_serializer=kvstore_dot_v1_dot_access__pb2.ChangeAccessRequest.SerializeToString,
@@ -336,6 +341,12 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def AcknowledgeLoss(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ChangeAccess(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -487,6 +498,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.HoldLevel,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.HoldLevelRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.HoldLevelReply.SerializeToString,
+            ),
+            'AcknowledgeLoss': grpc.unary_unary_rpc_method_handler(
+                    servicer.AcknowledgeLoss,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.AcknowledgeLossRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.AcknowledgeLossReply.SerializeToString,
             ),
             'ChangeAccess': grpc.unary_unary_rpc_method_handler(
                     servicer.ChangeAccess,
@@ -1184,6 +1200,33 @@ class Admin:
             '/kvstore.v1.Admin/HoldLevel',
             kvstore_dot_v1_dot_admin__pb2.HoldLevelRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.HoldLevelReply.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AcknowledgeLoss(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/AcknowledgeLoss',
+            kvstore_dot_v1_dot_admin__pb2.AcknowledgeLossRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.AcknowledgeLossReply.FromString,
             options,
             channel_credentials,
             insecure,

@@ -174,7 +174,7 @@ class VoteReply(_message.Message):
     def __init__(self, term: _Optional[int] = ..., granted: _Optional[bool] = ..., pre: _Optional[bool] = ...) -> None: ...
 
 class AppendRequest(_message.Message):
-    __slots__ = ("term", "previous_term", "previous_index", "terms", "payloads", "commit", "sent_at", "echo")
+    __slots__ = ("term", "previous_term", "previous_index", "terms", "payloads", "commit", "sent_at", "echo", "checksum")
     TERM_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_TERM_FIELD_NUMBER: _ClassVar[int]
     PREVIOUS_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -183,6 +183,7 @@ class AppendRequest(_message.Message):
     COMMIT_FIELD_NUMBER: _ClassVar[int]
     SENT_AT_FIELD_NUMBER: _ClassVar[int]
     ECHO_FIELD_NUMBER: _ClassVar[int]
+    CHECKSUM_FIELD_NUMBER: _ClassVar[int]
     term: int
     previous_term: int
     previous_index: int
@@ -191,7 +192,8 @@ class AppendRequest(_message.Message):
     commit: int
     sent_at: int
     echo: int
-    def __init__(self, term: _Optional[int] = ..., previous_term: _Optional[int] = ..., previous_index: _Optional[int] = ..., terms: _Optional[_Iterable[int]] = ..., payloads: _Optional[_Iterable[bytes]] = ..., commit: _Optional[int] = ..., sent_at: _Optional[int] = ..., echo: _Optional[int] = ...) -> None: ...
+    checksum: int
+    def __init__(self, term: _Optional[int] = ..., previous_term: _Optional[int] = ..., previous_index: _Optional[int] = ..., terms: _Optional[_Iterable[int]] = ..., payloads: _Optional[_Iterable[bytes]] = ..., commit: _Optional[int] = ..., sent_at: _Optional[int] = ..., echo: _Optional[int] = ..., checksum: _Optional[int] = ...) -> None: ...
 
 class AppendReply(_message.Message):
     __slots__ = ("term", "match", "sent_at", "at", "rejected", "hint_term", "hint_index", "recovering", "needs_snapshot")
@@ -268,7 +270,7 @@ class TimeoutNow(_message.Message):
     def __init__(self, term: _Optional[int] = ...) -> None: ...
 
 class SnapshotChunk(_message.Message):
-    __slots__ = ("term", "mark", "cursor", "data", "next_cursor", "done", "sent_at", "configuration", "is_on_quorum")
+    __slots__ = ("term", "mark", "cursor", "data", "next_cursor", "done", "sent_at", "configuration", "is_on_quorum", "landmarks")
     TERM_FIELD_NUMBER: _ClassVar[int]
     MARK_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
@@ -278,6 +280,7 @@ class SnapshotChunk(_message.Message):
     SENT_AT_FIELD_NUMBER: _ClassVar[int]
     CONFIGURATION_FIELD_NUMBER: _ClassVar[int]
     IS_ON_QUORUM_FIELD_NUMBER: _ClassVar[int]
+    LANDMARKS_FIELD_NUMBER: _ClassVar[int]
     term: int
     mark: LogEnd
     cursor: bytes
@@ -287,7 +290,16 @@ class SnapshotChunk(_message.Message):
     sent_at: int
     configuration: bytes
     is_on_quorum: bool
-    def __init__(self, term: _Optional[int] = ..., mark: _Optional[_Union[LogEnd, _Mapping]] = ..., cursor: _Optional[bytes] = ..., data: _Optional[bytes] = ..., next_cursor: _Optional[bytes] = ..., done: _Optional[bool] = ..., sent_at: _Optional[int] = ..., configuration: _Optional[bytes] = ..., is_on_quorum: _Optional[bool] = ...) -> None: ...
+    landmarks: _containers.RepeatedCompositeFieldContainer[Landmark]
+    def __init__(self, term: _Optional[int] = ..., mark: _Optional[_Union[LogEnd, _Mapping]] = ..., cursor: _Optional[bytes] = ..., data: _Optional[bytes] = ..., next_cursor: _Optional[bytes] = ..., done: _Optional[bool] = ..., sent_at: _Optional[int] = ..., configuration: _Optional[bytes] = ..., is_on_quorum: _Optional[bool] = ..., landmarks: _Optional[_Iterable[_Union[Landmark, _Mapping]]] = ...) -> None: ...
+
+class Landmark(_message.Message):
+    __slots__ = ("position", "checksum")
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    CHECKSUM_FIELD_NUMBER: _ClassVar[int]
+    position: LogEnd
+    checksum: int
+    def __init__(self, position: _Optional[_Union[LogEnd, _Mapping]] = ..., checksum: _Optional[int] = ...) -> None: ...
 
 class SnapshotReply(_message.Message):
     __slots__ = ("term", "mark", "cursor", "done", "sent_at", "at", "recovering")

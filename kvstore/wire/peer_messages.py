@@ -61,6 +61,8 @@ def _put_append_request(addressed: pb.Addressed, message: raft.AppendRequest) ->
     for entry in message.entries:
         to.terms.append(entry[0])
         to.payloads.append(entry[2])
+    if message.checksum:
+        to.checksum = message.checksum
     if message.echo is not None:
         to.echo = message.echo
 
@@ -75,7 +77,9 @@ def _append_request_of(it: pb.AppendRequest) -> raft.AppendRequest:
         index += 1
         entries.append(_new_tuple(Entry, (term, index, payload)))
     echo = Millis(it.echo) if it.HasField("echo") else None
-    return raft.AppendRequest(Term(it.term), previous, tuple(entries), Index(it.commit), Millis(it.sent_at), echo)
+    return raft.AppendRequest(
+        Term(it.term), previous, tuple(entries), Index(it.commit), Millis(it.sent_at), echo, it.checksum
+    )
 
 
 def _put_append_reply(addressed: pb.Addressed, message: raft.AppendReply) -> None:
@@ -185,12 +189,16 @@ def _put_snapshot_chunk(addressed: pb.Addressed, message: raft.SnapshotChunk) ->
     to.mark.term, to.mark.index = message.mark
     to.cursor, to.data, to.next_cursor = message.cursor, message.data, message.next_cursor
     to.configuration, to.is_on_quorum = message.configuration, message.is_on_quorum
+    for each in message.landmarks:
+        position = to.landmarks.add(checksum=each.checksum).position
+        position.term, position.index = each.position
 
 
 def _snapshot_chunk_of(it: pb.SnapshotChunk) -> raft.SnapshotChunk:
     term, mark, sent_at = Term(it.term), _end_of(it.mark), Millis(it.sent_at)
+    landmarks = [raft.Landmark(_end_of(each.position), each.checksum) for each in it.landmarks]
     return raft.SnapshotChunk(
-        term, mark, it.cursor, it.data, it.next_cursor, it.done, sent_at, it.configuration, it.is_on_quorum
+        term, mark, it.cursor, it.data, it.next_cursor, it.done, sent_at, it.configuration, it.is_on_quorum, landmarks
     )
 
 

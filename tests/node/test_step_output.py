@@ -12,6 +12,7 @@ from kvstore.storage.group_metadata import load_all_metadata
 from kvstore.storage.journal import PendingRows
 from kvstore.storage.keys import (
     ARCHIVE,
+    COMMITS,
     DELETING,
     EDIT_REPLY,
     EXPIRY,
@@ -138,7 +139,7 @@ def test_a_node_never_misses_what_is_in_the_journal() -> None:
     assert not cluster.failures and not any(node.damage for node in cluster.nodes.values())
     assert cluster.slices > 50 and cluster.cuts
     ways = cluster.tables
-    hot = ({HARD_STATE}, {LOG}, {HARD_STATE, LOG})
+    hot = ({HARD_STATE}, {LOG}, {HARD_STATE, LOG}, {COMMITS[:1]})
     assert ways["journal"] <= {frozenset({*tables, POSITION}) for tables in hot}
     assert not [tables for tables in ways["data file"] if tables <= {HARD_STATE, LOG, POSITION}]
     assert not [tables for tables in ways["rows"] if tables & {GROUP_METADATA, FLOOR, JOURNAL_POSITION}]

@@ -60,6 +60,7 @@ WANTED = {
     "kvstore_ready", "kvstore_clock_ahead_ms", "kvstore_ring_changes", "kvstore_sessions",
     "kvstore_framed_sessions",
     "kvstore_older_disk_recovering",
+    "kvstore_unacknowledged_losses",
     "kvstore_leaderless_hints", "kvstore_leaderless_read_repairs", "kvstore_leaderless_exchanges",
     "kvstore_leaderless_exchanges_equal", "kvstore_leaderless_pulled", "kvstore_leaderless_pushed",
     "kvstore_leaderless_false_repairs", "kvstore_leaderless_recovering", "kvstore_leaderless_siblings_max",

@@ -31,7 +31,7 @@ NARROW: dict[str, st.SearchStrategy[int]] = {
     "group": U32, "partition": U32, "deadline_ms": U32, "limit": U32, "bytes_max": U32, "max_staleness_ms": U32,
     "staleness_ms": U32, "acknowledged": U32, "on_disk": U32, "acks": st.sampled_from(Acks).map(int),
     "level": st.sampled_from(ReadLevel).map(int), "sloppy": st.sampled_from(Sloppy).map(int), "siblings": U32,
-    "wait_ms": U32, "behind_ms": U32, "timeline": U32,
+    "wait_ms": U32, "behind_ms": U32, "timeline": U32, "checksum": U32,
     "repaired": U32, "read_quorum": U32, "write_quorum": U32, "bits": U32, "depth": U32, "below": U32, "changed": U32,
 }  # fmt: skip
 """Fields that the wire keeps in fewer bits than a Python integer has."""
@@ -109,6 +109,7 @@ ADMIN_REQUESTS = st.one_of(
     st.just(cluster_requests.ChangeReport("n1", 3, 1, Progress(False, "it copies", 1 << 40, b"\xff"))),
     st.just(cluster_requests.NodeReport("n1", {1: 7}, {1: 0.5}, leads=2)),
     drawn(cluster_requests.InventoryRequest),
+    drawn(cluster_requests.AcknowledgeLossRequest),
     st.just(cluster_requests.ForceVoterRequest("n1", 0, 0, 7, LogPosition(7, 99))),
     st.just(
         cluster_requests.RecoverRequest(

@@ -1,4 +1,4 @@
-"""`cluster recover`: shows what is left after a disaster, and brings the cluster back to service with it."""
+"""The verbs after a disaster: `cluster recover` continues with what is left; `cluster acknowledge-loss`."""
 
 from typing import TYPE_CHECKING
 
@@ -77,6 +77,17 @@ def recover(context: Context, parsed: Parsed) -> CliResult:
     return DoneResult(message=f"OK  {message}", facts=_report(context, plan).document, raw=message)
 
 
+def acknowledge_loss(context: Context, parsed: Parsed) -> CliResult:
+    reports = context.client.status().nodes
+    losses = [{"node": report["node"], **loss} for report in reports for loss in report.get("lost_writes", ())]
+    silent = context.client.cluster.acknowledge_loss() if losses else []
+    if left := sorted({loss["node"] for loss in losses}.intersection(silent)):
+        raise CommandRefused(f"no answer from {', '.join(left)}", "run the command again", REFUSED)
+    message = f"acknowledged {format_count(len(losses), 'report')} of lost writes; the files stay on the nodes"
+    message = message if losses else "no running node reports lost writes"
+    return DoneResult(message=f"OK  {message}", facts={"acknowledged": losses}, raw=message)
+
+
 COMMANDS = (
     CliCommand(
         ("cluster", "recover"),
@@ -94,5 +105,16 @@ COMMANDS = (
         about="LOST are the nodes that never return. All others must run, with an empty disk if theirs is lost.\n"
         "Acknowledged writes may be gone. It asks for confirmation unless --yes is given, and can be repeated.\n"
         "Exit code 1: refused.",
+    ),
+    CliCommand(
+        ("cluster", "acknowledge-loss"),
+        "end the reports of lost writes in the status",
+        acknowledge_loss,
+        section=SECTION,
+        advice=ADVICE,
+        examples=(Example("cluster acknowledge-loss"),),
+        about="A node whose committed writes the cluster has lost saves them in lost-writes in its data directory.\n"
+        "kvstore status names the files until this command is run, and kvstore import reads them. An import\n"
+        "overwrites newer values of the same keys. Exit code 1: a node with such a report did not answer.",
     ),
 )

@@ -143,6 +143,14 @@ class AsyncClusterAdmin:
         reply = await call_admin(self._runtime, request, deadline, repeatable=not execute)
         return msgspec.json.decode(reply.plan_json, type=RecoveryPlan)
 
+    async def acknowledge_loss(self, *, timeout: float | str | None = None) -> list[str]:
+        """End the reports of lost writes in `status()`. The files with these writes stay on the nodes.
+
+        Return the nodes that did not answer: they may go on reporting.
+        """
+        reply = await call_admin(self._runtime, pb.AcknowledgeLossRequest(), self._deadline(timeout), repeatable=True)
+        return list(reply.silent)
+
     async def wait(self, *, timeout: float | str | None = None) -> ClusterPlan:
         """Wait until no move is running or due; without `timeout`, for any time.
 

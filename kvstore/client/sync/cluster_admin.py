@@ -106,6 +106,13 @@ class ClusterAdmin(Handle):
         """
         return self._thread.run(self._inner.recover(*lost_nodes, timeout=timeout))
 
+    def acknowledge_loss(self, *, timeout: float | str | None = None) -> list[str]:
+        """End the reports of lost writes in `status()`. The files with these writes stay on the nodes.
+
+        Return the nodes that did not answer: they may go on reporting.
+        """
+        return self._thread.run(self._inner.acknowledge_loss(timeout=timeout))
+
     def wait(self, *, timeout: float | str | None = None) -> ClusterPlan:
         """Wait until no move is running or due; without `timeout`, for any time.
 

@@ -12,6 +12,7 @@
     edit_commands.py    checks and executes edits                history_sender.py           recent writes after them
     edit_replies.py     their replies, for retries               gaps.py                     deleted ranges, for scans
     apply_budget.py     limits the work of entries               queued_writes.py            writes that wait for locks
+    contradicted_writes.py  the keys of committed entries that the cluster has lost
     drop_fence.py       commits during the drop of a keyspace
 
 A group that carries many partitions, and their hand-over to another group:

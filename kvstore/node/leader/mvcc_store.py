@@ -271,7 +271,7 @@ class PartitionRows:
         gaps.follow(self._dirty)
         for first, last in gaps.outside(start, end, as_of or last_stamp_at(Millis(now))):
             finder, key = GapFinder(gaps if self.is_consistent else Gaps(), first), first
-            for key, (stamp, value, expires) in self._newest(first, last):
+            for key, (stamp, value, expires) in self.newest_versions(first, last):
                 if value is None or 0 < expires <= now:
                     finder.pass_deleted(key, max(stamp, expires << COUNTER_BITS))
                 elif finder.start is not None:
@@ -298,7 +298,7 @@ class PartitionRows:
         """Whether all rows are of the same time. Until an interrupted flush is redone, some are newer than others."""
         return self.applied.index >= self._meta.redo_until
 
-    def _newest(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, Version]]:
+    def newest_versions(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, Version]]:
         """Yield the newest version of each key, even if it is a deletion or expired."""
         in_memory = self._newest_in_memory(start, end)
         waiting, prefix_bytes = next(in_memory, None), len(self._prefix)

@@ -26,6 +26,7 @@ from kvstore.core.log_entries import (
     LogPosition,
     Seal,
 )
+from kvstore.node.leader.contradicted_writes import all_keys, written_keys
 from kvstore.node.leader.history_sender import HistorySender
 from kvstore.node.leader.joint_commit import JointCommitQueue
 from kvstore.node.leader.log_retention import LogLimits
@@ -37,7 +38,7 @@ from kvstore.node.leader.reads import ReadConfirmation
 from kvstore.node.leader.rolling_sender import RollingSender
 from kvstore.node.leader.shared_state import SharedState
 from kvstore.node.leader.state_machine import PartitionState
-from kvstore.node.step_output import StepOutput
+from kvstore.node.step_output import LostBranch, StepOutput
 from kvstore.node.storage.snapshot_parts import LogSpan, MoveThrottle
 from kvstore.node.storage.snapshot_transfer import Part, SnapshotReceiver, SnapshotStore
 from kvstore.placement.replica_change import Progress, ReplicaChange
@@ -346,6 +347,20 @@ class PartitionGroup(RaftGroup):
             return
         self._drop_state()
         self.step_replica(out, Damaged())
+
+    def _on_contradiction(self, out: StepOutput, lost: list[Entry] | None) -> None:
+        """Apply the whole log first: its last entries may have been acknowledged, too, unknown to this replica."""
+        end = self.raft.last
+        if self._state is not None:
+            self._on_committed(out, self.raft.log.between(self._state.applied.index, end.index))
+        states = {each: state for each in self._stored_partitions() if (state := self.state_of(each)) is not None}
+        if self._state is None:
+            branch = LostBranch(self.group, end, dict.fromkeys(self._stored_partitions(), ()), "none")
+        elif lost is None:
+            branch = LostBranch(self.group, end, {each: all_keys(state) for each, state in states.items()}, "all")
+        else:
+            branch = LostBranch(self.group, end, written_keys(self.group, lost, states), "written")
+        out.lost_branches += (branch,)
 
     def _on_configuration_changed(self, out: StepOutput) -> None:
         if self.is_single_replica != self.raft.is_only_voter:

@@ -118,6 +118,10 @@ class RaftGroup:
     def _on_committed(self, out: StepOutput, entries: list[Entry]) -> None:
         raise NotImplementedError
 
+    def _on_contradiction(self, out: StepOutput, lost: list[Entry] | None) -> None:
+        """Handle that the cluster has lost these committed entries (None: unknown ones). The state is closed next."""
+        raise NotImplementedError
+
     def _on_role_changed(self, out: StepOutput) -> None:
         raise NotImplementedError
 
@@ -145,6 +149,10 @@ class RaftGroup:
             self._on_configuration_changed(out)
         if effects.committed and self.state is not None:
             self._on_committed(out, effects.committed)
+        if effects.contradiction is not None:
+            first, log = effects.contradiction.first, self.raft.log
+            self._on_contradiction(out, None if first is None else log.between(Index(first - 1), log.last.index))
+            self._drop_state()
         if effects.reads_ready or effects.reads_failed:
             self._on_reads(out, effects)
         if effects.role_changed:
@@ -259,7 +267,7 @@ class RaftGroup:
 
     def _open_snapshot(self, out: StepOutput) -> None:
         """Open the snapshot as the state, and apply the entries that were committed while it was written."""
-        if self.has_discarded_rows:
+        if self.has_discarded_rows or self.raft.contradiction is not None:
             return
         self._open_state()
         self._apply_after_snapshot(out)

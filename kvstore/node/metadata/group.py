@@ -98,6 +98,12 @@ from kvstore.storage.keys import FLOOR, META, VALUE, meta_key, table_range, valu
 
 _POSITION = Struct(">QQ")
 _WAITS_FOR_COPY = "this node waits for a copy from another one. If the metadata is damaged on all, restore a backup"
+_CONTRADICTED = (
+    "the other nodes lack changes of keyspaces, users or members that this node has committed, because a node ran on "
+    "an older disk. This node has kept its data: copy its directory. To continue without these changes, start it "
+    "with an empty directory; to continue with them, empty the directories of the others. Then run kvstore cluster "
+    "recover"
+)
 _HAS_NO_COPY = "no other node has a copy of the metadata: restore a backup of the data directory"
 
 
@@ -315,6 +321,11 @@ class MetadataGroup(RaftGroup):
 
     def _drop_state(self) -> None:
         self._state = None
+
+    def _on_contradiction(self, out: StepOutput, lost: list[Entry] | None) -> None:
+        """End the node if changes are lost: the cluster may give the numbers of its replicas to other keyspaces."""
+        if lost is None or any(entry.payload for entry in lost):
+            out.effects.failure = _CONTRADICTED
 
     def _open_snapshot(self, out: StepOutput) -> None:
         try:

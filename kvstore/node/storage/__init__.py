@@ -6,6 +6,7 @@
     pacer.py              pauses between the slices of a flush or of an archive
     rollback.py           detects a disk that is an older copy, and lets its replicas recover
     orderly_stops.py      lets replicas without a single leader keep their actors over a restart
+    lost_writes.py        committed writes that the cluster lost commit_record.py  how far logs were committed
     disk_health.py        keeps leaders away from disks that are full or have stalled
     disk_space.py         how much more the disk can take        quota_meter.py  sizes of keyspaces with a quota
 

@@ -48,7 +48,7 @@ Limits:
   are made one after the other refute each other, and replicas wait until `kvstore node accept-older` is run.
 * Peers that cannot be reached do not help. Example: n1 and n2 acknowledged writes while n3 was down, and then n2's disk
   is rolled back. If n2 and n3 start without n1, they are a majority and serve without these writes. When n1 starts
-  later, n2 is detected, but the writes are lost.
+  later, n2 is detected, and the writes of one side are set aside (`lost_writes.py`).
 * Positions of peers are stored with the next batch that is written anyway, at most once a second, and at an orderly
   stop. If all nodes are killed, a disk is not detected that lacks only the writes of the last second, or only the last
   write.

@@ -17,6 +17,7 @@ numbers in comments refer to it.
                   ├── leader_transfer.py  planned changes of the leader
                   ├── membership.py       changes of the members, learners
                   ├── quiesce.py          idle groups send no heartbeats
+                  ├── contradiction.py    committed entries that the leader lacks
                   └── recovery.py         replicas whose disk was lost
 
     log.py       entries; reads evicted ones back    follower.py  election timeout, freshness

@@ -12,6 +12,7 @@ from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.replication.raft import (
     commitment,
+    contradiction,
     deferral,
     follower,
     leader_transfer,
@@ -125,6 +126,7 @@ def _send(
         replica.commit,
         now,
         progress.follower_clock if now < leadership.lease_until and replica.has_lease(now) else None,
+        contradiction.checksum_upto(log, before) if progress.state is ProgressState.PROBE else 0,
     )
     out.send.append((progress.peer, request))
     return Index(before + len(entries)), size
@@ -206,9 +208,16 @@ def on_append_request(
     follower.on_leader_message(replica, now, sender, out)
     log, state = replica.log, replica.follower_state
     previous, entries = request.previous, request.entries
+    if request.checksum or previous != log.last:
+        contradiction.check_append(replica, request, out)
+    if replica.contradiction is not None:
+        return  # the reply to the next heartbeat asks for a snapshot
+    if request.checksum and contradiction.has_other_content(log, previous, request.checksum):
+        out.send.append((sender, _rejection(replica, now, request, contradiction.before_term_of(previous))))
+        return
     if previous.index > log.start.index and not log.has(previous):
         # Log matching (§5.3): "the follower refuses the new entries" if it lacks the one before.
-        out.send.append((sender, _rejection(replica, now, request)))
+        out.send.append((sender, _rejection(replica, now, request, previous)))
         return
     end = Index(previous.index + len(entries))
     if entries and previous.index == log.last.index:
@@ -262,8 +271,8 @@ def _acknowledgement(replica: "RaftReplica", now: Millis, request: AppendRequest
     )
 
 
-def _rejection(replica: "RaftReplica", now: Millis, request: AppendRequest) -> AppendReply:
-    hint = replica.log.last_possible_match(request.previous)
+def _rejection(replica: "RaftReplica", now: Millis, request: AppendRequest, at_most: LogPosition) -> AppendReply:
+    hint = replica.log.last_possible_match(at_most)
     return replace(_acknowledgement(replica, now, request), rejected=request.previous.index, hint=hint)
 
 

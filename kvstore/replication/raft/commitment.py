@@ -38,6 +38,15 @@ def advance(replica: "RaftReplica", now: Millis, out: Effects) -> None:
         read_index.begin_round(replica, now, out)
 
 
+def resume_earlier_commit(replica: "RaftReplica", out: Effects) -> None:
+    """Leader: commit what an earlier process had committed, without a quorum."""
+    assert replica.leader_state is not None, "a follower gets the commit index from its leader"
+    committed = replica.log.between(replica.commit, replica.known_commit)
+    replica.commit = replica.known_commit
+    replica.leader_state.uncommitted_bytes -= sum(len(entry.payload) for entry in committed)
+    out.committed += committed
+
+
 def follow_leader_commit(replica: "RaftReplica", leader_commit: Index, out: Effects) -> None:
     """Follower: take over the leader's commit index as far as this log is known to equal the leader's.
 

@@ -177,6 +177,18 @@ class SnapshotChunkRequest(msgspec.Struct, frozen=True, gc=False):
     """The follower's clock when that part arrived, less this one's when it was sent."""
 
 
+class Contradiction(msgspec.Struct, frozen=True, gc=False):
+    """The log of the leader of `term` lacks committed entries of this one (`contradiction.py`)."""
+
+    first: Index | None
+    """The first of these entries; None if one of the logs has compacted it."""
+    leader_end: LogPosition
+    """The leader's log reaches at least this far."""
+    term: Term
+    acknowledged: Index
+    """That leader may count on this log up to here, so its snapshot must not be older."""
+
+
 class Effects(msgspec.Struct):
     """What the caller has to carry out, by the rules above."""
 
@@ -199,6 +211,8 @@ class Effects(msgspec.Struct):
 
     committed: list[Entry] = []
     """Newly committed entries, in order, each exactly once; after an `install` again from its mark on."""
+    contradiction: Contradiction | None = None
+    """Save what the lost entries have written before any message leaves, and close the state: a snapshot follows."""
     accepted: tuple[Term, Index] | None = None
     """The proposal is in the log at this index and the following ones, in this term."""
     refused: bool = False

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from kvstore.core.ids import Index, Millis, NodeId
+from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Effects
 
 if TYPE_CHECKING:
@@ -13,6 +13,7 @@ class FollowerState:
     """Kept in every role: a candidate still needs the time of the last message from a leader."""
 
     __slots__ = (
+        "checksum_differed_in",
         "clock_offset",
         "created_at",
         "deadline",
@@ -28,6 +29,7 @@ class FollowerState:
         self.deadline = now  # end of the election timeout; see `reset_election_timer`
         self.election_timeout_ms = Millis(0)
         self.verified = verified  # up to here this log equals that of the leader of this term
+        self.checksum_differed_in: Term | None = None  # the leader of this term has another branch of the log
         self.created_at = now
         self.clock_offset = clock_offset
         self.fresh_at: Millis | None = None

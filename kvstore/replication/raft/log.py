@@ -13,12 +13,17 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
+from zlib import crc32
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.replication.raft.messages import Landmark
 
 BATCH_ENTRIES_MAX = 1024
+LANDMARKS_MAX = 64
+CHECKSUM_BYTES = 256
+"""The beginning of a payload tells entries apart, because it has their time."""
 
 ReadEntries = Callable[[Index, int], list[Entry]]
 """Returns a number of entries after an index from the disk, or fewer if it lacks them. Raises Corruption."""
@@ -27,6 +32,11 @@ _Write = tuple[LogPosition, Index, Index]
 """A pending write: its end as the disk will report it, the first index it changes, and the last index of the log
 after it.
 """
+
+
+def checksum_of(entry: Entry) -> int:
+    """Return a checksum by which replicas compare an entry; 0 for one without a payload."""
+    return crc32(entry.payload[:CHECKSUM_BYTES])
 
 
 class Log:
@@ -39,6 +49,7 @@ class Log:
         "damaged_upto",
         "entries",
         "evicted",
+        "landmarks",
         "last",
         "persisted",
         "start",
@@ -54,6 +65,8 @@ class Log:
         """Those after `evicted`."""
         self.damaged_upto = Index(0)
         """Evicted entries up to this one could not be read. The node has to compact the log that far."""
+        self.landmarks: deque[Landmark] = deque(maxlen=LANDMARKS_MAX)
+        """The entries of each term up to the first one with a payload. Compaction keeps them, a restart does not."""
         self._pending_writes: deque[_Write] = deque()  # pending writes, in their order
         self.extend(list(entries))
         self._pending_writes.clear()
@@ -130,14 +143,15 @@ class Log:
         found = bisect_right(range(start + 1, upper + 1), other.term, key=self._term_of)
         if found == 0:  # at the start, or before it, where the entries are compacted
             return self.start if self.start.term <= other.term else LogPosition(other.term, Index(start - 1))
-        return self._position(start + found)
+        return self.position_at(start + found)
 
     def _term_of(self, index: int) -> Term:
         term = self.term_at(Index(index))
         assert term is not None, f"entry {index} is not between {self.start} and {self.last}"
         return term
 
-    def _position(self, index: int) -> LogPosition:
+    def position_at(self, index: int) -> LogPosition:
+        """Return the position of an entry from `start` to `last`."""
         return LogPosition(self._term_of(index), Index(index))
 
     # --- changes ---
@@ -153,13 +167,21 @@ class Log:
         self.entries += entries
         self.last = end = LogPosition(last.term, last.index)
         self._pending_writes.append((end, first.index, end.index))
+        if self._is_landmark(last):
+            for entry in filter(self._is_landmark, entries):
+                self.landmarks.append(Landmark(LogPosition(entry.term, entry.index), checksum_of(entry)))
+
+    def _is_landmark(self, entry: Entry) -> bool:
+        return not self.landmarks or self.landmarks[-1].position.term != entry.term or not self.landmarks[-1].checksum
 
     def truncate(self, first_removed: Index) -> None:
         """Drop a suffix that the leader replaces; its entries must follow at once."""
         keep = first_removed - self.evicted - 1
         assert 0 <= keep < len(self.entries), f"nothing to remove from {first_removed} on"
         del self.entries[keep:]
-        self.last = self._position(first_removed - 1)
+        while self.landmarks and self.landmarks[-1].position.index >= first_removed:
+            self.landmarks.pop()
+        self.last = self.position_at(first_removed - 1)
         if self.persisted > self.last.index:
             self.persisted = self.last.index
 
@@ -196,7 +218,7 @@ class Log:
         drop = upto - self.start.index
         if drop <= 0:
             return
-        self.start = self._position(upto)
+        self.start = self.position_at(upto)
         del self._evicted[:drop], self.entries[: max(0, upto - self.evicted)]
         self.evicted = max(self.evicted, upto)
 
@@ -230,8 +252,13 @@ class Log:
         if self.has(mark):
             self.compact(mark.index)
             self._pending_writes.append((mark, Index(self.last.index + 1), self.last.index))
-            return
+        else:
+            self.restart_at(mark)
+
+    def restart_at(self, mark: LogPosition) -> None:
+        """Replace all entries by a snapshot."""
         self.start = self.last = mark
+        self.landmarks.clear()
         self.evicted, self._evicted, self.entries = mark.index, [], []
         self.persisted = Index(0)
         self._pending_writes.append((mark, Index(1), mark.index))

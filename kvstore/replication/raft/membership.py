@@ -171,6 +171,8 @@ def track_members(replica: "RaftReplica", now: Millis, leadership: LeaderState, 
 def may_campaign(replica: "RaftReplica") -> bool:
     """Return whether this replica is a voter, or was one before a change that is not known to be committed.
 
-    In that case its log may be the only one that can win an election (§4.2.2).
+    In that case its log may be the only one that can win an election (§4.2.2). A contradicted log must not win.
     """
+    if replica.contradiction is not None:
+        return False
     return any(each.is_voter(replica.me) for each in replica.configurations.from_index(replica.commit))

@@ -52,6 +52,8 @@ class AppendRequest(msgspec.Struct, frozen=True, gc=False):
     commit: Index
     sent_at: Millis
     echo: Millis | None = None
+    checksum: int = 0
+    """In a probe: that of the last payload up to `previous` (`contradiction.py`); 0: none."""
 
 
 class AppendReply(msgspec.Struct, frozen=True, gc=False):
@@ -120,6 +122,13 @@ class TimeoutNow(msgspec.Struct, frozen=True, gc=False):
     term: Term
 
 
+class Landmark(msgspec.Struct, frozen=True, gc=False):
+    """An entry at the beginning of a term, by which two logs can be compared after one has compacted it."""
+
+    position: LogPosition
+    checksum: int
+
+
 class SnapshotChunk(msgspec.Struct, frozen=True, gc=False):
     """A part of the state as of `mark`. An empty `cursor` begins a snapshot; `done` marks the last part.
 
@@ -136,6 +145,8 @@ class SnapshotChunk(msgspec.Struct, frozen=True, gc=False):
     sent_at: Millis
     configuration: bytes = b""
     is_on_quorum: bool = False
+    landmarks: list[Landmark] = []
+    """In the first part: those of the leader's log (`contradiction.py`)."""
 
 
 class SnapshotReply(msgspec.Struct, frozen=True, gc=False):

@@ -28,6 +28,7 @@ from kvstore.replication.raft.effects import (
     ChangeRequested,
     ChunkRead,
     Compact,
+    Contradiction,
     Damaged,
     Effects,
     Event,
@@ -159,10 +160,12 @@ class RaftReplica:
         "commit",
         "configuration",
         "configurations",
+        "contradiction",
         "damaged",
         "damaged_up_to",
         "down",
         "drained",
+        "earlier_commit",
         "follower_state",
         "group",
         "hard_state",
@@ -218,6 +221,8 @@ class RaftReplica:
         self.voter_status = voter_status
         self.log = Log(log_start, entries, read_entries)
         self.commit: Index = log_start.index
+        self.earlier_commit = Index(0)  # what an earlier process had committed, as far as the node knows
+        self.contradiction: Contradiction | None = None
         self.configurations = ConfigurationLog(Configuration(voters))
         self.configurations.start_at(log_start.index, configuration)
         self.configurations.extend(self.log.entries)
@@ -263,6 +268,11 @@ class RaftReplica:
     @property
     def log_start(self) -> LogPosition:
         return self.log.start
+
+    @property
+    def known_commit(self) -> Index:
+        """Index up to which the log is known to be committed. After a start, it may be ahead of `commit`."""
+        return max(self.commit, self.earlier_commit)
 
     @property
     def persisted(self) -> Index:
@@ -500,7 +510,8 @@ class RaftReplica:
         assert term >= self.hard_state.term, f"terms never fall: {self.hard_state.term} to {term}"
         if term > self.hard_state.term:
             self.hard_state = out.hard_state = HardState(term, None)
-            self.follower_state.verified = self.commit  # what is committed is in every later leader's log
+            if self.contradiction is None:
+                self.follower_state.verified = self.commit  # what is committed is in every later leader's log
         if self.leader_state is not None:
             read_index.fail_all(self.leader_state, out)
             out.snapshots_done += [p.peer for p in self.leader_state.followers if p.transfer is not None]

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import LogPosition
-from kvstore.replication.raft import commitment, follower, lease, membership, quiesce, recovery
+from kvstore.replication.raft import commitment, contradiction, follower, lease, membership, quiesce, recovery
 from kvstore.replication.raft.effects import ChunkRead, Effects, SnapshotChunkRequest, VoterStatus
 from kvstore.replication.raft.leader import LeaderState, Progress, ProgressEvent, ProgressState, Transfer
 from kvstore.replication.raft.leader_transfer import is_healthy
@@ -37,6 +37,8 @@ def begin_repair(replica: "RaftReplica", now: Millis, progress: Progress, at_lea
     leadership = replica.leader_state
     if leadership is not None and leadership.quiescing_since is not None:
         quiesce.wake(replica, now, out)
+    if not replica.commit:  # there may be no state to send, and a contradicted follower helps to commit nothing
+        commitment.resume_earlier_commit(replica, out)
     progress.needs_snapshot = at_least
     _open(replica, now, progress, at_least, out)
 
@@ -74,7 +76,8 @@ def on_chunk_read(replica: "RaftReplica", now: Millis, event: ChunkRead, out: Ef
     if not transfer.is_sent:  # on a slow link, the reply to the first copy may arrive after a repetition
         transfer.is_sent, transfer.sent_at = True, now
     part = event.mark, event.cursor, event.data, event.next_cursor, event.done
-    chunk = SnapshotChunk(replica.term, *part, now, transfer.configuration, _is_on_quorum(replica, event))
+    landmarks = [] if event.cursor else list(replica.log.landmarks)
+    chunk = SnapshotChunk(replica.term, *part, now, transfer.configuration, _is_on_quorum(replica, event), landmarks)
     out.send.append((event.peer, chunk))
 
 
@@ -184,6 +187,8 @@ def snapshot_needed(replica: "RaftReplica") -> Index | None:
     """
     if not replica.damaged:
         return None
+    if (found := replica.contradiction) is not None:
+        return found.acknowledged if found.term == replica.term else Index(0)
     return max(replica.log.evicted, min(replica.damaged_up_to, replica.log.last.index))
 
 
@@ -209,11 +214,14 @@ def report_damage(replica: "RaftReplica", now: Millis, out: Effects) -> None:
 def on_snapshot_chunk(replica: "RaftReplica", now: Millis, sender: NodeId, chunk: SnapshotChunk, out: Effects) -> None:
     """Store the chunk if it is the next one; the last one installs the snapshot."""
     follower.on_leader_message(replica, now, sender, out)
+    contradiction.check_snapshot(replica, chunk, out)
+    if out.contradiction is not None:
+        return  # the node needs the log and the state in this step; the leader repeats the chunk
     if _reaches_by_log(replica, chunk.mark, out):
         _reply(replica, now, sender, chunk, b"", True, out)
         return
     log = replica.log
-    at_least = snapshot_needed(replica) or log.start.index
+    at_least = snapshot_needed(replica) or (log.start.index if replica.contradiction is None else 0)
     if chunk.mark.index < at_least or (log.has(chunk.mark) and log.persisted < chunk.mark.index):
         return  # too old; or this disk is behind, and its report about the mark could mean this log's own entry there
     staging = replica.incoming_snapshot
@@ -250,12 +258,16 @@ def _install(replica: "RaftReplica", now: Millis, mark: LogPosition, configurati
     """Replace the state by that of the mark. Later log entries stay if the logs are equal at the mark (thesis §5.3)."""
     log, configurations = replica.log, replica.configurations
     before = configurations.latest
-    if not log.has(mark):
+    if log.has(mark) and replica.contradiction is None:
+        log.install(mark)
+    else:
         configurations.truncate(Index(log.start.index + 1))
         if log.last.index > mark.index:
             out.truncate_from = Index(mark.index + 1)
         replica.follower_state.verified = mark.index
-    log.install(mark)
+        replica.follower_state.checksum_differed_in = replica.contradiction = None
+        log.restart_at(mark)
+    replica.earlier_commit = Index(0)
     configurations.start_at(mark.index, configuration)
     if configurations.latest != before:
         membership.adopt(replica, now, out)

@@ -24,7 +24,7 @@ WITH_KNOWN_RIGHTS: Final = frozenset(
 )
 """Calls that only show something, and are checked like reads of keys. The others need the latest metadata."""
 WITHOUT_METADATA_LEADER: Final = frozenset(
-    {"recover", "hold_level", "repair", "scrub"}
+    {"recover", "acknowledge_loss", "hold_level", "repair", "scrub"}
     | {"backup_mark", "backup_marks", "backup_page", "backup_log", "backup_logs", "backup_access"}
 )
 """Calls that an operator needs while group 0 has no leader. They are checked with the known rights then."""
@@ -178,6 +178,7 @@ RULES: Final[dict[str, Callable[[Caller, Node, Any], None]]] = {
     "TransferLeader": _cluster_admin,
     "MoveReplicas": _cluster_admin,
     "Recover": _cluster_admin,
+    "AcknowledgeLoss": _cluster_admin,
     "Join": _cluster_admin,
     "Scrub": _cluster_admin,
     "ForgetLeader": _cluster_admin,

@@ -67,6 +67,7 @@ def status_for(caller: Caller, report: bytes) -> bytes:
         "problems": problems_for(caller, whole["problems"]),
         "merge_functions": {},
         "moves": [],
+        "lost_writes": [],
         "warnings": [],
         "groups": [each for each in whole["groups"] if not each["keyspace"] or caller.sees(each["keyspace"])],
         "quotas": {name: usage for name, usage in whole.get("quotas", {}).items() if caller.sees(name)},

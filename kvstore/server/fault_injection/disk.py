@@ -16,7 +16,7 @@ from threading import Lock
 import lmdb
 
 from kvstore.core.ids import Millis, NodeId
-from kvstore.node.effects import Addressed, ClusterFormation
+from kvstore.node.effects import Addressed, ClusterFormation, SetAside
 from kvstore.node.environment import (
     AFTER_COMMIT,
     AFTER_JOURNAL_SYNC,
@@ -86,6 +86,7 @@ class FailpointEnvironment:
     def __init__(self, environment: Environment, points: Failpoints) -> None:
         self.record_founding: Callable[[ClusterFormation], None] = environment.record_founding
         self.record_level: Callable[[int], None] = environment.record_level
+        self.set_aside: Callable[[SetAside], None] = environment.set_aside
         self.publish_ring: Callable[[], None] = environment.publish_ring
         self.fail: Callable[[str], None] = environment.fail
         self.end_as_removed: Callable[[str], None] = environment.end_as_removed

@@ -61,6 +61,7 @@ from kvstore.server.grpc_api.drop_keyspace import DropPreparation
 from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
 from kvstore.server.grpc_api.maintenance import (
     NodeHandle,
+    acknowledge_loss,
     count_conflicts,
     hold_level,
     list_conflicts,
@@ -253,6 +254,9 @@ class AdminApi(AccessApi, BackupApi):
         recovery = Recovery(self._host, self._submit, list(request.lost_nodes), deadline_ms)
         plan = await (recovery.execute() if request.execute else recovery.plan())
         return pb.RecoverReply(plan_json=msgspec.json.encode(plan))
+
+    async def acknowledge_loss(self, request: pb.AcknowledgeLossRequest, deadline_ms: int) -> pb.AcknowledgeLossReply:
+        return await acknowledge_loss(self._host, self._ring(), deadline_ms)
 
     async def forget_leader(self, request: pb.ForgetLeaderRequest, deadline_ms: int) -> None:
         await self._submit(ForgetRequest(NodeId(request.name)), deadline_ms)

@@ -18,6 +18,7 @@ from kvstore.core.commands import check_key
 from kvstore.core.dropped_values import Reason
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, NoLeader, WrongMode
 from kvstore.core.ids import GroupId, NodeId, OperationId
+from kvstore.node.cluster_requests import AcknowledgeLossRequest
 from kvstore.node.config import NodeConfig
 from kvstore.node.conflict_ledger import LedgerEntry, LedgerPage
 from kvstore.node.key_copies import KeyCopy
@@ -70,8 +71,8 @@ def now() -> float:
 
 PARTITIONS_AT_ONCE = 4
 """Number of partitions that are compared at the same time."""
-HOLD_MS_MAX = 1_500
-"""Milliseconds for nodes to store that they hold the format level. Older versions never answer."""
+STORE_MS_MAX = 1_500
+"""Milliseconds for nodes to store a hold of the format level, or an acknowledgement. Older versions never answer."""
 REPLY_RESERVE_MS = 100
 """Milliseconds of the caller's deadline that are reserved for the reply."""
 _PEERS = msgspec.json.Decoder(list[ComparedPeer])
@@ -234,11 +235,23 @@ async def hold_level(
     handle: NodeHandle, ring: Ring, request: pb.HoldLevelRequest, deadline_ms: int
 ) -> pb.HoldLevelReply:
     """Let all nodes hold the format level back, or release it. The reply names those that did not answer in time."""
-    names = _members(ring)
-    left_ms = min(HOLD_MS_MAX, max(1, deadline_ms - REPLY_RESERVE_MS))
-    answers = await asyncio.gather(*(handle.request(HoldLevelRequest(name, request.held), left_ms) for name in names))
-    silent = [name for name, answer in zip(names, answers, strict=True) if not isinstance(answer, AdminResult)]
+    silent = await _store_on_all(handle, ring, lambda name: HoldLevelRequest(name, request.held), deadline_ms)
     return pb.HoldLevelReply(silent=silent)
+
+
+async def acknowledge_loss(handle: NodeHandle, ring: Ring, deadline_ms: int) -> pb.AcknowledgeLossReply:
+    """Let all nodes end their reports of lost writes. The reply names those that did not answer in time."""
+    return pb.AcknowledgeLossReply(silent=await _store_on_all(handle, ring, AcknowledgeLossRequest, deadline_ms))
+
+
+async def _store_on_all(
+    handle: NodeHandle, ring: Ring, request_for: Callable[[str], Request], deadline_ms: int
+) -> list[str]:
+    """Send a request to each member. Return those that did not confirm it."""
+    names = _members(ring)
+    left_ms = min(STORE_MS_MAX, max(1, deadline_ms - REPLY_RESERVE_MS))
+    answers = await asyncio.gather(*(handle.request(request_for(name), left_ms) for name in names))
+    return [name for name, answer in zip(names, answers, strict=True) if not isinstance(answer, AdminResult)]
 
 
 PAGE_MS_MAX = 2_000

@@ -8,5 +8,6 @@ Start reading at `disk_writer.py`, which decides the order of writes.
     write_jobs.py      groups batches into jobs, routes them to the journal or the data file; the thread that runs them
     journal.py         appends hard states and log entries
     lmdb_writer.py     writes the data file (LMDB) on a thread
+    lost_write_files.py  writes the keys that a replica sets aside
     verify.py          checks a data directory that no node uses
 """

@@ -163,7 +163,7 @@ class DataDirectory:
         system refuses access).
         """
         path = Path(path)
-        with _translate_errors(path):
+        with translate_errors(path):
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
             lock = _acquire_lock(path)
             try:
@@ -218,7 +218,7 @@ class DataDirectory:
     def mark_protected(self) -> None:
         """Create the mark, unless it exists. It is durable on return. Raises StorageFull."""
         if not self.is_protected:
-            with _translate_errors(self.path):
+            with translate_errors(self.path):
                 (self.path / PROTECTED_FILE).touch(0o600)
                 fsync_folder(self.path)
 
@@ -234,7 +234,7 @@ class DataDirectory:
         self._replace_manifest(msgspec.structs.replace(self.manifest, incarnation=_new_incarnation()))
 
     def _replace_manifest(self, manifest: Manifest) -> None:
-        with _translate_errors(self.path):
+        with translate_errors(self.path):
             _write_manifest(self.path, manifest)
         _allocate_next_manifest(self.path)
         self.manifest = manifest
@@ -252,7 +252,7 @@ class DataDirectory:
         snapshot_ms_max: Millis = SNAPSHOT_MS_MAX,
     ) -> LmdbEngine:
         """Open the data file. Raises Corruption, VersionSkew or StorageFull."""
-        with _translate_errors(self.path):
+        with translate_errors(self.path):
             self._engine = LmdbEngine.open(
                 self.path / ENGINE_FOLDER,
                 map_bytes_max=map_bytes_max,
@@ -268,7 +268,7 @@ class DataDirectory:
 
         Raises Corruption (damaged, or missing while it held rows) or StorageFull (no space for a file of `size_bytes`).
         """
-        with _translate_errors(self.path):
+        with translate_errors(self.path):
             return Journal.open(self.path / ENGINE_FOLDER / JOURNAL_FILE, engine, size_bytes)
 
     def close(self) -> None:
@@ -289,7 +289,7 @@ class DataDirectory:
 @contextmanager
 def locked(path: Path) -> Iterator[None]:
     """Lock an existing directory against nodes. Raises Unavailable or ConfigError."""
-    with _translate_errors(path):
+    with translate_errors(path):
         lock = _acquire_lock(path)
     try:
         yield
@@ -304,7 +304,7 @@ def is_unused(path: Path) -> bool:
 
 def make_unused(path: Path) -> None:
     """Remove the files of a node that was never founded, so that the directory can get another owner."""
-    with locked(path), _translate_errors(path):
+    with locked(path), translate_errors(path):
         shutil.rmtree(path / ENGINE_FOLDER)
         (path / MANIFEST_FILE).unlink()
         for name in (NEW_MANIFEST_FILE, PROTECTED_FILE):
@@ -437,7 +437,7 @@ def fsync_folder(folder: Path) -> None:
 
 
 @contextmanager
-def _translate_errors(path: Path) -> Iterator[None]:
+def translate_errors(path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:

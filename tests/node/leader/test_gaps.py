@@ -52,14 +52,14 @@ class Partition:
 @pytest.fixture
 def examined(monkeypatch):
     """The keys that scans have examined."""
-    keys, newest = [], mvcc_store.PartitionRows._newest
+    keys, newest = [], mvcc_store.PartitionRows.newest_versions
 
     def counted(*arguments):
         for key, version in newest(*arguments):
             keys.append(key)
             yield key, version
 
-    monkeypatch.setattr(mvcc_store.PartitionRows, "_newest", counted)
+    monkeypatch.setattr(mvcc_store.PartitionRows, "newest_versions", counted)
     return keys
 
 

@@ -1,0 +1,63 @@
+"""Stores the commit positions of the Raft groups while a peer is away, and at an orderly stop.
+
+Raft does not need them. But a replica that has restarted could not tell committed entries that it has not flushed from
+those that a leader may replace, and would miss that they are contradicted (`replication/raft/contradiction.py`). That
+takes a voter without these entries, so nothing is written while all peers answer.
+
+    row pc := record(msgpack {group: [term, index]})
+
+The row is optional and may be outdated: a position counts only if the log has it.
+"""
+
+from collections.abc import Iterable
+from typing import Final
+
+import msgspec
+
+from kvstore.core.checksummed import seal, unseal
+from kvstore.core.errors import Corruption
+from kvstore.core.ids import GroupId, Millis
+from kvstore.core.log_entries import LOG_START, LogPosition
+from kvstore.node.leader.raft_group import RaftGroup
+from kvstore.node.step_output import StepOutput
+from kvstore.storage.engine import Reader
+from kvstore.storage.keys import COMMITS
+
+SAVE_INTERVAL_MS: Final = 10
+_DECODER = msgspec.msgpack.Decoder(dict[GroupId, LogPosition])
+
+
+class CommitRecord:
+    """The stored commit positions of one node."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._stored = _load(reader)
+        self._save_at = Millis(0)
+
+    def restore(self, host: RaftGroup) -> None:
+        """Tell a replica that was just opened how far its log was committed."""
+        flushed = LOG_START if host.state is None else host.state.flushed
+        known = (host.raft.log_start, flushed, self._stored.get(host.group, LOG_START))
+        host.raft.earlier_commit = max(each.index for each in known if host.raft.log.has(each))
+
+    def save(self, out: StepOutput, hosts: Iterable[RaftGroup], *, at_once: bool) -> None:
+        """Store the positions if one has advanced, and the last time was long enough ago or `at_once` is set."""
+        if out.now.monotonic < self._save_at and not at_once:
+            return
+        self._save_at = Millis(out.now.monotonic + SAVE_INTERVAL_MS)
+        positions = {
+            host.group: host.raft.log.position_at(host.raft.known_commit)
+            for host in hosts
+            if host.raft.peers and (host.state is None or host.state.flushed.index < host.raft.known_commit)
+        }
+        if not positions.items() <= self._stored.items():
+            self._stored = positions
+            out.batch.put_log(COMMITS, seal(msgspec.msgpack.encode(positions)))
+
+
+def _load(reader: Reader) -> dict[GroupId, LogPosition]:
+    row = reader.get(COMMITS)
+    try:
+        return {} if row is None else _DECODER.decode(unseal(row, "the row with the commit positions"))
+    except Corruption:  # the node works without the row, and writes it again
+        return {}

@@ -1,0 +1,94 @@
+"""Sets aside committed writes that the cluster has lost, and reports them until an operator acknowledges the loss.
+
+Each keyspace gets files of its own in the data directory. They are on disk before the replica asks for the snapshot
+that replaces its state, and stay until the operator deletes them. The reports are in one row:
+
+    row pl := record(msgpack [Loss ...])
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from itertools import chain
+from typing import Final
+
+import msgspec
+
+from kvstore.core.checksummed import seal, unseal
+from kvstore.core.text_format import format_count
+from kvstore.node.effects import LostKey, SetAside
+from kvstore.node.requests import AdminResult
+from kvstore.node.step_output import LostBranch, StepOutput
+from kvstore.placement.keyspace_table import KeyspaceTable
+from kvstore.storage.engine import Reader
+from kvstore.storage.keys import LOSSES
+
+FOLDER: Final = "lost-writes"
+
+
+class Loss(msgspec.Struct, frozen=True):
+    """What one replica had of one keyspace, and the cluster has lost."""
+
+    keyspace: str
+    files: tuple[str, ...]
+    """Relative to the data directory; none if the state of the replica was damaged."""
+    keys: int | None
+    """None if it is unknown which keys were written: the file then has all keys of the replica."""
+
+    def __str__(self) -> str:
+        files = f"{' and '.join(self.files)} in this node's data directory"
+        if not self.files:
+            saved = "This replica was damaged, and could not save them: compare with a backup"
+        elif self.keys is None:
+            saved = f"All keys of this replica are in {files}: import them into a new keyspace and compare"
+        else:
+            saved = f"See {files} for {format_count(self.keys, 'key')}; kvstore import writes values again"
+        return (
+            f"writes to {self.keyspace} {'may have been' if self.keys is None else 'were'} lost, because a node ran on "
+            f"an older disk. {saved}. Then run kvstore cluster acknowledge-loss"
+        )
+
+
+class LostWrites:
+    """The losses that one node has found, and that no operator has acknowledged."""
+
+    def __init__(self, reader: Reader) -> None:
+        """Raises Corruption."""
+        self.losses: list[Loss] = []
+        if (row := reader.get(LOSSES)) is not None:
+            self.losses = msgspec.msgpack.decode(unseal(row, "the row with the lost writes"), type=list[Loss])
+
+    def record(self, out: StepOutput, branch: LostBranch, keyspaces: KeyspaceTable) -> None:
+        """Set the keys of a branch aside. If it is found again after a crash, it gets the same files and reports."""
+        by_keyspace: defaultdict[str, list[Iterable[LostKey]]] = defaultdict(list)
+        for partition, keys in branch.keys.items():
+            place = keyspaces.place_of(partition)
+            by_keyspace[f"partition-{partition}" if place is None else place.keyspace.name].append(keys)
+        for keyspace, parts in by_keyspace.items():
+            loss = _set_aside(out, branch, keyspace, chain.from_iterable(parts))
+            if loss not in self.losses:
+                self.losses.append(loss)
+        if by_keyspace:
+            out.batch.put(LOSSES, seal(msgspec.msgpack.encode(self.losses)))
+
+    def acknowledge(self, out: StepOutput, handle: int) -> None:
+        """End all reports. The request is answered when this is on disk."""
+        self.losses = []
+        out.batch.delete(LOSSES)
+        out.reply_after_fsync(handle, AdminResult())
+
+
+def _set_aside(out: StepOutput, branch: LostBranch, keyspace: str, keys: Iterable[LostKey]) -> Loss:
+    stem = f"{FOLDER}/{keyspace}-{branch.group}-{branch.end.term}-{branch.end.index}"
+    files: list[SetAside] = []
+    count = None
+    if branch.extent == "all":
+        files.append(SetAside(f"{stem}-all.jsonl", "", keys))
+    elif branch.extent == "written":
+        changed = list(keys)
+        count = len(changed)
+        if values := [each for each in changed if each.value is not None]:
+            files.append(SetAside(f"{stem}.jsonl", keyspace, values))
+        if deleted := [each for each in changed if each.value is None]:
+            files.append(SetAside(f"{stem}-deleted.jsonl", keyspace, deleted))
+    out.effects.set_aside += tuple(files)
+    return Loss(keyspace, tuple(each.path for each in files), count)
