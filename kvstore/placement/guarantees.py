@@ -57,7 +57,7 @@ def _leaderless(settings: Settings) -> list[Guarantee]:
         ),
         Guarantee(
             "deletes", True, "A replica that was away brings no deleted key back. A tombstone is removed when all "
-            "replicas are up and have it; kvstore why-not-gc KEY shows which replica is missing."
+            "replicas have it and all nodes are up; kvstore why-not-gc KEY shows which node is missing."
         ),
     ]  # fmt: skip
 
