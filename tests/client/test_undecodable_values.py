@@ -16,6 +16,6 @@ def test_reads_name_the_key(mode):
         if mode == "leader":
             reads.append(lambda key: items.run_transaction(lambda tx: tx.get(key)))
         for read in reads:
-            with pytest.raises(kvstore.errors.CodecError, match="key b'item:tea': the value is not json") as caught:
+            with pytest.raises(kvstore.errors.CodecError, match=r"key b'tea' cannot be read: .* not json") as caught:
                 read("tea")
-            assert caught.value.key == b"item:tea"
+            assert caught.value.key == b"tea"

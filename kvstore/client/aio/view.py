@@ -339,18 +339,19 @@ class KeyspaceView(Generic[V]):
         check_size(route, key, data)
         return data
 
-    def _decode(self, data: bytes, key: bytes | None = None) -> V:
+    def _decode(self, data: bytes, stored_key: bytes | None = None) -> V:
         """Decode a value. The codec gets CRDTs, hashes and sets as JSON, unless it is `stored`.
 
-        `key` has its prefix, and is named in a CodecError.
+        A CodecError names the key, if it is given.
         """
         if data.startswith(b"\xc1") and not isinstance(self._codec, codecs.AsStored):
             data = to_plain_value(data)
         try:
             return self._codec.decode(data)
         except CodecError as error:
-            if key is not None:
-                error.args = (f"cannot decode the key {key!r}: {error}",)
+            if stored_key is not None:
+                key = stored_key[len(self._prefix) :]
+                error.args = (f"the value of key {key!r} cannot be read: {error}",)
                 error.facts["key"] = key
             raise
 

@@ -87,12 +87,8 @@ def _decoded(space: Space[Any], plan: ReadPlan, width: int) -> Iterator[tuple[li
     view, step = space._inner, CELLS_MAX // max(1, width)
     for cursor, rows in read_chunks(space, replace(plan, range=replace(plan.range, keys_only=not width))):
         for some in (rows[start : start + step] for start in range(0, len(rows), step)):
-            keys, values = [view._key_of(row) for row in some], []
-            try:
-                for row in some if width else ():
-                    values.append(view._pair_of(cursor, row)[1])
-            except CodecError as error:
-                raise _at_key(keys[len(values)], error) from None
+            keys = [view._key_of(row) for row in some]
+            values = [view._pair_of(cursor, row)[1] for row in some] if width else []
             yield keys, values
 
 
