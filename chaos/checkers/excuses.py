@@ -17,7 +17,7 @@ class Reason(enum.StrEnum):
     RETRIED_WRITE = "retried write returned"
     """Its first attempt had an unknown outcome, so two nodes may have executed it. A client replaced only one copy."""
     UNANSWERED_WRITE = "unanswered write returned"
-    """The same for a write whose client was told that the outcome is unknown."""
+    """The same for a write that ended with an unknown outcome."""
     RETRIED_DELETE = "retried delete removed a later write"
     """A late copy of a delete without a context, or with last writer wins that of any delete or expiring value."""
     UNREACHED_VERSION = "returned version stayed as a sibling"
