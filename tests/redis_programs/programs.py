@@ -204,6 +204,17 @@ def limits_fixed_window():
     assert limiters[2].hit(limit, "ada")
 
 
+def limits_sliding_window():
+    """The first hit of each later window renames a counter."""
+    import limits
+
+    limit = limits.parse("1000/second")
+    limiter = limits.strategies.SlidingWindowCounterRateLimiter(limits.storage.storage_from_string(URLS[0]))
+    for _ in range(12):
+        assert limiter.hit(limit, "bob")
+        time.sleep(0.25)
+
+
 PROGRAMS = {
     "redis-py": ("redis", redis_py),
     "redis-py asyncio": ("redis", lambda: asyncio.run(redis_py_asyncio())),
@@ -215,7 +226,7 @@ PROGRAMS = {
     "django-redis": ("django-redis", django_redis),
     "Flask-Session": ("Flask-Session", flask_session),
     "Flask-Caching": ("Flask-Caching", flask_caching),
-    "limits": ("limits", limits_fixed_window),
+    "limits": ("limits", lambda: (limits_fixed_window(), limits_sliding_window())),
 }
 
 package, program = PROGRAMS[NAME]

@@ -24,7 +24,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.transactions.attempt import Attempt, Precedence, Strategy
 from kvstore.core.commands import Kind, StoredValue
-from kvstore.core.edits import Edit, EditResult
+from kvstore.core.edits import Edit, EditResult, Expire
 from kvstore.core.errors import (
     KvError,
     PermissionDenied,
@@ -315,6 +315,12 @@ class TransactionKeys(_LocalKeys):
     async def put(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
         await self._before_write(key)
         await self.transaction.put(key, escape(value), ttl=timedelta(milliseconds=ttl_ms) or None)
+
+    async def put_row(self, key: bytes, row: StoredValue) -> None:
+        """Write a value of any type with exactly its expiry, also if the keyspace has a default ttl."""
+        await self._before_write(key)
+        await self.transaction.put(key, row.value)
+        await self.transaction.edit(key, Expire(expires=row.expires))
 
     async def delete(self, key: bytes) -> bool:
         if await self.read(key) is None:

@@ -276,6 +276,35 @@ def test_exec_fails_after_a_watch_that_failed(redis):
     assert "at most 480" in replies[0] and replies[3:] == [None, None]
 
 
+@pytest.mark.parametrize("expiry", ["EXPIRE a 600", "PERSIST a"])
+@pytest.mark.parametrize(("write", "read"), [("SET a 1", "GET"), ("HSET a f 1", "HGETALL"), ("SADD a m", "SMEMBERS")])
+def test_rename_moves_a_value_with_its_type_and_expiry(redis, write, read, expiry):
+    redis.pipeline([write, expiry, "SET b old EX 900"])
+    before = redis.pipeline([f"{read} a", "PEXPIRETIME a"])
+    assert redis.pipeline(["RENAME a b", "EXISTS a", f"{read} b", "PEXPIRETIME b"]) == [b"OK", 0, *before]
+
+
+def test_rename_needs_the_key_and_renamenx_a_free_name(redis):
+    assert "no such key" in redis("RENAME a a") and "no such key" in redis("RENAMENX a b")
+    redis("MSET a 1 b 2")
+    assert redis.pipeline(["RENAME a a", "RENAMENX a a", "RENAMENX a b", "RENAMENX a c"]) == [b"OK", 0, 0, 1]
+    assert redis("EVAL", "return redis.call('rename', 'c', 'd')", "0") == b"OK"
+    assert "at most 480" in redis("RENAME", "d", "k" * 481)
+    assert redis("MGET a b c d") == [None, b"2", None, b"1"]
+
+
+def test_expire_refuses_a_time_beyond_64_bits(redis):
+    redis("SET a 1")
+    assert "invalid expire time" in redis(f"EXPIRE a {-(10**17)}")
+    assert redis.pipeline(["EXISTS a", f"PEXPIRE a {-(10**17)}", "EXISTS a"]) == [1, 1, 0]
+
+
+def test_tools_learn_the_keys_of_a_script_and_the_word_size(redis):
+    assert redis("COMMAND GETKEYS EVALSHA digest 2 a b argument") == [b"a", b"b"]
+    assert redis("COMMAND GETKEYS EVAL source 0 argument") == []
+    assert b"arch_bits:64" in redis("INFO server")
+
+
 # ── scans ──
 
 

@@ -9,6 +9,7 @@ from kvstore.gateway.redis.table import Call, Flag, command, integer_of
 
 UNITS_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
 LONG_AGO: Final = 1
+MILLIS_MIN: Final = -(1 << 63)
 
 
 class Expiry(NamedTuple):
@@ -22,7 +23,7 @@ def expiry_of(call: Call, name: str, unit: bytes, word: bytes, *, may_be_negativ
     """Convert the time of an option such as EX, of the command `name`. Raises RedisError."""
     millis = integer_of(word) * UNITS_MS[unit]
     is_absolute = unit.endswith(b"AT")
-    if millis <= 0 and not may_be_negative:
+    if millis < (MILLIS_MIN if may_be_negative else 1):
         raise RedisError(f"ERR invalid expire time in '{name}' command")
     if millis - (_now_ms(call) if is_absolute else 0) > TTL_MS_MAX:
         raise RedisError(f"ERR invalid expire time in '{name}' command: at most ten years from now")

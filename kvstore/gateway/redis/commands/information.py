@@ -1,8 +1,10 @@
 """Commands that describe the server: INFO, COMMAND, CONFIG GET, TIME."""
 
+import sys
 from time import monotonic
 from typing import Final
 
+from kvstore.core.edits import parse_integer
 from kvstore.gateway.redis.commands.handshake import REDIS_VERSION
 from kvstore.gateway.redis.keys import DATABASES
 from kvstore.gateway.redis.patterns import compile_pattern
@@ -32,6 +34,7 @@ async def info(call: Call, *wanted: bytes) -> Reply:
         "Server": {
             "redis_version": REDIS_VERSION,
             "redis_mode": "standalone",
+            "arch_bits": sys.maxsize.bit_length() + 1,
             "server_name": "kvstore",
             "kvstore_node": server.runtime.config.node.id,
             "tcp_port": split_address(server.address)[1],
@@ -106,4 +109,8 @@ async def command_count(call: Call) -> Reply:
 @command("COMMAND|GETKEYS")
 async def command_getkeys(call: Call, name: bytes, *arguments: bytes) -> Reply:
     words = [name, *arguments]
-    return words[find_command(words).keys] or RedisError("ERR The command has no key arguments")
+    entry = find_command(words)
+    if entry.name.startswith("eval"):
+        count = parse_integer(words[2]) or 0
+        return words[3 : 3 + count] if 0 <= count <= len(words) - 3 else []
+    return words[entry.keys] or RedisError("ERR The command has no key arguments")

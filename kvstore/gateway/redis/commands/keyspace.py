@@ -5,7 +5,7 @@ from kvstore.core.errors import KvError, OutcomeUnknown, UnknownKeyspace, reason
 from kvstore.core.rights import Right
 from kvstore.core.typed_values import type_of
 from kvstore.gateway.redis.execution import count_existing
-from kvstore.gateway.redis.keys import DATABASES, NUMBERED, Keys
+from kvstore.gateway.redis.keys import DATABASES, NUMBERED, Keys, TransactionKeys
 from kvstore.gateway.redis.replies import OK, SYNTAX, RedisError, Reply, shown
 from kvstore.gateway.redis.table import ALL_KEYS, NO_KEYS, Call, Flag, command, integer_of
 
@@ -24,6 +24,30 @@ async def delete(call: Call, key: bytes, *keys: bytes) -> Reply:
 @command("TOUCH", Flag.READ | Flag.MANY_KEYS, ALL_KEYS)
 async def exists(call: Call, key: bytes, *keys: bytes) -> Reply:
     return await count_existing(call.keys, (key, *keys))
+
+
+@command("RENAME", Flag.WRITE | Flag.TRANSACTION, slice(1, 3))
+async def rename(call: Call, key: bytes, new_key: bytes) -> Reply:
+    await _move(call.keys, key, new_key, replaces=True)
+    return OK
+
+
+@command("RENAMENX", Flag.WRITE | Flag.TRANSACTION, slice(1, 3))
+async def renamenx(call: Call, key: bytes, new_key: bytes) -> Reply:
+    return await _move(call.keys, key, new_key, replaces=False)
+
+
+async def _move(keys: Keys, key: bytes, new_key: bytes, *, replaces: bool) -> bool:
+    """Move a value with its expiry, and return whether it has moved. Raises RedisError."""
+    assert isinstance(keys, TransactionKeys), "the commands have Flag.TRANSACTION"
+    row = await keys.read(key)
+    if row is None:
+        raise RedisError("ERR no such key")
+    if key == new_key or (not replaces and await keys.read(new_key) is not None):
+        return False
+    await keys.put_row(new_key, row)
+    await keys.delete(key)
+    return True
 
 
 def type_name(row: StoredValue | None) -> str:
