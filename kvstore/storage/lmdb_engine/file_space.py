@@ -5,6 +5,8 @@ before old ones are free. So the file is always longer than its last used page b
 neither this process nor another one can use them for anything else. Ordinary writes stop before the reserve is touched.
 """
 
+import errno
+import fcntl
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -18,6 +20,9 @@ _STEP_BYTES_MAX: Final = 8 << 20
 """Largest step in which the file grows; otherwise it grows by a quarter."""
 _SURPLUS_BYTES_MAX: Final = _STEP_BYTES_MAX + (1 << 20)
 """Unused space behind the reserve that the file may keep. It exceeds a step, or each one would be undone."""
+_UNKNOWN_DISK_BYTES: Final = 1 << 50
+"""Assumed for a file system that reports no size, as some of FUSE do. Only a failed write shows that it is full."""
+_NO_FALLOCATE: Final = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 
 
 class FileSpace:
@@ -35,6 +40,8 @@ class FileSpace:
         disk = os.fstatvfs(self._descriptor)
         self.file_bytes = os.fstat(self._descriptor).st_size
         self.disk_bytes, self.disk_free_bytes = disk.f_blocks * disk.f_frsize, disk.f_bavail * disk.f_frsize
+        if not self.disk_bytes:
+            self.disk_bytes = self.disk_free_bytes = _UNKNOWN_DISK_BYTES
         self.reserve_bytes = min(
             self.reserve_bytes_max, self.disk_bytes // _SHARE_OF_DISK, RESERVE_BYTES_MIN + self._used_bytes // 2
         )
@@ -86,10 +93,30 @@ class FileSpace:
             self.refresh()
             size_bytes = min(more_bytes, self.disk_free_bytes)
             if size_bytes > 0:
-                os.posix_fallocate(self._descriptor, self.file_bytes, size_bytes)
+                _allocate_at_end(self._descriptor, self.file_bytes, size_bytes)
                 self.refresh()
 
     def close(self) -> None:
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None
+
+
+def _allocate_at_end(descriptor: int, file_bytes: int, more_bytes: int) -> None:
+    try:
+        os.posix_fallocate(descriptor, file_bytes, more_bytes)
+    except OSError as error:
+        if error.errno not in _NO_FALLOCATE:
+            raise
+        _append_zeros(descriptor, more_bytes)
+
+
+def _append_zeros(descriptor: int, size_bytes: int) -> None:
+    """A commit may extend the file meanwhile. O_APPEND keeps the zeros behind its pages."""
+    flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
+    fcntl.fcntl(descriptor, fcntl.F_SETFL, flags | os.O_APPEND)
+    try:
+        while size_bytes > 0:
+            size_bytes -= os.write(descriptor, bytes(min(size_bytes, _STEP_BYTES_MAX)))
+    finally:
+        fcntl.fcntl(descriptor, fcntl.F_SETFL, flags)
