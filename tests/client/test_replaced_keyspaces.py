@@ -44,3 +44,15 @@ def test_a_consumer_ends_when_the_positions_of_its_group_are_dropped(cluster):
     with pytest.raises(errors.InvalidRequest, match="lost its positions"), cluster.client().watch(group="g") as events:
         cluster.client().drop_keyspace("watch-groups")
         next(events)
+
+
+def test_a_client_continues_after_its_own_restore(cluster, tmp_path):
+    """The reply to the drop may arrive before the ring that lacks the keyspace."""
+    db = cluster.client()
+    db.put("key", b"saved")
+    db.backup(tmp_path)
+    for _ in range(3):
+        db.put("key", b"later")
+        assert db.get("key") == b"later"
+        db.restore(tmp_path, replace=True)
+        assert db.get("key") == b"saved"
