@@ -3,6 +3,7 @@
 #
 #     tests/pythons.sh                          # python3.11 … python3.15, as far as they are on PATH or uv has them
 #     tests/pythons.sh ~/.conda/envs/new/bin/python /usr/bin/python3
+#     tests/pythons.sh --lowest python3.11      # with the oldest dependencies that pyproject.toml allows
 #
 # Each one gets a fresh environment in a temporary folder. Exit status 1 if one failed, 2 if there was none to try. `uv
 # python install 3.13`, pyenv, conda and the system's packages all make interpreters that this finds.
@@ -12,8 +13,14 @@ root="$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)"
 versions=(3.11 3.12 3.13 3.14 3.15)
 unit_tests=(
     tests/client/test_url.py tests/client/test_options.py tests/core/test_versions.py tests/local/test_process.py
-    tests/cli/verbs/test_cert.py
+    tests/cli/verbs/test_cert.py tests/client/test_codecs.py
 )
+
+floors=()
+if [ "${1:-}" = --lowest ]; then
+    shift
+    mapfile -t floors < <(sed -nE '/^dependencies/,/^fsspec/s/.*"([a-z0-9-]+)>=([0-9.]+).*/\1==\2/p' "$root/pyproject.toml")
+fi
 
 work="$(mktemp -d)"
 trap 'rm -rf "$work"' EXIT
@@ -28,9 +35,11 @@ main_job() {
     trap 'echo "failed: $BASH_COMMAND" >&2' ERR
     "$1" -m venv "$work/venv"
     PATH="$work/venv/bin:$PATH"
-    python -m pip install --disable-pip-version-check -qq "$root" pytest pytest-asyncio pytest-timeout hypothesis
+    python -m pip install --disable-pip-version-check -qq "$root" pytest pytest-asyncio pytest-timeout hypothesis \
+        ${floors[@]+"${floors[@]}"}
     cd "$work" # the package that was installed, not the checkout
     trap 'kvstore local down >/dev/null 2>&1' EXIT
+    kvstore help >/dev/null
     kvstore local up -n 3
     kvstore put fruit:1 apple
     kvstore put fruit:2 pear
@@ -42,6 +51,9 @@ main_job() {
     kvstore local kill 1 2 3
     kvstore local start 1 2 3
     test "$(kvstore get fruit:3)" = plum
+    if [ "${#floors[@]}" -gt 0 ]; then
+        python -c 'import kvstore; kvstore.connect().backup("memory://backups")'
+    fi
     kvstore local down
     trap - EXIT
     for value in apple pear; do # the second time on the data of the first
