@@ -14,13 +14,16 @@ from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from os import getpid
+from os.path import realpath
 from pathlib import Path
 from typing import TypeVar
+from weakref import WeakValueDictionary
 
 import grpc
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import KEYSPACE_DEFAULT, Target, parse_url
+from kvstore.client.green_threads import green_library
 from kvstore.client.keys import encode_key_part
 from kvstore.client.rpc.grpc_transport import OPTIONS, call_error
 from kvstore.client.rpc.runtime import register_fork_aware
@@ -162,6 +165,8 @@ DirectAnswer = Callable[[bytes, int, KvError | None], None]
 OPEN_S_MAX = 30.0
 EMBEDDED_ADDRESS = "embedded:1"
 URL = f"kv://{EMBEDDED_ADDRESS}/"
+_open_folders: "WeakValueDictionary[tuple[int, str], EmbeddedTransport]" = WeakValueDictionary()
+"""The transport that opened a folder last, by process id and real path."""
 
 
 class EmbeddedTransport(InProcessAdmin):
@@ -172,6 +177,7 @@ class EmbeddedTransport(InProcessAdmin):
     def __init__(self, path: str | Path, merge_functions: Sequence[str] = ()) -> None:
         config = NodeConfig.single(str(Path(path).absolute()))
         self._config = replace(config, merge=MergeConfig(functions=tuple(merge_functions)))
+        self._folder = realpath(path)
         self._runtime: NodeRuntime | None = None
         self._home_client: HomeClusterClient | None = None
         self._listener: Listener | None = None
@@ -199,12 +205,19 @@ class EmbeddedTransport(InProcessAdmin):
         try:
             runtime = open_runtime(self._config)
         except KvError as error:
-            loop.call_soon(listener.on_lost, error)
+            loop.call_soon(listener.on_lost, self._second_open_error() or error)
             return
+        _open_folders[getpid(), self._folder] = self
         self._runtime = runtime
         self._home_client = HomeClusterClient(runtime)
         runtime.watch_ring(self._on_ring)
         runtime.ended.add_done_callback(self._on_ended)
+
+    def _second_open_error(self) -> KvError | None:
+        first = _open_folders.get((getpid(), self._folder))
+        if first is None or first._runtime is None:
+            return None
+        return Unavailable(f"{self._folder} is already open in this process: use that database, or close() it first")
 
     def _on_ring(self) -> None:
         """Send the ring to the client whenever it changes. The first one, when the node is ready, comes with a
@@ -348,6 +361,11 @@ class EmbeddedTransportFactory:
             raise InvalidRequest(
                 f"{path!r} is no folder: kvstore.open opens one, kvstore.connect connects to a cluster"
             )
+        if library := green_library():
+            raise InvalidRequest(
+                f"an embedded database needs native threads, which {library} has replaced; nothing was opened: start a "
+                "node (`kvstore local up`) and use kvstore.connect"
+            )
         self._path, self._merge_functions = path, merge_functions
         self._transport: EmbeddedTransport | None = None
         self._process = getpid()
@@ -472,7 +490,7 @@ def open_database(
     `merge_functions` are the merge functions that the database needs, as MODULE:NAME, in addition to those of installed
     packages.
 
-    Raises Unavailable if another process has it open; Corruption, ForeignData or VersionSkew for unusable data;
+    Raises Unavailable if it is open already; Corruption, ForeignData or VersionSkew for unusable data;
     NotConnected, UnknownKeyspace, WrongMode, KeyspaceExists or InvalidRequest if it cannot join.
     """
     options = _join_options(join, keyspace, prefix, name, rejoin)

@@ -13,6 +13,7 @@ from kvstore.placement.cluster_plan import ClusterPlan, Leave, Replace
 from kvstore.tls.certificates import TlsFiles
 from kvstore.tls.channels import credentials_of
 from kvstore.tls.credentials import CallMetadata
+from kvstore.tls.fork_handlers import without_fork_handlers
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1.admin_pb2_grpc import AdminStub
 
@@ -31,6 +32,7 @@ class _LoginInterceptor(grpc.UnaryUnaryClientInterceptor):
         return continuation(client_call_details._replace(metadata=self._login), request)
 
 
+@without_fork_handlers()
 def channel_to(node: NodeRecord, login: CallMetadata = ()) -> grpc.Channel:
     login = login or node.login()
     if node.ca:

@@ -12,6 +12,7 @@ import grpc
 from kvstore.core.errors import TlsError
 from kvstore.tls.certificates import HTTP2, Certificates
 from kvstore.tls.failures import explain, is_plain_port
+from kvstore.tls.fork_handlers import without_fork_handlers
 
 PROBE_S_MAX: Final = 2.0
 _NOT_ABOUT_TLS: Final = (
@@ -25,6 +26,7 @@ _NOT_ABOUT_TLS: Final = (
 _HTTP2_PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"
 
 
+@without_fork_handlers()
 def open_channel(
     address: str, certificates: Certificates | None, options: Sequence[tuple[str, Any]]
 ) -> grpc.aio.Channel:

@@ -181,7 +181,7 @@ def test_errors_leave_everything_as_it_was(tmp_path: Path) -> None:
 
 def test_a_second_owner_in_this_process_is_refused_without_harm(tmp_path: Path) -> None:
     with kvstore.open(tmp_path / "db") as db:
-        with pytest.raises(Unavailable, match="is in use by another process"):
+        with pytest.raises(Unavailable, match="is already open in this process"):
             kvstore.open(tmp_path / "db")
         db.put("key", b"value")
     with kvstore.open(tmp_path / "db") as db:

@@ -11,7 +11,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
-from kvstore.client.rpc.runtime import core_is_unusable, without_fork_handlers
+from kvstore.client.rpc.runtime import core_is_unusable
 from kvstore.client.rpc.transport import Listener, decode_error
 from kvstore.core.errors import (
     DeadlineExceeded,
@@ -215,8 +215,7 @@ def _channel_to(address: str, certificates: Certificates | None) -> Any:
         from kvstore.client.rpc.pure_python_channel import PlainChannel
 
         return PlainChannel(address, dict(OPTIONS), certificates.client_context(HTTP2) if certificates else None)
-    with without_fork_handlers():
-        channel = open_channel(address, certificates, OPTIONS)
+    channel = open_channel(address, certificates, OPTIONS)
     _release_closed_loops()
     return channel
 

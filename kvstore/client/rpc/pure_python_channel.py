@@ -1,4 +1,4 @@
-"""Pure Python gRPC channel, for forked processes, in which gRPC's core does not work.
+"""Pure Python gRPC channel, for forked processes and green threads, with which gRPC's core does not work.
 
 It implements the part of `grpc.aio.Channel` that `GrpcTransport` uses, with the same errors. HTTP/2 is done by grpclib.
 """

@@ -22,8 +22,7 @@ import logging
 import os
 import sys
 from asyncio import AbstractEventLoop, Future, Lock, Task, _get_running_loop, get_running_loop, wait
-from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Coroutine, Sequence
 from contextvars import copy_context
 from math import inf
 from os import getpid
@@ -35,6 +34,7 @@ from weakref import WeakSet, WeakValueDictionary
 
 from kvstore.client.config import Target
 from kvstore.client.deadlines import MACHINE, block_deadline
+from kvstore.client.green_threads import green_library
 from kvstore.client.rpc.batching import BYTES_MAX, OPERATIONS_MAX, Batchers, InFlightLimit
 from kvstore.client.rpc.connection_pool import ConnectionPool, RingUpdater
 from kvstore.client.rpc.dispatcher import RequestDispatcher
@@ -48,8 +48,7 @@ from kvstore.core.errors import (
     InvalidRequest,
 )
 from kvstore.core.ids import ClientId
-
-SETTING: Final = "GRPC_ENABLE_FORK_SUPPORT"
+from kvstore.tls.fork_handlers import SETTING
 
 
 class ForkAware(Protocol):
@@ -76,21 +75,10 @@ def never_finalize(value: object) -> None:
 
 def core_is_unusable() -> bool:
     """Return whether gRPC's core may have been started by the parent, or must not be started because this process will
-    fork.
+    fork or has green threads.
     """
-    return _inherited_grpc or os.environ.get(SETTING, "").lower() in ("1", "true", "yes")
-
-
-@contextmanager
-def without_fork_handlers() -> Iterator[None]:
-    """Prevent gRPC's core from installing fork handlers if it starts in this block."""
-    is_set = SETTING in os.environ
-    os.environ.setdefault(SETTING, "0")
-    try:
-        yield
-    finally:
-        if not is_set:
-            del os.environ[SETTING]
+    will_fork = os.environ.get(SETTING, "").lower() in ("1", "true", "yes")
+    return _inherited_grpc or will_fork or green_library() is not None
 
 
 def _in_child() -> None:

@@ -6,12 +6,14 @@
 import asyncio
 import os
 import sys
+import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from threading import Lock, Thread, current_thread, get_ident
+from threading import Lock, Thread, current_thread
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 from weakref import WeakSet, finalize
 
+from kvstore.client.green_threads import GreenLoopThread, green_library
 from kvstore.client.rpc.runtime import never_finalize, register_fork_aware
 from kvstore.core.errors import ClientClosed, KvError, OutcomeUnknown
 
@@ -91,10 +93,10 @@ class _CoroutineCall(Generic[T]):
 
     __slots__ = ("_task", "_work", "done")
 
-    def __init__(self, work: Coroutine[Any, Any, T]) -> None:
+    def __init__(self, work: Coroutine[Any, Any, T], new_lock: Callable[[], Lock] = Lock) -> None:
         self._work = work
         self._task: asyncio.Task[T] | None = None
-        self.done = Lock()
+        self.done = new_lock()
         self.done.acquire()
 
     def start(self) -> None:
@@ -115,9 +117,6 @@ class _CoroutineCall(Generic[T]):
         else:
             self._task.get_loop().call_soon(self._task.cancel)
 
-    def discard(self) -> None:
-        self._work.close()
-
     def result(self) -> T:
         assert self._task is not None, "it has ended"
         if self._task.cancelled():
@@ -132,9 +131,20 @@ class _RunningLoop:
     """An event loop on a thread of its own. `last` runs on it at the end."""
 
     def __init__(self, last: Last) -> None:
-        self.loop, self._last = fast_loop(), last
-        self._first_stop, self._ended = Lock(), Future[None]()
-        self.thread = Thread(target=self._run, name="kvstore-client", daemon=True)
+        self._last = last
+        self._first_stop = Lock()
+        self._ended = Future[None]()
+        # These must fit the kind of the thread. gevent and eventlet may replace them before or after this moment.
+        self.new_lock = threading.Lock
+        self.get_ident = threading.get_ident
+        self.thread: Thread | GreenLoopThread
+        self.loop: asyncio.AbstractEventLoop
+        if library := green_library():
+            self.thread = GreenLoopThread(library, self._close)
+            self.loop = self.thread.loop
+        else:
+            self.thread = Thread(target=self._run, name="kvstore-client", daemon=True)
+            self.loop = fast_loop()
         self.thread.start()
         self.thread_id = self.thread.ident
         _running.add(self)
@@ -144,8 +154,11 @@ class _RunningLoop:
         try:
             self.loop.run_forever()
         finally:
-            self.loop.close()
-            _running.discard(self)
+            self._close()
+
+    def _close(self) -> None:
+        self.loop.close()
+        _running.discard(self)
 
     def begin_stop(self) -> None:
         """Let the loop end, without waiting for it. Idempotent."""
@@ -155,10 +168,16 @@ class _RunningLoop:
     def stop(self, wait_s: float | None = None) -> None:
         """End the loop. A client may be collected on the loop's own thread; then that ends after this returns."""
         self.begin_stop()
-        if get_ident() != self.thread_id:
+        if self.get_ident() != self.thread_id:
             self.thread.join(wait_s)
             if self._ended.done():
                 self._ended.result()
+
+    def on_collected(self) -> None:
+        if isinstance(self.thread, GreenLoopThread):
+            self.begin_stop()  # the collector may run in the hub, which cannot wait
+        else:
+            self.stop(COLLECTED_S_MAX)
 
 
 class LoopThread:
@@ -183,7 +202,7 @@ class LoopThread:
                 raise _error_for_caller(ClientClosed())
             if self._running is None:
                 self._running = _RunningLoop(self._last)
-                self._finalizer = finalize(self, self._running.stop, COLLECTED_S_MAX)
+                self._finalizer = finalize(self, self._running.on_collected)
                 self._finalizer.atexit = False  # `stop_all` does that, in an order that applications can know
             return self._running
 
@@ -191,14 +210,17 @@ class LoopThread:
         """Run a coroutine or a call on the loop and return its result; Ctrl-C cancels it. It gets the caller's context
         variables.
         """
-        call = _CoroutineCall(work) if isinstance(work, Coroutine) else work
         try:
             running = self._running if self._running is not None and not self._stopped else self._started()
-            if get_ident() == running.thread_id:
+            if running.get_ident() == running.thread_id:
                 raise RuntimeError("a synchronous client cannot be used on its own event loop")
         except BaseException:
-            call.discard()
+            if isinstance(work, Coroutine):
+                work.close()
+            else:
+                work.discard()
             raise
+        call = _CoroutineCall(work, running.new_lock) if isinstance(work, Coroutine) else work
         try:
             running.loop.call_soon_threadsafe(call.start)
             call.done.acquire()  # a signal handler may raise here

@@ -9,6 +9,8 @@ from textwrap import dedent
 import pytest
 
 from kvstore.client.aio.client import AsyncClient
+from kvstore.tls.channels import open_channel
+from kvstore.tls.fork_handlers import SETTING
 from tests.client.fake_cluster import FakeCluster
 from tests.client.fake_feeds import FeedCluster
 from tests.client.real_node import served
@@ -160,3 +162,11 @@ def test_an_embedded_database_refuses_calls_in_a_child_at_once(tmp_path: Path) -
         os.wait()
     """
     assert output(program, tmp_path / "data") == ["ClientClosed", "ClientClosed", "Unavailable", "0 0 0", "1"]
+
+
+def test_every_channel_starts_grpc_without_its_fork_handlers(monkeypatch) -> None:
+    """Offline leaders open channels without a client."""
+    monkeypatch.delenv(SETTING, raising=False)
+    monkeypatch.setattr("grpc.aio.insecure_channel", lambda *_, **__: os.environ.get(SETTING))
+    assert open_channel("unused", None, ()) == "0"
+    assert SETTING not in os.environ
