@@ -13,7 +13,7 @@ There is one exception: codecs without a type (`json` and `msgpack(Any)`) return
     nan, inf                                    CodecError       the same         as without one
     int beyond 64 bits                          the same         CodecError       as without one
     tuple, set, frozenset                       list             list             the same
-    Struct, dataclass                           dict             dict             the same
+    Struct, dataclass, pydantic model           dict             dict             the same
     keys of a dict that are int or float        str              the same         the same
     bytes, also as keys                         str (base64)     the same         the same
     datetime with a time zone                   str              the same, in UTC the same instant
@@ -30,6 +30,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
 
+from kvstore.client.pydantic_models import dump_model, load_model
 from kvstore.core.errors import CodecError, InvalidRequest
 
 V = TypeVar("V")
@@ -104,14 +105,15 @@ class Text:
 
 
 class Structured(Generic[V]):
-    """Stores values of one type as JSON or MessagePack. The type is checked when a value is read."""
+    """Stores values of one type as JSON or MessagePack. The type is checked on writing and on reading."""
 
     __slots__ = ("_decoder", "_encoder", "_kind", "name")
 
     def __init__(self, name: str, kind: Any) -> None:
         form = msgspec.json if name == "json" else msgspec.msgpack
         self.name, self._kind = name, kind
-        self._encoder, self._decoder = form.Encoder(), form.Decoder(kind)
+        self._encoder = form.Encoder(enc_hook=dump_model)
+        self._decoder = form.Decoder(kind, dec_hook=load_model)
 
     def encode(self, value: V) -> bytes:
         try:
@@ -128,12 +130,14 @@ class Structured(Generic[V]):
             raise CodecError(
                 f"{found} cannot be stored as json, whose numbers are finite: use msgpack, or store None or text"
             )
+        if self._kind is not Any:
+            self.decode(data)  # encoding does not check the types of fields
         return data
 
     def decode(self, data: bytes) -> V:
         try:
             found: V = self._decoder.decode(data)
-        except (msgspec.DecodeError, RecursionError) as error:
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             wanted = self.name if self._kind is Any else f"{self.name} of {self._type_name}"
             raise CodecError(f"the value is not {wanted}: {error}") from None
         return found
@@ -149,10 +153,15 @@ class Structured(Generic[V]):
         return f"codecs.{self.name}({self._type_name})"
 
 
+def unreadable_value(key: bytes, error: CodecError) -> CodecError:
+    """Return the error for a stored value that cannot be decoded."""
+    return CodecError(f"the value of key {key!r} cannot be read: {error}", **{**error.facts, "key": key})
+
+
 def _is_finite(value: Any) -> bool:
     """Return whether all numbers in a value are finite."""
     try:
-        _STRICT.encode(msgspec.to_builtins(value))
+        _STRICT.encode(msgspec.to_builtins(value, enc_hook=dump_model))
     except ValueError:
         return False
     return True
@@ -160,7 +169,11 @@ def _is_finite(value: Any) -> bool:
 
 def _describe_first(value: Any, is_wrong: Callable[[Any], bool]) -> str:
     """Describe the first number that cannot be represented, with its position in the value; empty if there is none."""
-    found = ((number, place) for number, place in _numbers(msgspec.to_builtins(value), "") if is_wrong(number))
+    found = (
+        (number, place)
+        for number, place in _numbers(msgspec.to_builtins(value, enc_hook=dump_model), "")
+        if is_wrong(number)
+    )
     number, place = next(found, (None, ""))
     return "" if number is None else f"{number} at value{place}" if place else str(number)
 
@@ -195,8 +208,8 @@ json: Codec[Any] = Structured("json", Any)
 
 
 def typed_json(kind: type[V]) -> Codec[V]:
-    """Return a codec for JSON of one type (a msgspec.Struct, dataclass, dict[str, int] …), which is checked when a
-    value is read.
+    """Return a codec for JSON of one type (a msgspec.Struct, dataclass, pydantic model, dict[str, int] …), which is
+    checked when a value is written or read.
 
     >>> typed_json(list[int]).decode(b"[1, 2]")
     [1, 2]
@@ -205,8 +218,8 @@ def typed_json(kind: type[V]) -> Codec[V]:
 
 
 def msgpack(kind: type[V]) -> Codec[V]:
-    """Return a codec for MessagePack of one type, which is checked when a value is read. It is smaller and faster than
-    JSON.
+    """Return a codec for MessagePack of one type, which is checked when a value is written or read. It is smaller and
+    faster than JSON.
 
     >>> class User(msgspec.Struct):
     ...     name: str

@@ -18,6 +18,7 @@ from msgspec.inspect import (
 )
 
 from kvstore.client.codecs import json
+from kvstore.client.pydantic_models import with_model_fields
 from kvstore.core.errors import CodecError, InvalidRequest
 
 DOCUMENTS, ENTRIES, CATALOG = b"doc/", b"index/", b"indexes"
@@ -91,6 +92,7 @@ def _elements(value: Any) -> list[Any]:
 
 def stored_path(info: Type, path: str) -> str | None:
     """Return a path such as `user.email` with the stored names of its fields; None if the type has no such field."""
+    info = with_model_fields(info)
     match info:
         case AnyType() | DictType(value_type=AnyType()):
             return path
@@ -113,9 +115,11 @@ def stored_path(info: Type, path: str) -> str | None:
 
 def fields_of(kind: Any) -> dict[str, tuple[str, Any]]:
     """Return the stored name and the default of each field of a type. Without a constant default it is `[]`."""
-    info = type_info(kind)
+    info = with_model_fields(type_info(kind))
     if not isinstance(info, OBJECT_TYPES) or getattr(info, "array_like", False):
-        raise InvalidRequest(f"documents are JSON objects of one type: use a struct, a dataclass or dict, not {kind}")
+        raise InvalidRequest(
+            f"documents are JSON objects of one type: use a struct, dataclass, model or dict, not {kind}"
+        )
     return {
         each.name: (each.encode_name, [] if each.default is NODEFAULT else as_json(each.default))
         for each in getattr(info, "fields", ())

@@ -66,6 +66,8 @@ AcksLevel = Acks | Literal["majority", "all", "leader"] | str
 ReplicaCount = int | Quorum | Literal["one", "quorum", "all"] | str
 RightName = Literal["read", "write", "admin"] | str
 TransactionStrategy = Literal["optimistic", "pessimistic"] | str
+Undecodable = Literal["raise", "skip", "report"]
+"""What a watch does with a value that its codec cannot read."""
 TransactionLevel = Literal["serializable", "snapshot"] | str
 ReplicationMode = Literal["leader", "multileader", "leaderless"] | str
 ConflictHandling = Literal["siblings", "lww", "crdt"] | str

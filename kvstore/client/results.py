@@ -13,6 +13,7 @@ import msgspec
 
 from kvstore.client.records import KeyspaceInfo, Sibling
 from kvstore.core.change_feed import Cursor
+from kvstore.core.errors import CodecError
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import OperationId
 from kvstore.core.versions import Version
@@ -281,6 +282,8 @@ class EventKind(StrEnum):
     """Some changes are no longer available. All existing keys follow as SNAPSHOT events; keys that are not among
     them do not exist any more.
     """
+    UNDECODABLE = "undecodable"
+    """Only with `undecodable="report"`: the codec cannot read a value of the key, see `error` and `raw`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -305,6 +308,10 @@ class Event(Generic[V]):
     behind: float = 0.0
     """Lag of the watch in seconds."""
     place: Callable[[], Cursor] | None = field(default=None, compare=False, repr=False)
+    error: CodecError | None = field(default=None, compare=False, repr=False)
+    """Why an event is UNDECODABLE."""
+    raw: "Event[bytes] | None" = field(default=None, repr=False)
+    """An UNDECODABLE event as a watch without a codec returns it."""
 
     @property
     def cursor(self) -> str:

@@ -129,3 +129,9 @@ def test_codecs_have_a_repr() -> None:
         "codecs.json(Any)",
         "codecs.msgpack(User)",
     ]
+
+
+@pytest.mark.parametrize(("codec", "data"), [(codecs.json, b'"\xff"'), (codecs.msgpack(str), b"\xa1\xff")])
+def test_text_that_is_not_utf8_is_a_codec_error(codec, data):
+    with pytest.raises(CodecError):
+        codec.decode(data)

@@ -125,14 +125,14 @@ class AsyncConflicts(KeyspaceView[V]):
             id=OperationId.parse(value.operation),
             key=value.key[len(self._prefix) :],
             reason=value.reason,
-            loser=self._to_lost_version(value.loser),
-            winner=self._to_lost_version(value.winner) if value.HasField("winner") else None,
+            loser=self._to_lost_version(value.key, value.loser),
+            winner=self._to_lost_version(value.key, value.winner) if value.HasField("winner") else None,
             noted=time_of_stamp(value.noted),
             keyspace=self._keyspace,
             partition=value.partition,
             node=value.node,
         )
 
-    def _to_lost_version(self, version: pb.LostVersion) -> LostVersion[V]:
-        value = self._decode(version.value) if version.HasField("value") else None
+    def _to_lost_version(self, stored: bytes, version: pb.LostVersion) -> LostVersion[V]:
+        value = self._decode(stored, version.value) if version.HasField("value") else None
         return LostVersion(value, time_of_stamp(version.stamp), expiry_time(version.expires_ms))

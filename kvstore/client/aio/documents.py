@@ -15,8 +15,9 @@ from kvstore.client.document_format import CATALOG, DOCUMENTS, Index, as_json, s
 from kvstore.client.ignored_options import warn_once
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.options import Ttl
+from kvstore.client.pydantic_models import is_model, json_value_of
 from kvstore.core.commands import EDITS_LEVEL, Command, Kind
-from kvstore.core.errors import DuplicateValue, InvalidRequest, KeyTooLarge, TransactionError
+from kvstore.core.errors import CodecError, DuplicateValue, InvalidRequest, KeyTooLarge, TransactionError
 from kvstore.core.limits import KEY_BYTES_MAX
 
 V = TypeVar("V")
@@ -40,14 +41,13 @@ class AsyncDocuments(Generic[V]):
     async def get(self, key: Key) -> V | None:
         """Return a document, or None if it does not exist."""
         data = await self._read(lambda tx: tx.get(DOCUMENTS + encode_key(key)))
-        return None if data is None else self._codec.decode(data)
+        return None if data is None else self._decode(encode_key(key), data)
 
     async def put(self, key: Key, document: V, *, ttl: Ttl | None = None) -> None:
         """Write a document and its index entries. Stored fields that the type lacks are kept. Raises DuplicateValue."""
         name, data = encode_key(key), self._codec.encode(document)
         if len(name) > (limit := KEY_BYTES_MAX - len(self._space._prefix) - form.ENTRY_BYTES):
             raise KeyTooLarge(f"the key of a document has at most {limit} bytes here, not {len(name)}", key=name)
-        self._codec.decode(data)  # encoding does not check the types of fields
         await self._write(name, data, ttl)
 
     async def delete(self, key: Key) -> bool:
@@ -56,10 +56,12 @@ class AsyncDocuments(Generic[V]):
 
     async def find(self, /, **fields: Any) -> dict[bytes, V]:
         """Return the documents that have all these values, by key, as of one instant. One field needs an index."""
+        if is_model(self._kind):
+            fields = json_value_of(fields)
         if any(isinstance(as_json(value), list | dict) for value in fields.values()):
             raise InvalidRequest("find compares single values, not lists or objects: pass one element of a list")
         wanted = [(terms_of(as_json(value))[0], *self._field(name)) for name, value in fields.items()]
-        return {key: self._codec.decode(data) for key, data in await self._read(lambda tx: _find(tx, wanted))}
+        return {key: self._decode(key, data) for key, data in await self._read(lambda tx: _find(tx, wanted))}
 
     async def create_index(self, field: str, *, unique: bool = False, rebuild: bool = False) -> None:
         """Index a field, also in existing documents, while writers continue. A finished index is left as it is, unless
@@ -82,6 +84,12 @@ class AsyncDocuments(Generic[V]):
         """Remove an index, if it exists, and then its entries."""
         if index := await self._change_catalog(lambda catalog: catalog.pop(self._field(field)[0], None)):
             await self._space.delete_range(index.entry(b""))
+
+    def _decode(self, key: bytes, data: bytes) -> V:
+        try:
+            return self._codec.decode(data)
+        except CodecError as error:
+            raise codecs.unreadable_value(key, error) from None
 
     def _field(self, name: str) -> tuple[str, Any]:
         """Return the stored name or path of a field, and its default. Nested fields have none."""
@@ -115,7 +123,7 @@ class AsyncDocuments(Generic[V]):
                 if not index.is_unique(term) or await tx.get_for_update(index.entry(term)) == key:
                     await tx.delete(index.entry(term, key))
         if data is not None and old is not None:
-            known, decode = as_json(self._codec.decode(old)), codecs.json.decode
+            known, decode = as_json(self._decode(key, old)), codecs.json.decode
             data = codecs.json.encode(form.keep_unknown(decode(old), known, decode(data)))
         if ttl is None:  # the entries follow the default that this client knows, so the document must do so, too
             ttl = (await tx._route(tx._deadline(None))).info.ttl_ms / 1000 or None

@@ -18,7 +18,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.core import edits, typed_values
 from kvstore.core.commands import EDIT_OVERHEAD_BYTES, EDITS_LEVEL, Kind, StoredValue, edits_unavailable
 from kvstore.core.edits import Edit, EditResult
-from kvstore.core.errors import InvalidRequest, KeyTooLarge, KvError, Overloaded, ValueTooLarge
+from kvstore.core.errors import CodecError, InvalidRequest, KeyTooLarge, KvError, Overloaded, ValueTooLarge
 
 if TYPE_CHECKING:
     from kvstore.client.aio.documents import AsyncDocuments
@@ -125,12 +125,21 @@ class AsyncEditableSpace(KeyspaceView[V]):
         """Write a value like `put`, and return the previous one; None if the key did not exist."""
         edit = edits.Assign(self._codec.encode(value), ttl_ms=ttl_ms_of(ttl), returns_value=True)
         previous = (await self.edit(key, edit, timeout=timeout)).value
-        return None if previous is None else self._codec.decode(previous)
+        return None if previous is None else self._decode_removed(key, previous)
 
     async def pop(self, key: Key, default: D | None = None, *, timeout: Timeout = None) -> V | D | None:
         """Delete a key and return its value, or `default`. Of several concurrent calls only one gets the value."""
         previous = (await self.edit(key, edits.Take(), timeout=timeout)).value
-        return default if previous is None else self._codec.decode(previous)
+        return default if previous is None else self._decode_removed(key, previous)
+
+    def _decode_removed(self, key: Key, data: bytes) -> V:
+        """Decode the value that an edit has removed. The error keeps it, because the key has it no longer."""
+        try:
+            return self._codec.decode(data)
+        except CodecError as error:
+            name = self._stored_key(key)[len(self._prefix) :]
+            message = f"key {name!r} was changed, but its previous value, now in facts['value'], cannot be read"
+            raise CodecError(f"{message}: {error}", key=name, value=data) from error.__cause__
 
     async def expire(
         self,

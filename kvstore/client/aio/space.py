@@ -9,7 +9,7 @@ from asyncio import sleep
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from functools import wraps
+from functools import partial, wraps
 from itertools import count
 from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, overload
 
@@ -62,6 +62,7 @@ from kvstore.client.options import (
     TransactionLevel,
     TransactionStrategy,
     Ttl,
+    Undecodable,
     check_limit,
     ttl_ms_of,
 )
@@ -466,7 +467,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         if isinstance(row, Versions):
             values = self._resolved_values(batcher.route, data, row, options)
             return values[0] if values else default
-        return self._decode(row.value, data)
+        return self._decode(data, row.value)
 
     async def read(
         self,
@@ -562,7 +563,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         if not route.is_causal:
             decode = self._decode
             return {
-                key: decode(row.value, inner)
+                key: decode(inner, row.value)
                 for key, inner, row in zip(given, stored, rows, strict=True)
                 if isinstance(row, StoredValue)
             }
@@ -1007,6 +1008,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
         outage: float | str | None = None,
         group: str | None = None,
         expirations: bool = False,
+        undecodable: Undecodable = "raise",
     ) -> AsyncWatch[V]:
         """Watch the changes to one key, to keys with a prefix, or to all keys, from now on or from a cursor.
 
@@ -1028,6 +1030,9 @@ class AsyncSpace(AsyncEditableSpace[V]):
 
         `expirations=True` adds an EXPIRE event for each value that expires. It needs a keyspace with a leader and with
         history, and a cursor is then too old once a value that expired after it has left the history.
+
+        `undecodable` says what follows a value that the codec cannot read. "raise": CodecError, and the watch stays
+        before it. "skip": a warning in the log. "report": an UNDECODABLE event with the bytes, to set them aside.
         """
         if group is None:
             return AsyncWatch(
@@ -1039,6 +1044,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
                 progress=progress,
                 outage=outage,
                 expirations=expirations,
+                undecodable=undecodable,
             )
         from kvstore.client.aio.group_watch import AsyncGroupWatch
 
@@ -1051,6 +1057,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
             progress=progress,
             outage=outage,
             expirations=expirations,
+            undecodable=undecodable,
             group=group,
         )
 
@@ -1176,7 +1183,9 @@ class AsyncSpace(AsyncEditableSpace[V]):
         route = await self._route(deadline)
         location = self._runtime.cluster_map.where(self._keyspace, stored)
         answers = await read_replicas(self._runtime, location, deadline, with_hints=route.info.mode == "leaderless")
-        comparison = CopyComparison(route.info, location.replicas, answers, route.actor_names, self._decode)
+        comparison = CopyComparison(
+            route.info, location.replicas, answers, route.actor_names, partial(self._decode, stored)
+        )
         return comparison.result(stored[len(self._prefix) :], location.partition)
 
     async def partitions(self, *, timeout: float | str | None = None) -> list[Partition]:

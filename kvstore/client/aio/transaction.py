@@ -74,7 +74,7 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
         row = await self._attempt.get(route, stored, deadline)
-        return default if row is None else self._decode(row.value, stored)
+        return default if row is None else self._decode(stored, row.value)
 
     @overload
     async def get_for_update(
@@ -96,7 +96,7 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         stored, deadline = self._stored_key(key), self._deadline(timeout)
         route = self._known_route() or await self._route(deadline)
         row = await self._attempt.get(route, stored, deadline, exclusive=True)
-        return default if row is None else self._decode(row.value, stored)
+        return default if row is None else self._decode(stored, row.value)
 
     async def read(self, key: Key, *, timeout: float | str | None = None) -> Record[V]:
         """Read a key like `get`, and return a record. A value that this transaction has written has no version yet."""
@@ -225,7 +225,7 @@ class AsyncTransactionSpace(AsyncEditableSpace[V]):
         key, found = row
         assert isinstance(found, StoredValue), "there is a leader"
         inner = key[len(self._prefix) :]
-        return inner if keys_only else (inner, self._decode(found.value, key))
+        return inner if keys_only else (inner, self._decode(key, found.value))
 
     # --- other keys ---------------------------------------------------------------------------------------------------
 

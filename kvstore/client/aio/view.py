@@ -5,6 +5,7 @@ batches and watches.
 from asyncio import Future, get_running_loop
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
+from functools import partial
 from math import inf
 from threading import Lock
 from typing import Any, Final, Generic, TypeVar
@@ -227,7 +228,7 @@ class KeyspaceView(Generic[V]):
             raise NotReady("the read needs a request")
         stored = self._stored_key(key)
         value = node.read_key(batcher.route.group_of(stored), stored)
-        return default if value is None else self._decode(value, stored)
+        return default if value is None else self._decode(stored, value)
 
     def _direct_put(self, key: Key, value: V) -> DirectPut | None:
         """Return a put to a node in this process; None if it needs a request. May run on any thread.
@@ -339,53 +340,48 @@ class KeyspaceView(Generic[V]):
         check_size(route, key, data)
         return data
 
-    def _decode(self, data: bytes, stored_key: bytes | None = None) -> V:
-        """Decode a value. The codec gets CRDTs, hashes and sets as JSON, unless it is `stored`.
-
-        A CodecError names the key, if it is given.
-        """
+    def _decode(self, stored: bytes, data: bytes) -> V:
+        """Decode the value of a stored key. The codec gets CRDTs, hashes and sets as JSON, unless it is `stored`."""
         if data.startswith(b"\xc1") and not isinstance(self._codec, codecs.AsStored):
             data = to_plain_value(data)
         try:
             return self._codec.decode(data)
         except CodecError as error:
-            if stored_key is not None:
-                key = stored_key[len(self._prefix) :]
-                error.args = (f"the value of key {key!r} cannot be read: {error}",)
-                error.facts["key"] = key
-            raise
+            raise codecs.unreadable_value(stored[len(self._prefix) :], error) from error.__cause__
 
     def _resolved_values(self, route: Route, stored: bytes, row: Row | None, options: Options) -> list[V]:
         """Return the value that a read returns, in a list; empty if there is none. Raises ConflictError."""
         if row is None:
             return []
         if not isinstance(row, Versions):
-            return [self._decode(row.value, stored)]
+            return [self._decode(stored, row.value)]
         if len(row.siblings) > 1:
             return resolve_value(self._record(route, stored, row), row, options.resolver)
-        return [self._decode(sibling.value, stored) for sibling in row.siblings if sibling.value is not None]
+        return [self._decode(stored, sibling.value) for sibling in row.siblings if sibling.value is not None]
 
     def _record(self, route: Route, stored: bytes, row: Row | None, receipt: Receipt | None = None) -> Record[V]:
         key = stored[len(self._prefix) :]
         if row is None:
             return Record(key, False, None, None, receipt)
         if isinstance(row, Versions):
-            return record_of(route, stored, key, row, lambda data: self._decode(data, stored), receipt)
+            return record_of(route, stored, key, row, partial(self._decode, stored), receipt)
         version = Version(route.timeline, route.group_of(stored), Stamp(row.stamp))
-        return Record(key, True, self._decode(row.value, stored), version, receipt, expires=expiry_time(row.expires))
+        return Record(key, True, self._decode(stored, row.value), version, receipt, expires=expiry_time(row.expires))
 
     def _old_record(self, route: Route, stored: bytes, found: StoredVersion) -> Record[V]:
         """Return the record of a version in the history of a key."""
         key, version = stored[len(self._prefix) :], Version(route.timeline, route.group_of(stored), Stamp(found.stamp))
         if found.value is None:
             return Record(key, False, None, version)
-        return Record(key, True, self._decode(found.value, stored), version, expires=expiry_time(found.expires))
+        return Record(key, True, self._decode(stored, found.value), version, expires=expiry_time(found.expires))
 
     def _convert_error(self, error: KvError) -> KvError:
         """Convert the current record in an error, if there is one: remove the key prefix and decode the value."""
         current = error.facts.get("current")
         if isinstance(current, Record):
-            error.facts["current"] = current.decoded(self._decode, current.key[len(self._prefix) :])
+            error.facts["current"] = current.decoded(
+                partial(self._decode, current.key), current.key[len(self._prefix) :]
+            )
         return error
 
     def __repr__(self) -> str:

@@ -12,12 +12,14 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import Final, Self, TypeVar
+from typing import Final, Self, TypeVar, get_args
 
+from kvstore.client import codecs
 from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.deadlines import seconds_of
-from kvstore.client.ignored_options import warn_once
+from kvstore.client.ignored_options import log, warn_once
 from kvstore.client.keys import Key, encode_key_part
+from kvstore.client.options import Undecodable
 from kvstore.client.records import expiry_time
 from kvstore.client.results import Event, EventKind
 from kvstore.client.rpc.long_polls import LongPolls
@@ -27,13 +29,14 @@ from kvstore.client.rpc.scan import Range, ScanCursor
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.core.causality import Versions
 from kvstore.core.change_feed import Cursor, FeedChange, RecentWrites, Source, session_position
-from kvstore.core.errors import FeedCompacted, InvalidRequest, KvError
+from kvstore.core.errors import CodecError, FeedCompacted, InvalidRequest, KvError
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import ClientId, GroupId, OperationId
 from kvstore.core.ranges import range_after
 from kvstore.core.versions import Version
 
 V = TypeVar("V")
+W = TypeVar("W")
 OUTAGE_TIMEOUT_S: Final = 60.0
 LAGGING_S: Final = 5.0
 """Lag in seconds from which a LAGGING event is sent."""
@@ -66,12 +69,18 @@ class AsyncWatch(KeyspaceView[V]):
         progress: float | str | None,
         outage: float | str | None,
         expirations: bool = False,
+        undecodable: Undecodable = "raise",
     ) -> None:
         super().__init__(view._runtime, view._keyspace, view._prefix, view._codec, view._options)
         if key is not None and prefix:
             raise InvalidRequest("a watch takes either a key or a prefix")
         if self._options.snapshot is not None:
             raise InvalidRequest("a watch cannot begin at as_of: use a space without it, and `since` with a cursor")
+        if undecodable not in get_args(Undecodable):
+            raise InvalidRequest(f'undecodable must be "raise", "skip" or "report", got {undecodable!r}')
+        self._undecodable = undecodable
+        self._failure: CodecError | None = None
+        """The error of the value before which the watch has stopped."""
         self._is_key, self._expirations = key is not None, expirations
         self._key_or_prefix = self._prefix + encode_key_part(prefix) if key is None else self._stored_key(key)
         self._since, self._snapshot = Cursor.parse(since) if since else None, snapshot
@@ -175,6 +184,8 @@ class AsyncWatch(KeyspaceView[V]):
         while not self._events:
             if self._is_closed:
                 return False
+            if self._failure is not None:
+                raise self._failure
             assert self._cursor is not None, "it has begun"
             polls.request_all(self._cursor)
             is_scanning = self._cursor.scanned is not None
@@ -238,9 +249,13 @@ class AsyncWatch(KeyspaceView[V]):
         for position, rows in page.feed:
             after = polls.for_cursor(source, position)
             new_rows = [(key, row) for key, row in rows if not source[1] or self._is_new(key, row)]
+            first = len(events)
             for left, (key, row) in zip(range(len(new_rows) - 1, -1, -1), new_rows, strict=True):
                 place = partial(cursor.with_position, source, before if left else after)
-                events.append(self._event(key, row, place, more=left > 0))
+                if event := self._event(key, row, place, more=left > 0):
+                    events.append(event)
+                elif not left and len(events) > first:  # the previous event now ends the write
+                    events[-1] = replace(events[-1], more=False, place=place)
                 if cursor.scanned is not None and key > cursor.scanned:
                     self._changed_keys.add(key)
             before = after
@@ -253,7 +268,35 @@ class AsyncWatch(KeyspaceView[V]):
 
     def _event(
         self, stored: bytes, row: Row | FeedChange, place: Callable[[], Cursor], *, more: bool = False
-    ) -> Event[V]:
+    ) -> Event[V] | None:
+        """Return the event of a row; None if it is skipped. Raises CodecError."""
+        try:
+            return self._decoded_event(self, stored, row, place, more)
+        except CodecError as error:
+            if self._undecodable == "raise":
+                advice = 'to get past it, watch with undecodable="skip" or "report"'
+                self._failure = CodecError(f"{error}; {advice}", **error.facts)
+                raise self._failure from error.__cause__
+            if self._undecodable == "skip":
+                log.warning("a watch of %s skips an event: %s", self._keyspace, error)
+                return None
+            view = KeyspaceView(self._runtime, self._keyspace, self._prefix, codecs.raw, self._options)
+            raw = self._decoded_event(view, stored, row, place, more)
+            return Event(
+                EventKind.UNDECODABLE,
+                raw.key,
+                version=raw.version,
+                operation=raw.operation,
+                expires=raw.expires,
+                more=more,
+                place=place,
+                error=error,
+                raw=raw,
+            )
+
+    def _decoded_event(
+        self, view: KeyspaceView[W], stored: bytes, row: Row | FeedChange, place: Callable[[], Cursor], more: bool
+    ) -> Event[W]:
         key, route = stored[len(self._prefix) :], self._route_found
         if isinstance(row, FeedChange):
             version = Version(route.timeline, route.group_of(stored), Stamp(row.stamp))
@@ -261,9 +304,9 @@ class AsyncWatch(KeyspaceView[V]):
             if row.value is None:
                 kind, value = EventKind.EXPIRE if row.expires else EventKind.DELETE, None
             else:
-                kind, value = EventKind.PUT, self._decode(row.value)
+                kind, value = EventKind.PUT, view._decode(stored, row.value)
             return Event(kind, key, value, version, (), operation, expiry_time(row.expires), more, place=place)
-        record = self._record(route, stored, row)
+        record = view._record(route, stored, row)
         kind = EventKind.PUT if record.exists else EventKind.DELETE
         if len(record.siblings) > 1:
             kind = EventKind.CONFLICT
@@ -282,7 +325,8 @@ class AsyncWatch(KeyspaceView[V]):
         for row in rows:
             if row[0] not in self._changed_keys:
                 place = partial(cursor._replace, scanned=row[0])
-                self._events.append(replace(self._event(*row, place), kind=EventKind.SNAPSHOT))
+                if event := self._event(*row, place):
+                    self._events.append(_in_snapshot(event))
         if rows:
             self._cursor = cursor._replace(scanned=rows[-1][0])
         else:
@@ -338,6 +382,12 @@ class AsyncWatch(KeyspaceView[V]):
         self._stop_scan()
         if self._polls is not None:
             self._polls.close()
+
+
+def _in_snapshot(event: Event[V]) -> Event[V]:
+    if event.raw is not None:
+        return replace(event, raw=_in_snapshot(event.raw))
+    return replace(event, kind=EventKind.SNAPSHOT)
 
 
 def _return_cursor(cursor: Cursor) -> Cursor:

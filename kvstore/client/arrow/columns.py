@@ -14,6 +14,7 @@ from msgspec import inspect
 
 from kvstore.client import codecs
 from kvstore.client.arrow import require
+from kvstore.client.pydantic_models import with_model_fields
 from kvstore.core.errors import CodecError, InvalidRequest
 
 pa: Final = require("pyarrow")
@@ -57,9 +58,15 @@ def type_of_codec(codec: codecs.Codec[Any]) -> Any:
 
 
 def fields_of(kind: Any) -> Sequence[inspect.Field] | None:
-    """Return the fields of a struct, dataclass, named tuple or typed dict; None for other types."""
-    info = inspect.type_info(kind)
+    """Return the fields of a struct, dataclass, model, named tuple or typed dict; None for other types."""
+    info = _expanded(inspect.type_info(kind))
     return info.fields if isinstance(info, _RECORDS) else None
+
+
+def _expanded(info: inspect.Type) -> inspect.Type:
+    """Give a pydantic model its fields, unless it allows others, for which there would be no column."""
+    config = getattr(getattr(info, "cls", None), "model_config", {})
+    return info if config.get("extra") == "allow" else with_model_fields(info)
 
 
 def columns_of(shape: Any) -> list[Column]:
@@ -92,6 +99,7 @@ def _converted(convert: Convert | None, cells: Iterable[Any]) -> list[Any]:
 
 def _arrow_type(info: inspect.Type, parents: tuple[type, ...]) -> tuple[Any, Convert | None]:
     """Return the Arrow type, and the function that prepares cells for it. Raises TypeError if there is none."""
+    info = _expanded(info)
     match info:
         case inspect.Metadata(type=inner):
             return _arrow_type(inner, parents)

@@ -15,6 +15,7 @@ from kvstore.client.distinct_keys import DistinctKeys
 from kvstore.client.ignored_options import log
 from kvstore.client.keys import encode_key
 from kvstore.client.options import Ttl
+from kvstore.client.pydantic_models import convert_model
 from kvstore.client.sync.space import Space
 from kvstore.core.errors import CodecError, InvalidRequest
 from kvstore.core.text_format import format_names
@@ -82,7 +83,8 @@ def _pair_function(kind: Any, schema: Any, key_column: str) -> Callable[[dict[st
             cells |= {name: codecs.json.decode(row[name].encode()) for name in texts if isinstance(row[name], str)}
             value = cells[VALUE] if is_whole else cells
             value = value.encode() if kind is bytes and isinstance(value, str) else value
-            return key, msgspec.convert(value, kind, builtin_types=(bytes,), str_keys=True)  # text is no base64
+            # `builtin_types`: text is no base64
+            return key, msgspec.convert(value, kind, builtin_types=(bytes,), str_keys=True, dec_hook=convert_model)
         except ValueError as error:
             raise CodecError(f"the row with key {key!r} does not fit the codec: {error}") from None
 

@@ -27,6 +27,7 @@ from kvstore.client.options import (
     TransactionLevel,
     TransactionStrategy,
     Ttl,
+    Undecodable,
 )
 from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record, Sibling, Written
 from kvstore.client.results import WhyNotGc
@@ -887,6 +888,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         outage: float | str | None = None,
         group: str | None = None,
         expirations: bool = False,
+        undecodable: Undecodable = "raise",
     ) -> Watch[V]:
         """Watch the changes to one key, to keys with a prefix, or to all keys, from now on or from a cursor.
 
@@ -908,6 +910,9 @@ class Space(EditableSpace[V], SpaceHandle[V]):
 
         `expirations=True` adds an EXPIRE event for each value that expires. It needs a keyspace with a leader and with
         history, and a cursor is then too old once a value that expired after it has left the history.
+
+        `undecodable` says what follows a value that the codec cannot read. "raise": CodecError, and the watch stays
+        before it. "skip": a warning in the log. "report": an UNDECODABLE event with the bytes, to set them aside.
         """
         if group is None:
             return Watch(
@@ -921,6 +926,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
                         progress=progress,
                         outage=outage,
                         expirations=expirations,
+                        undecodable=undecodable,
                     ).begin_early()
                 ),
                 self._thread,
@@ -938,6 +944,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
                 progress=progress,
                 outage=outage,
                 expirations=expirations,
+                undecodable=undecodable,
                 group=group,
             ),
             self._thread,
