@@ -4,9 +4,9 @@ import pickle
 from datetime import date, timedelta
 
 import pytest
+from kvstore.errors import CodecError, InvalidRequest
 
 from kvstore import codecs
-from kvstore.errors import CodecError, InvalidRequest
 from kvstore.testing import SimCluster
 
 pydantic = pytest.importorskip("pydantic")
