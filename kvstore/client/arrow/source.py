@@ -25,6 +25,8 @@ class ArrowSource:
 
     It has the Arrow C stream interface, so `pyarrow.table`, `polars.DataFrame` and queries of DuckDB accept it. It can
     be pickled; the copy has the name of the user and of the password file, but no password or token.
+
+    `schema` is the `pyarrow.Schema` of its columns.
     """
 
     schema: Any

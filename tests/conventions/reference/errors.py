@@ -29,7 +29,7 @@ GUIDES = {
     "guides/watch.md#how-long-a-cursor-is-valid": ["FeedCompacted"],
     "operate/backup.md#when-something-fails": ["BackupError"],
     "operate/recover.md#a-lost-majority": ["WrongTimeline"],
-    "operate/resize.md": ["ChangeIncomplete"],
+    "operate/troubleshooting.md#a-change-is-incomplete": ["ChangeIncomplete"],
     "operate/security.md": ["PermissionDenied", "Unauthenticated"],
     "operate/tls.md#errors": ["TlsError"],
     "operate/troubleshooting.md": ["ClockTooFarAhead", "Corruption", "ForeignData", "StorageFull", "Unavailable"],

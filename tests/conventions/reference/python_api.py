@@ -14,15 +14,15 @@ import kvstore
 import kvstore.client
 import kvstore.client.sync
 import kvstore.testing
+from kvstore.client.backup.results import BackupInfo, BackupProgress, RestoreResult
 from kvstore.local.embedded import Database
-from tests.conventions.reference.markdown import fenced, inline, prose, table
-from tests.conventions.reference.source import definition_of, fields_of
+from tests.conventions.reference.markdown import fenced, inline, prose
+from tests.conventions.reference.source import definition_in, definition_of, fields_of
 
 INTRODUCTION = """\
 This page lists the functions and classes of the client; the [Python guide](../guides/python.md) shows them at work.
 Most reads and writes are methods of [`Space`](#space), which `Client` and `Session` inherit. Each class whose name
-begins with `Async` has the methods of its synchronous twin, as coroutines. [Errors](errors.md) have their own page,
-and [tables](../guides/analytics.md) are described in their guide.
+begins with `Async` has the methods of its synchronous twin, as coroutines. [Errors](errors.md) have their own page.
 
 Import names from `kvstore` and `kvstore.testing`. The other modules are internal."""
 Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -31,6 +31,7 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 def blocks() -> Iterator[str]:
     public = {name: getattr(kvstore, name) for name in [*kvstore.__all__, "open", "open_async"]}
     classes = [each for name, each in public.items() if inspect.isclass(each) and not name.startswith("Async")]
+    classes += [BackupInfo, BackupProgress, RestoreResult]
     yield "# Python API"
     yield INTRODUCTION
     yield "## Functions"
@@ -38,6 +39,7 @@ def blocks() -> Iterator[str]:
         if inspect.isfunction(function):
             yield from _function(f"kvstore.{name}", definition_of(function))
     yield from _classes(_with_results([kvstore.Client, kvstore.Space, Database, *classes]))
+    yield from _arrow_source()
     yield "## `kvstore.codecs`"
     yield prose(inspect.getdoc(kvstore.codecs))
     yield "## `kvstore.edits`"
@@ -80,10 +82,21 @@ def _classes(listed: list[type]) -> Iterator[str]:
             yield from _function(f"{kind.__name__}.{method.name}", method)
 
 
+def _arrow_source() -> Iterator[str]:
+    """Describe `ArrowSource` from its source alone, because importing it needs the optional pyarrow."""
+    definition = definition_in("kvstore.client.arrow.source", "ArrowSource")
+    yield "## `ArrowSource`"
+    yield prose(ast.get_docstring(definition))
+    for method in definition.body:
+        if isinstance(method, Function) and not method.name.startswith("_"):
+            yield from _function(f"ArrowSource.{method.name}", method)
+
+
 def _description(kind: type) -> Iterator[str]:
     yield prose(ast.get_docstring(definition_of(kind)) or "")
     if issubclass(kind, enum.Enum):
-        yield table(["Member", "Value"], ((f"`{each.name}`", f"`{each.value!r}`") for each in kind))
+        meanings = {name: inline(about) for name, _, about in fields_of(kind)}
+        yield "\n".join(f"- `{each.name} = {each.value!r}` {meanings.get(each.name, '')}".rstrip() for each in kind)
     else:
         yield "\n".join(f"- `{name}: {form}` {inline(about)}".rstrip() for name, form, about in fields_of(kind))
 

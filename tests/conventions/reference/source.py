@@ -2,10 +2,11 @@
 
 import ast
 import inspect
-import sys
 from collections.abc import Iterator
 from functools import cache
+from importlib.util import find_spec
 from itertools import pairwise
+from pathlib import Path
 from typing import Any, NamedTuple
 
 
@@ -17,13 +18,17 @@ class Field(NamedTuple):
 
 @cache
 def module_of(name: str) -> ast.Module:
-    return ast.parse(inspect.getsource(sys.modules[name]))
+    return ast.parse(Path(find_spec(name).origin).read_text(encoding="utf-8"))
 
 
 def definition_of(thing: Any) -> Any:
     """Return the syntax tree of a class or function; of an overloaded function, that of its implementation."""
-    statements = reversed(module_of(thing.__module__).body)
-    return next(each for each in statements if getattr(each, "name", "") == thing.__name__)
+    return definition_in(thing.__module__, thing.__name__)
+
+
+def definition_in(module: str, name: str) -> Any:
+    """Return the last definition of a name, without importing its module."""
+    return next(each for each in reversed(module_of(module).body) if getattr(each, "name", "") == name)
 
 
 def fields_of(kind: type) -> Iterator[Field]:
