@@ -4,7 +4,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Iterable
 from dataclasses import replace
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeVar, overload
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import KEYSPACE_DEFAULT
@@ -12,6 +12,7 @@ from kvstore.client.sync.client import Client
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
 from kvstore.sim.catalog import FAULTS, NETWORK_FAULTS, PARTITIONS, ClusterState, parse_choices
+from kvstore.sim.conditions import Conditions
 from kvstore.sim.faults import ClientWeather, Fault, Heal, NetworkFaults, Weather, between
 from kvstore.sim.scheduler import MILLI
 
@@ -98,37 +99,41 @@ class Cluster(ABC):
 
     # ── faults ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def inject(self, fault: Fault | str) -> Fault:
-        """Inject a fault now, and return it: an object of `kvstore.sim.faults`, or a name of the fault table.
+    @overload
+    def inject(self, fault: str) -> tuple[Fault, ...]: ...
+
+    @overload
+    def inject(self, fault: Fault) -> tuple[Fault, ...]: ...
+
+    # The annotation stays the union of fault classes, from which programs read the vocabulary of schedules.
+    def inject(self, fault: Fault) -> tuple[Fault, ...]:  # type: ignore[misc]
+        """Inject a fault now: an object of `kvstore.sim.faults`, or a name of the fault table.
 
             cluster.inject("loss")
-            killed = cluster.inject("kill").nodes
+            (crash,) = cluster.inject("kill")
 
-        For a name the nodes and parameters are drawn, in a `SimCluster` from its seed. Named faults of messages add
-        up. `heal` ends the faults of the network, `mend` all faults.
+        For a name the nodes and parameters are drawn, in a `SimCluster` from its seed. Returns the injected objects.
+        Named faults of messages add up. `heal` ends the faults of the network, `mend` all faults.
         """
-        if isinstance(fault, str):
-            fault = self._draw_fault(fault)
-        if not isinstance(fault, Fault):
-            raise InvalidRequest(f"{fault!r} is no fault: pass a name such as 'loss', or one of kvstore.sim.faults")
-        self._inject(fault)
-        return fault
+        faults = self._faults_for(fault)
+        for each in faults:
+            self._inject(each)
+        return faults
 
-    def _draw_fault(self, name: str) -> Fault:
+    def _faults_for(self, given: object) -> tuple[Fault, ...]:
+        if isinstance(given, Fault):
+            return (given,)
+        if not isinstance(given, str):
+            raise InvalidRequest(f"{given!r} is no fault: pass a name such as 'loss', or one of kvstore.sim.faults")
         try:
-            (choice,) = parse_choices([name])
+            (choice,) = parse_choices([given])
         except ValueError as error:
             raise InvalidRequest(str(error)) from None
         state = self._observe()
         kind = state.rng.choice(choice)
         if len(state.nodes) == 1 and kind in PARTITIONS | NETWORK_FAULTS:
             raise InvalidRequest(f"the fault {kind} needs a cluster of two or more nodes")
-        fault = FAULTS[kind].draw(state)
-        if isinstance(fault, Weather):
-            return replace(fault, network=state.usual.network.combined_with(fault.network))
-        if isinstance(fault, ClientWeather):
-            return replace(fault, network=state.usual.clients.combined_with(fault.network))
-        return fault
+        return tuple(_added_to(state.usual, fault) for fault in FAULTS[kind].draw_action(state).faults)
 
     @abstractmethod
     def _observe(self) -> ClusterState:
@@ -213,3 +218,12 @@ class Cluster(ABC):
     @abstractmethod
     def wipe(self, n: Node) -> None:
         """Delete the data of a node that is not running: it will start empty."""
+
+
+def _added_to(present: Conditions, fault: Fault) -> Fault:
+    """Return a fault of messages combined with the present ones, which it would replace; other faults unchanged."""
+    if isinstance(fault, Weather):
+        return replace(fault, network=present.network.combined_with(fault.network))
+    if isinstance(fault, ClientWeather):
+        return replace(fault, network=present.clients.combined_with(fault.network))
+    return fault

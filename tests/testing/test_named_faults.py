@@ -21,17 +21,17 @@ def test_every_name_is_injected_and_mended():
 def test_faults_of_messages_add_up_until_heal():
     with SimCluster(3) as cluster:
         cluster.inject("loss")
-        both = cluster.inject("reorder").network
+        both = cluster.inject("reorder")[0].network
         assert both.loss_per_mille > 0 and not both.in_order
         cluster.heal()
-        assert cluster.inject("reorder").network.loss_per_mille == 0
+        assert cluster.inject("reorder")[0].network.loss_per_mille == 0
 
 
 def test_the_leader_is_isolated_until_heal():
     with SimCluster(3, partitions=1) as cluster:
         db = cluster.client()
         leader = db.write("key", b"1").receipt.node
-        assert all(leader in link for link in cluster.inject("isolate-leader").links)
+        assert all(leader in link for link in cluster.inject("isolate-leader")[0].links)
         with pytest.raises(KvError):
             db.put("key", b"2", acks="all")
         cluster.heal()
