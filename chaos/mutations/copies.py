@@ -24,6 +24,12 @@ RULES = (
         mode="multileader",
     ),
     Rule(
+        "offline-leaders-need-a-checked-disk",
+        "Where the last writer wins, a node serves offline leaders only after a peer has checked its disk.",
+        replace_with(MultileaderPartition, "serves_offline_leaders", property(lambda self: True)),
+        mode="multileader",
+    ),
+    Rule(
         "offline-writes-need-admission",
         "Where the last writer wins, an offline leader writes only after the cluster has admitted it.",
         replace_with(MultileaderPartition, "_check_admitted", do_nothing),

@@ -379,7 +379,7 @@ class Replicas:
         self.offline_leader_message_at[peer] = out.now.wall
         for group, message in messages:
             host = self.touch(group)
-            if isinstance(host, MultileaderPartition):
+            if isinstance(host, MultileaderPartition) and host.serves_offline_leaders:
                 host.receive(out, peer, message)
 
     def on_home_refused(self, out: StepOutput, keyspace: str) -> None:

@@ -181,6 +181,17 @@ class MultileaderPartition(CausalPartition):
     def keyspace(self) -> Keyspace:
         return self._partition_place.keyspace
 
+    @property
+    def serves_offline_leaders(self) -> bool:
+        """Where the last writer wins, this needs another replica to have checked this node's disk since the start.
+
+        An offline leader cannot recognise an older disk, and would relay unsent puts that undo deletes (`kept_log.py`).
+        """
+        peers = [peer for peer in self.voters if peer != self._me]
+        if not peers or self.replica.settings.policy is not LAST_WRITER_WINS:
+            return True
+        return any(map(self._has_checked_disk, peers))
+
     def update_offline_leaders(self, where: Place) -> None:
         """Update the offline leaders."""
         if where.keyspace is not self._partition_place.keyspace:

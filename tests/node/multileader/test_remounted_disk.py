@@ -1,5 +1,7 @@
 """A disk with unsent writes returns after its node has run on an empty one. The last writer wins."""
 
+from functools import partial
+
 import pytest
 
 from kvstore.core.causality import Sibling
@@ -7,6 +9,8 @@ from kvstore.replication.multileader.change_sets import Change, Commit, decode_c
 from kvstore.replication.multileader.conflict_policies import build_versions, encode_record
 from kvstore.replication.multileader.kept_log import without_deleted_values
 from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk, WipeDisk
+from kvstore.sim.machine import NullObserver
+from kvstore.sim.offline_machine import OfflineMachine
 from kvstore.testing import SimCluster
 from tests.replication.leaderless.cluster import DictTable
 
@@ -15,7 +19,9 @@ NODES = ("n1", "n2", "n3")
 
 @pytest.fixture
 def cluster():
-    with SimCluster(nodes=3, seed=1, mode="multileader", conflicts="lww", partitions=1) as cluster:
+    with SimCluster(nodes=3, seed=1) as cluster:
+        cluster.client().create_keyspace("notes", mode="multileader", conflicts="lww", partitions=1)
+        cluster.client = partial(cluster.client, keyspace="notes")
         cluster.client().put_many({"deleted": b"first", "changed": b"first"}, write="all")
         cluster.sleep(6)  # the rows have the keyspace
         yield cluster
@@ -62,6 +68,24 @@ def test_an_unsent_put_does_not_undo_a_delete_whose_tombstone_is_gone(cluster):
     (lost,) = db.conflicts.list()
     db.conflicts.restore(lost.id)
     assert db.get("deleted") == b"unsent"
+
+
+def test_an_offline_leader_does_not_relay_an_unsent_put(cluster):
+    laptop = OfflineMachine(cluster._cluster, "laptop", NullObserver())
+    laptop.start()
+    laptop.join("notes")
+    cluster.sleep(10)
+    assert laptop.has_joined
+    laptop.is_offline = True
+    cluster.sleep(1)
+    unmount_with_unsent(cluster, {"deleted": b"unsent"})
+    laptop.is_offline = False
+    delete_and_collect(cluster, "deleted")
+    cluster.partition(["n3"])  # only the laptop reaches the older disk
+    remount(cluster)
+    cluster.heal()
+    cluster.sleep(10)
+    assert values_on_nodes(cluster) == [{b"changed": b"first"}] * 3
 
 
 def test_an_unsent_put_is_applied_if_no_newer_tombstone_was_collected(cluster):
