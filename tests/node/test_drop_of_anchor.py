@@ -4,11 +4,13 @@ import asyncio
 from contextlib import suppress
 
 import pytest
+from msgspec.structs import replace
 
 from kvstore.core.errors import ChangeIncomplete, NotReady, TransactionConflict
 from kvstore.core.transaction_messages import DecisionForgotten, PrepareRequest
 from kvstore.node.leader.drop_fence import check_drop_fence
 from kvstore.node.metadata import abandoned_drops
+from kvstore.node.metadata.recovery import recovered
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.server.grpc_api import drop_keyspace
 from kvstore.sim.faults import NetworkFaults, Weather
@@ -147,3 +149,27 @@ def test_the_fence_holds_at_a_leader_with_an_older_ring():
         check_drop_fence(outside, keyspace, applied_revision=1)
     with pytest.raises(NotReady):
         check_drop_fence(DecisionForgotten([], revision=1), keyspace, applied_revision=0)
+
+
+def test_the_fence_opens_after_a_recovery_has_lost_changes_of_the_settings(monkeypatch):
+    def without_the_changes(state, command):
+        first = state.keyspaces.get("a")
+        first = replace(first, settings=first.created, revision=0)
+        return recovered(replace(state, keyspaces=state.keyspaces.with_keyspace(first)), command)
+
+    with SimCluster(3) as cluster:
+        db = cluster.client()
+        for name in "ab":
+            db.create_keyspace(name, partitions=1)
+        for size in (30, 20, 10):
+            db.alter_keyspace("a", value_bytes_max=size)
+        cluster.sleep(1)
+        cluster.kill("n2", "n3")
+        cluster.sleep(3)
+        monkeypatch.setattr("kvstore.node.metadata.state.recovered", without_the_changes)
+        db.cluster.recover("n2", "n3")
+        db = cluster.client()
+        with db.transaction() as transaction:
+            for name in "ab":
+                transaction.keyspace(name).put("key", b"value")
+        assert db.keyspace("b").get("key") == b"value"

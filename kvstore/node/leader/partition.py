@@ -40,6 +40,7 @@ from kvstore.node.requests import Acks, ReadRequest, Receipt, WriteRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import partition_settings
 from kvstore.placement.keyspace_table import Place
+from kvstore.placement.keyspaces import Keyspace
 from kvstore.txn.locks import TransactionId
 
 if TYPE_CHECKING:
@@ -144,6 +145,11 @@ class LeaderPartition(LeaderPartitionReads):
             self._collected_writes.append(write)
             self.carrier.writing[self.group] = self.carrier.active[self.group] = self
 
+    @property
+    def keyspace(self) -> Keyspace:
+        """Its keyspace, as this node's ring has it."""
+        return self._partition_place.keyspace
+
     def take_writes(self, out: StepOutput) -> list[QueuedWrite]:
         """Return the collected writes for a log entry, and refuse those that it must not have: retries that are older
         than all kept answers, spanning writes that not all their partitions accept, and commits during a drop.
@@ -162,7 +168,7 @@ class LeaderPartition(LeaderPartitionReads):
             batch = write.batch
             try:
                 if not isinstance(batch, PLAIN_BATCHES):
-                    check_drop_fence(batch, self._partition_place.keyspace, 0 if state is None else state.revision)
+                    check_drop_fence(batch, self.keyspace, 0 if state is None else state.revision)
                     write = write if state is None else _with_writes(write, state, out.now.wall)
                 elif write.runs:
                     check_spanning_write(self.carrier, batch, write.runs, stamp_at(out.now.wall))

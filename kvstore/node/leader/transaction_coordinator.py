@@ -34,9 +34,12 @@ from kvstore.core.errors import (
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis
 from kvstore.core.transaction_messages import CommitRequest, Decision, DecisionForgotten, DecisionQuery
+from kvstore.node.cluster_requests import AlterKeyspaceRequest
 from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.requests import Acks, Answer, Failure, Receipt, WriteRequest, Written
+from kvstore.node.requests import Acks, Answer, Failure, Receipt, Request, WriteRequest, Written
 from kvstore.node.step_output import StepOutput
+from kvstore.placement.alteration import altered
+from kvstore.placement.keyspaces import Keyspace
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
 from kvstore.txn.locks import Prepared, TransactionId
 
@@ -68,16 +71,17 @@ class RunningTransaction(NamedTuple):
 class InternalRequest(NamedTuple):
     """A request of this node to a group's log, and what to do with the answer."""
 
-    request: WriteRequest
+    request: WriteRequest | AlterKeyspaceRequest
     on_result: Callable[[StepOutput, Result, Receipt], None]
     failed: Callable[[StepOutput, KvError], None]
     until: Millis
+    on_altered: Callable[[StepOutput], None] | None = None
 
 
 class TransactionCoordinators:
     """The coordinators of one node, and their requests."""
 
-    def __init__(self, run: Callable[[StepOutput, WriteRequest, Millis], int]) -> None:
+    def __init__(self, run: Callable[[StepOutput, Request, Millis], int]) -> None:
         """`run` starts an internal request, and returns the handle under which its answer will come."""
         self._run = run
         self._running: dict[TransactionId, RunningTransaction] = {}
@@ -106,11 +110,26 @@ class TransactionCoordinators:
         known = self._running.get(coordinator.id)
         if known is not None and known.coordinator.is_resumed and (acks == Acks.ALL or anchor.waits_for_all_replicas):
             raise OutcomeUnknown("the transaction is committed, but not known to be on all replicas")
+        if anchor.state is not None and anchor.keyspace.revision < anchor.state.revision:
+            self._raise_revision(out, anchor.keyspace, anchor.state.revision)
         has_locks = anchor.admission.locks.has(coordinator.id)
         self._queued[coordinator.id] = RunningTransaction(coordinator, handle, deadline, has_locks=has_locks, acks=acks)
         if coordinator.id in self._running:
             self._start(out, self._queued.pop(coordinator.id))
         self._start_queued(out)
+
+    def _raise_revision(self, out: StepOutput, keyspace: Keyspace, applied: int) -> None:
+        """Repeat a keyspace's settings until its revision exceeds the anchor's, which `drop_fence.py` waits for.
+
+        A recovery of group 0 may have lost revisions. If this node's ring is merely outdated, group 0 refuses.
+        """
+
+        def repeat(out: StepOutput) -> None:
+            self._raise_revision(out, altered(keyspace, keyspace.settings), applied)
+
+        if keyspace.revision <= applied:
+            request = AlterKeyspaceRequest(keyspace.id, keyspace.revision, keyspace.settings)
+            self._send(out, InternalRequest(request, _ignore, _ignore_error, out.now.monotonic, on_altered=repeat))
 
     def _start_queued(self, out: StepOutput) -> None:
         """Start transactions while there is room. Drop those that have expired, unless locks end with them."""
@@ -237,6 +256,9 @@ class TransactionCoordinators:
             self._start_queued(out)
 
     def _on_answer(self, out: StepOutput, request: InternalRequest, answer: Answer) -> None:
+        if request.on_altered is not None and not isinstance(answer, Failure):
+            request.on_altered(out)
+            return
         if isinstance(answer, Written):
             request.on_result(out, decode_results(answer.results)[0], answer.receipt)
             return
