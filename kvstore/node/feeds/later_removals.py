@@ -5,8 +5,16 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from kvstore.core.commands import CommandBatch, Kind
+from kvstore.core.errors import FeedCompacted
 from kvstore.core.transaction_messages import Decision, LogBatch, PrepareRequest, decode_logged
 from kvstore.storage.feed_archive import LoggedWrites
+
+COMMANDS_MAX = 4_000
+"""Commands that are read ahead for one answer, so that a step of the node stays short."""
+
+
+class SearchPaused(Exception):
+    """The search has read enough for one answer. It continues when the client asks again."""
 
 
 class Removal(NamedTuple):
@@ -24,18 +32,42 @@ class LaterRemovals:
         self._by_key: defaultdict[bytes, list[Removal]] = defaultdict(list)
         self._start = self._end = 0
         """It has the entries after the first position, up to the second."""
+        self._is_paused = False
+        """Whether a search has yet to continue. Later cursors then extend the index, so that it does not start over."""
+        self._commands_left = COMMANDS_MAX
 
-    def of(self, key: bytes, after: int, writes_after: Callable[[int], Iterator[LoggedWrites]]) -> Iterator[Removal]:
-        """Yield the removals of a key after a position, in any order, and maybe some earlier ones."""
-        if not self._start <= after <= self._end:
-            self._by_key.clear()
-            self._start = self._end = after
+    def begin_answer(self) -> None:
+        self._commands_left = COMMANDS_MAX
+
+    def of(
+        self, key: bytes, after: int, writes_after: Callable[[int], Iterator[LoggedWrites | int]]
+    ) -> Iterator[Removal]:
+        """Yield the removals of a key after a position, in any order, and maybe some earlier ones. Raises SearchPaused.
+
+        `writes_after` also yields the position at the end of each stretch of the log.
+        """
+        if after < self._start or (after > self._end and not self._is_paused):
+            self._restart(after)
         found = self._by_key[key]
         yield from reversed(found)
-        for logged in writes_after(self._end):
-            known = len(found)
-            self._add(logged)
-            yield from found[known:]
+        self._is_paused = False
+        try:
+            for logged in writes_after(self._end):
+                if isinstance(logged, int) or self._commands_left <= 0:
+                    self._end = logged if isinstance(logged, int) else self._end
+                    self._is_paused = True
+                    raise SearchPaused
+                known = len(found)
+                self._add(logged)
+                yield from found[known:]
+        except FeedCompacted:
+            if self._end >= after:
+                raise
+            raise SearchPaused from None  # the log has lost the place of an abandoned search; the next one restarts
+
+    def _restart(self, position: int) -> None:
+        self._by_key.clear()
+        self._start = self._end = position
 
     def _add(self, logged: LoggedWrites) -> None:
         for share in logged.shares:
@@ -43,6 +75,7 @@ class LaterRemovals:
             for batch in map(decode_logged, share.batches):
                 self._add_batch(batch, stamp)
                 stamp += len(batch)
+                self._commands_left -= len(batch)
         self._end = logged.position
 
     def _add_batch(self, batch: LogBatch, stamp: int) -> None:

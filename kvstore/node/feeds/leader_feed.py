@@ -35,7 +35,7 @@ from kvstore.core.transaction_messages import (
 )
 from kvstore.node.feeds.decoded_entries import DecodedEntries, LogReader, StretchEnd
 from kvstore.node.feeds.examined_keys import LogPlace
-from kvstore.node.feeds.later_removals import LaterRemovals
+from kvstore.node.feeds.later_removals import LaterRemovals, SearchPaused
 from kvstore.node.leader.client_table import WINDOW_STAMPS, Answer
 from kvstore.node.leader.log_retention import archived_writes_after
 from kvstore.node.leader.partition import LeaderPartition
@@ -117,12 +117,19 @@ class LogFeed:
             if self._has_lease:
                 raise InvalidRequest(UNKNOWN_WRITES)
             raise NoLeader("this leader may be outdated: its log ends before the cursor")
+        self._removals.begin_answer()
         for logged in self.logged_after(index):
             if isinstance(logged, StretchEnd):
                 yield self._stretch_end(logged.entry)
                 continue
             is_later = self.position_of(logged) > index + 1
-            for count, together in self._changes_in(logged):
+            try:
+                changes = self._changes_in(logged)
+            except SearchPaused:
+                reached = log_position(self.position_of(logged) - 1, 0 if is_later else delivered)
+                yield ChangeBatch(encode_context(reached), self._writes_in(logged).first_stamp, [], ends_answer=True)
+                return
+            for count, together in changes:
                 if is_later or count > delivered:
                     yield together
 
@@ -234,8 +241,9 @@ class LogFeed:
                     return True
         return False
 
-    def _writes_after(self, position: int) -> Iterator[LoggedWrites]:
-        return (self._writes_in(each) for each in self.logged_after(position) if not isinstance(each, StretchEnd))
+    def _writes_after(self, position: int) -> Iterator[LoggedWrites | int]:
+        for each in self.logged_after(position):
+            yield self.position_of(each.entry) if isinstance(each, StretchEnd) else self._writes_in(each)
 
     def _was_committed(self, share: PrepareRequest, stamp: int) -> bool:
         answer = self._state.client_table.recorded(share.client, share.sequence)

@@ -141,7 +141,7 @@ class WatchedPartition:
     def changes_by_filter(self, since: Context) -> dict[KeyFilter, FoundChanges]:
         """Find the changes after a position for all waiting requests, in one pass.
 
-        If more values have expired than a step may examine, all requests get an answer that ends there.
+        If there is more than a step may examine, all requests get an answer that ends there.
         """
         limit = self.search.new_changes_max
         found: defaultdict[KeyFilter, FoundChanges] = defaultdict(FoundChanges)
@@ -152,7 +152,7 @@ class WatchedPartition:
                     matching[key_filter].append(row)
             for key_filter, rows in matching.items():
                 found[key_filter].add(together, rows)
-            if examined == limit:
+            if examined == limit or together.ends_answer:
                 for key_filter in self.waiting:
                     found[key_filter].last = found[key_filter].last or together
                 break

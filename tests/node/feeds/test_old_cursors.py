@@ -1,11 +1,14 @@
 """A cursor outlives the results of the writes after it, and the rows of their keys."""
 
+import asyncio
+from collections import Counter
 from itertools import takewhile
 
 import pytest
 from kvstore.errors import FeedCompacted
 
 from kvstore import EventKind
+from kvstore.node.feeds.later_removals import LaterRemovals
 from kvstore.sim.faults import ClockJump
 from kvstore.testing import SimCluster
 
@@ -38,3 +41,42 @@ def test_only_conditional_writes_of_its_own_keys_end_an_old_cursor():
         assert changes(db, "job:", cursors["job:"]) == expected
         with pytest.raises(FeedCompacted):
             changes(db, "lock:", cursors["lock:"])
+
+
+@pytest.mark.parametrize("limit", ["later_removals.COMMANDS_MAX", "decoded_entries.STRETCH_BYTES"])
+def test_the_search_for_a_distant_delete_is_spread_over_many_answers(monkeypatch, limit):
+    add = LaterRemovals._add
+    entries_read = Counter()
+
+    def counted(self, logged):
+        entries_read[cluster.now] += 1
+        add(self, logged)
+
+    async def first_changes(cursor, count):
+        async with db._inner.watch(prefix="job:", since=cursor) as events:
+            values = (each.value async for each in events if each.kind != EventKind.LAGGING)
+            return [await anext(values) for _ in range(count)]
+
+    async def both():
+        return await asyncio.gather(first_changes(cursors[0], 4), first_changes(cursors[1], 3))
+
+    with SimCluster(1, partitions=1) as cluster:
+        db = cluster.client()
+        cursors = []
+        for name in (b"a", b"b"):
+            with db.watch(prefix="job:") as events:
+                cursors.append(events.cursor)
+            db.put(b"job:" + name, name)
+            for _ in range(30):
+                db.put("other", b"")
+        db.delete_range("job:")
+        for _ in range(6):
+            cluster.inject(ClockJump("n1", 600_000))
+            db.put("clock", b"")
+            cluster.sleep(40)
+        monkeypatch.setattr(f"kvstore.node.feeds.{limit}", 2)
+        monkeypatch.setattr(LaterRemovals, "_add", counted)
+        began = cluster.now
+        assert cluster.run(both()) == [[b"a", b"b", None, None], [b"b", None, None]]
+        assert max(entries_read.values()) <= 4
+        assert cluster.now - began < 5
