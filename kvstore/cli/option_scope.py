@@ -105,11 +105,11 @@ def _is_in_transaction(context: Context, command: CliCommand) -> bool:
 def _refuse_weaker_writes(context: Context, command: CliCommand, name: str) -> None:
     """Raise CommandRefused if an option without effect may ask for more replicas than the command's writes wait for."""
     level = context.given[name]
-    if name not in ("acks", "write") or level in ("leader", "majority", "quorum", "one", "1"):
+    if name not in ("acks", "write") or level in ("leader", "majority", "quorum", "one", "1", "2"):
         return
     what = f"--{name} {level} cannot apply to {command.name}"
     if context.shell is not None and _is_in_transaction(context, command):
-        if context.shell.transaction_acks != "all":
+        if context.shell.transaction_acks != "all" and context.db.info().acks != "all":
             raise CommandRefused(f"{what} within a transaction", "give --acks all to begin or txn")
     elif command.name in _OWN_DURABILITY:
         remedy = "--acks all waits for all replicas" if "acks" in scope_of(command) else "leave it out"

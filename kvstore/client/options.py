@@ -307,6 +307,8 @@ class Options:
     """Session whose guarantees apply; None: requests are independent of each other."""
     snapshot: SnapshotTime | None = None
     """Leader mode: the snapshot that reads use; None: the current state."""
+    needs_majority: bool = False
+    """Leader mode: whether writes wait for a majority at least."""
 
     def changed(
         self,
@@ -389,22 +391,23 @@ class Options:
         quorum = _replicas(self.write, "write", keyspace)
         return WriteMode(quorum=quorum, sloppy=SLOPPY[sloppy], session=self.session)
 
-    def acks_for(self, what: str) -> Acks:
-        """Return the level of transactions, locks or parameters, which wait for a majority at least. Raises
-        InvalidRequest for a view of a snapshot.
-        """
-        if self.snapshot is not None:
-            raise InvalidRequest(f"{what} have no snapshots of the past: use a space without as_of")
-        if self.acks is Acks.ALL or self.write is Quorum.ALL:
-            return Acks.ALL
-        if isinstance(self.write, int) and self.write > 2:
+    def durable(self, what: str) -> "Options":
+        """Return the options of locks or parameters: reads are linearizable, and writes survive a leader's loss."""
+        self.report_write_level(what)
+        return Options(acks=self.acks, timeout_s=self.timeout_s, needs_majority=True)
+
+    def report_write_level(self, what: str) -> None:
+        """Warn if the level of leaderless writes may be more than the majority that `what` wait for."""
+        is_high = self.write is Quorum.ALL or (isinstance(self.write, int) and self.write > 2)
+        if is_high and self.acks is not Acks.ALL:
             warn_once(f"write={self.write} has no effect on {what}, which wait for a majority unless acks='all' is set")
-        return Acks.MAJORITY
 
     def _acks(self, keyspace: KeyspaceInfo) -> Acks | None:
         """Return the acknowledgement level. In a session it is at least a majority: the session reads its own
         writes, so they must survive the loss of a leader.
         """
+        if self.needs_majority:  # never left to the node, whose default may have become `leader`
+            return Acks.ALL if (self.acks or keyspace.acks) == Acks.ALL else Acks.MAJORITY
         if self.session is not None and (self.acks or keyspace.acks) == Acks.LEADER:
             return Acks.MAJORITY
         return self.acks

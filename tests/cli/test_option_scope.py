@@ -160,3 +160,9 @@ def test_begin_fails_at_once_without_a_leader_and_the_script_writes_nothing(db, 
 def test_natural_names_of_verbs_are_aliases(guess, name):
     assert CommandLine()(*guess.split(), "--help").text.startswith(f"kvstore {name}")
     assert REGISTRY.find(guess.split(), Availability.SHELL)[0].name == name
+
+
+def test_durability_that_a_transaction_has_anyway_is_not_refused(db, line):
+    db.create_keyspace("durable", acks="all")
+    line("txn", "-k", "durable", "--write", "2", stdin=b"put k 1 --acks all")
+    assert db.keyspace("durable").get("k") == b"1"

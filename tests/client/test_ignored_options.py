@@ -4,6 +4,8 @@ import pytest
 
 from kvstore import errors
 from kvstore.client.ignored_options import warn_once
+from kvstore.client.options import Options
+from kvstore.client.records import WRITE_ACKS
 from kvstore.testing import SimCluster
 
 
@@ -47,20 +49,45 @@ def test_an_asyncio_watch_that_begins_late_says_so(cluster, caplog):
 def test_a_snapshot_is_refused_by_calls_that_use_the_present(cluster):
     db = cluster.client()
     past = db.with_options(as_of=db.put("k", b"1"))
-    for call in (past.transaction, past.watch, lambda: past.lock("l"), lambda: past.delete_range("k", atomic=True)):
+    for call in (past.transaction, lambda: past.watch(snapshot=True), lambda: past.delete_range("k", atomic=True)):
         with pytest.raises(errors.InvalidRequest, match="as_of"):
             call()
     assert db.get("k") == b"1"
 
 
-@pytest.mark.parametrize("level", ["acks", "write"])
-def test_locks_and_transactions_wait_for_all_replicas_if_asked(cluster, level):
+def test_a_snapshot_is_reported_by_calls_that_read_no_values(cluster, caplog):
     db = cluster.client()
-    strict = db.with_options(**{level: "all"})
+    past = db.with_options(as_of=db.put("k", b"1"))
+    with past.lock("l"), past.watch("k") as events:
+        db.put("k", b"2")
+        assert next(events).value == b"2"
+    assert caplog.text.count("as_of has no effect") == 2
+
+
+def test_a_level_for_leaderless_writes_does_not_stop_locks_and_transactions(cluster, caplog):
+    db = cluster.client().with_options(write="all")
+    cluster.kill("n3")
+    with db.lock("l"), db.transaction() as tx:
+        tx.put("k", b"1")
+    assert caplog.text.count("write=all has no effect") == 2
+
+
+@pytest.mark.parametrize("own", [None, "leader"])
+def test_locks_never_wait_for_the_leader_alone(cluster, own):
+    db = cluster.client()
+    info = db.alter_keyspace("default", acks="leader")
+    assert Options().changed(acks=own).durable("locks").write_mode(info).acks == WRITE_ACKS["majority"]
+
+
+@pytest.mark.parametrize("asked_by", ["space", "keyspace"])
+def test_locks_and_transactions_wait_for_all_replicas_if_asked(cluster, asked_by):
+    db = cluster.client()
+    db.create_keyspace("strict", acks="all")
+    strict = db.with_options(acks="all") if asked_by == "space" else db.keyspace("strict")
     with strict.lock("first"):
         pass
     cluster.kill(next(node.id for node in db.nodes() if node.id != db.where("k").leader))
-    with db.lock("usual"):
+    with db.lock("usual"), strict.with_options(acks="majority").lock("relaxed"):
         pass
     with pytest.raises((errors.OutcomeUnknown, errors.DeadlineExceeded)):
         strict.lock("second", timeout=3).acquire()

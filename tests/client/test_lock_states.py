@@ -205,3 +205,22 @@ def test_callers_that_share_a_lock_object_never_release_the_lock_of_another(clus
         assert not await db.exists("report")
 
     cluster.run(scenario())
+
+
+def test_the_task_that_renews_a_lock_for_its_holder_can_acquire_it_again(cluster):
+    db = cluster.async_client()
+    lock = db.lock("report", ttl=5)
+
+    async def keep_alive():
+        await asyncio.sleep(10)
+        with pytest.raises(LockLost):
+            await lock.renew()
+        await lock.acquire()
+
+    async def scenario():
+        async with lock:
+            await asyncio.create_task(keep_alive())
+            assert not lock.lost
+        assert not await db.exists("report")
+
+    cluster.run(scenario())

@@ -25,8 +25,8 @@ FIRST_LINE = MARK + '{}.py by tests/conventions/regenerate.py: do not edit."""\n
 
 INTERNAL = {"begin", "begin_early", "begin_scan", "begin_transaction", "convert_row", "pop_event", "wait_for_event"}
 """Methods that only the client itself calls."""
-COPIED = {"watch"}
-"""Methods whose body is copied because the class that they return depends on the arguments."""
+COPIED = {"watch", "renew"}
+"""Methods whose body is copied because their class of result depends on the arguments, or they need their thread."""
 BEGUN_EARLY = {"AsyncWatch"}
 """Classes whose objects begin when they are created, which only a blocking call can wait for."""
 BY_HAND = {"AsyncClient": {"close", "__aenter__", "__aexit__"}}

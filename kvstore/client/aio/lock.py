@@ -16,8 +16,9 @@ from contextlib import suppress
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
+from kvstore.client.ignored_options import warn_once
 from kvstore.client.keys import Key, Token, encode_key
-from kvstore.client.options import Options, Ttl, ttl_ms_of
+from kvstore.client.options import Ttl, ttl_ms_of
 from kvstore.client.records import KeyspaceInfo, Record
 from kvstore.client.transactions.acquisition import Acquisition, Caller, current_caller
 from kvstore.client.transactions.lock_turn import LockTurn
@@ -90,8 +91,9 @@ class AsyncLock:
     """
 
     def __init__(self, view: "AsyncSpace[Any]", name: Key, ttl: Ttl, timeout: float | str | None) -> None:
-        options = Options(timeout_s=view._options.timeout_s, acks=view._options.acks_for("locks"))
-        self._keys = view._raw_space(options)
+        if view._options.snapshot is not None:
+            warn_once("as_of has no effect on locks")
+        self._keys = view._raw_space(view._options.durable("locks"))
         self._runtime = view._runtime
         self._clock, self._rng = view._runtime.clock, view._runtime.rng
         self._name, self._ttl_s, self._timeout = encode_key(name), ttl_ms_of(ttl) / 1000, timeout
@@ -131,6 +133,7 @@ class AsyncLock:
 
     async def _acquire(self, own: Acquisition) -> int:
         deadline = self._keys._deadline(self._timeout)
+        own.succeed(self._latest)
         await self._wait_for_other_callers(own, deadline)
         self._latest = own
         own.owner = f"{self._runtime.describe_process()} {self._rng.getrandbits(64):016x}".encode()
@@ -234,8 +237,12 @@ class AsyncLock:
 
     async def renew(self, *, timeout: float | str | None = None) -> None:
         """Extend the lock: its ttl starts again now. Raises LockLost if it had expired."""
+        await self._renew(current_caller(), timeout)
+
+    async def _renew(self, caller: Caller, timeout: float | str | None) -> None:
         own = self._latest
         self._check_held(own)
+        own.renewer = caller
         requested_at = self._clock()
         own.version = await self._change_if_held(
             own, lambda seen: self._keys.put(self._name, own.owner, if_version=seen, ttl=self._ttl_s, timeout=timeout)
@@ -303,7 +310,7 @@ class AsyncLock:
 
     async def __aenter__(self) -> Self:
         await self.acquire()
-        self._in_blocks.append(current_caller())
+        self._in_blocks.append(self._latest.caller)
         return self
 
     async def __aexit__(

@@ -18,7 +18,6 @@ import msgspec
 
 from kvstore.client.aio.view import time_limit_of
 from kvstore.client.keys import Key, encode_key
-from kvstore.client.options import Options
 from kvstore.client.parameter_blocks import Array, Layout, Rows, import_numpy
 from kvstore.core import edits, errors
 from kvstore.core.commands import EDITS_LEVEL, edits_unavailable
@@ -166,7 +165,9 @@ async def open_parameters(view: "AsyncSpace[Any]", name: Key, **settings: Any) -
     except msgspec.ValidationError as error:
         raise errors.InvalidRequest(f"not valid for parameters: {error}") from None
     layout = msgspec.structs.replace(layout, block=min(layout.block, prod(layout.shape)))
-    space = view._raw_space(Options(acks=view._options.acks_for("parameters"), timeout_s=view._options.timeout_s))
+    if view._options.snapshot is not None:
+        raise errors.InvalidRequest("parameters have no snapshots: open them without as_of")
+    space = view._raw_space(view._options.durable("parameters"))
     space, info, wanted = space.space(encode_key(name) + b"/"), await space.info(), msgspec.json.encode(layout)
     if info.is_leaderless or space._runtime.cluster_map.level < EDITS_LEVEL:
         raise edits_unavailable(info.mode)

@@ -403,7 +403,9 @@ def begin_attempt(
     if seconds > DURATION_S_MAX:
         raise InvalidRequest(f"a transaction lasts {DURATION_S_MAX:.0f} s at most, not {seconds:g}")
     chosen = None if strategy is None else STRATEGIES[strategy]
-    acks = view._options.acks_for("transactions")
+    if view._options.snapshot is not None:
+        raise InvalidRequest("transactions have no snapshots of the past: use a space without as_of")
+    view._options.report_write_level("transactions")
     attempt = kind(view._runtime, chosen, LEVELS[level], seconds, earlier)
-    attempt.waits_for_all_replicas = acks is Acks.ALL
+    attempt.waits_for_all_replicas = view._options.acks is Acks.ALL
     return attempt

@@ -75,7 +75,9 @@ class AsyncWatch(KeyspaceView[V]):
         if key is not None and prefix:
             raise InvalidRequest("a watch takes either a key or a prefix")
         if self._options.snapshot is not None:
-            raise InvalidRequest("a watch cannot begin at as_of: use a space without it, and `since` with a cursor")
+            if snapshot:
+                raise InvalidRequest("a watch cannot begin at as_of: use a space without it, and `since` with a cursor")
+            warn_once("as_of has no effect on watches, which begin now or at the cursor `since`")
         if undecodable not in get_args(Undecodable):
             raise InvalidRequest(f'undecodable must be "raise", "skip" or "report", got {undecodable!r}')
         self._undecodable = undecodable

@@ -44,7 +44,7 @@ class Lock(Handle):
 
     def renew(self, *, timeout: float | str | None = None) -> None:
         """Extend the lock: its ttl starts again now. Raises LockLost if it had expired."""
-        self._thread.run(self._inner.renew(timeout=timeout))
+        self._thread.run(self._inner._renew(current_caller(), timeout))
 
     def release(self, *, timeout: float | str | None = None) -> None:
         """Release the lock, even if this call is cancelled. Raises LockLost if it had expired.
@@ -56,7 +56,7 @@ class Lock(Handle):
 
     def __enter__(self) -> Self:
         self.acquire()
-        self._inner._in_blocks.append(current_caller())
+        self._inner._in_blocks.append(self._inner._latest.caller)
         return self
 
     def __exit__(

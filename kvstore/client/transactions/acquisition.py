@@ -23,6 +23,8 @@ class Acquisition:
 
     def __init__(self, client: int) -> None:
         self.caller = current_caller()
+        self.renewer: Caller | None = None
+        """The thread or task that has renewed it last."""
         self.client = client
         """The client id. A forked process has another one, and the lock remains its parent's."""
         self.owner = b""
@@ -41,6 +43,13 @@ class Acquisition:
     @property
     def is_held(self) -> bool:
         return self.version is not None and not self.ended.is_set()
+
+    def succeed(self, earlier: "Acquisition") -> None:
+        """Act for the holder of a lost lock, if this caller has renewed the lock for it. So do further attempts."""
+        was_released = earlier.fence and earlier.ended.is_set()
+        if self.caller is earlier.renewer and earlier.version is None and not was_released:
+            self.renewer = self.caller
+            self.caller = earlier.caller
 
     def blocks(self, other: "Acquisition") -> bool:
         """Return whether another acquisition of the same lock object has to wait for the end of this one.
