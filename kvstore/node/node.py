@@ -65,7 +65,6 @@ from kvstore.node.requests import (
     OutcomeRequest,
     Request,
     UsageReport,
-    WriteRequest,
 )
 from kvstore.node.step_output import PendingWrites, StepOutput
 from kvstore.node.storage.disk_health import DiskHealth
@@ -356,7 +355,7 @@ class Node:
 
     # ── internal requests ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _start_internal_request(self, out: StepOutput, request: WriteRequest, deadline: Millis) -> int:
+    def _start_internal_request(self, out: StepOutput, request: Request, deadline: Millis) -> int:
         handle = self.forwards.new_handle()
         self.open_requests.admit_internal(handle, deadline)
         route_request(self, out, handle, request, forwarded=False)
