@@ -40,9 +40,9 @@ PLANTED = '''
 class AsyncLock(View[V]):
     """Made by `await db.lock()`."""
 
-    async def renew(self, keys: Iterable[str], *, timeout: float = 1) -> "dict[str, AsyncBatch[V]]":
-        """`await lock.renew()`"""
-        return await self._renew(keys)
+    async def extend(self, keys: Iterable[str], *, timeout: float = 1) -> "dict[str, AsyncBatch[V]]":
+        """`await lock.extend()`"""
+        return await self._extend(keys)
 
     def batch(self, name: str = "") -> AsyncBatch[V]:
         return AsyncBatch(self, name)
@@ -70,9 +70,9 @@ class Lock(Handle, Generic[V]):
     """Made by `db.lock()`."""
     _inner: AsyncLock[V]
 
-    def renew(self, keys: Iterable[str], *, timeout: float=1) -> 'dict[str, Batch[V]]':
-        """`lock.renew()`"""
-        return self._thread.run(self._inner.renew(list(keys), timeout=timeout))
+    def extend(self, keys: Iterable[str], *, timeout: float=1) -> 'dict[str, Batch[V]]':
+        """`lock.extend()`"""
+        return self._thread.run(self._inner.extend(list(keys), timeout=timeout))
 
     def batch(self, name: str='') -> Batch[V]:
         return Batch(self._inner.batch(name), self._thread)
