@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kvstore.client.rpc.routing import ClusterMap
-from kvstore.sim.faults import NetworkFaults, Weather, between
+from kvstore.sim.faults import ClientWeather, NetworkFaults, Weather, between
 from kvstore.testing import SimCluster
 
 both_modes = pytest.mark.parametrize("mode", ["leaderless", "multileader"])
@@ -100,3 +100,12 @@ def test_a_forwarded_write_is_not_executed_after_its_retry(mode, monkeypatch):
             db.put("k", b"new")
         cluster.resume(replica)
         assert values_everywhere(cluster) == {b"new"}
+
+
+@both_modes
+def test_a_write_for_a_chosen_node_has_all_of_its_timeout(mode):
+    with SimCluster(mode=mode, partitions=1) as cluster:
+        db = client_of(cluster, 1)
+        db.route_to(node="n1")
+        cluster.inject(ClientWeather(NetworkFaults(delay_us_min=6_000_000, delay_us_max=6_000_000)))
+        assert db.write("k", b"v", timeout=15).receipt.node == "n1"

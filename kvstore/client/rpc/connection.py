@@ -221,7 +221,9 @@ class NodeConnection:
         link is busy with large messages, it has all of its time.
         """
         life_s = attempt_s(batch, self.latency.upper_bound_s)
-        if batch.is_unretriable or len(self._runtime.cluster_map.nodes) == 1 or now < self.transferring_at + life_s:
+        cluster_map = self._runtime.cluster_map
+        has_one_node = len(cluster_map.nodes) == 1 or bool(cluster_map.only_node)
+        if batch.is_unretriable or has_one_node or now < self.transferring_at + life_s:
             life_s = max(life_s, call.deadline_ms / 1000)
         batch.expires_at = now + life_s
         call.write.expires_at = self._node_clock.at(batch.expires_at * 1000)
@@ -296,7 +298,7 @@ class NodeConnection:
 
     def _on_attempt_answered(self, batch: RequestBatch, answer: pb.Reply) -> None:
         """Record how long a write without a single leader took."""
-        waited_s = self.last_message_at - batch.last_sent
+        waited_s = batch.answered_after_s = self.last_message_at - batch.last_sent
         self.slowness.on_write_answered(self.last_message_at, waited_s)
         self._runtime.slow_writes.on_write_answered(self.last_message_at, waited_s, answer.receipt)
 

@@ -57,6 +57,7 @@ class RequestBatch:
     """State that all kinds of batches share: target, futures, deadlines and the history of earlier attempts."""
 
     __slots__ = (
+        "answered_after_s",
         "avoid",
         "call_id",
         "connection",
@@ -128,6 +129,8 @@ class RequestBatch:
         """When it was last sent."""
         self.expires_at = 0.0
         """No timeout sends it to another node before this time (`write_attempts.py`)."""
+        self.answered_after_s = 0.0
+        """Without a single leader: how long the last attempt of a write took that a node has answered."""
         self.node = ""
         """The node to which it was last sent."""
         self.avoid: tuple[str, ...] = ()

@@ -28,9 +28,12 @@ WAITING_READ_MS_MIN: Final = 2_000
 
 
 def attempt_s(batch: RequestBatch, usual_latency_s: float) -> float:
-    """Return the seconds after which an attempt expires: half of the write's timeout, or more at a distant node."""
+    """Return the seconds after which an attempt expires: half of the write's timeout. It is more at a distant node,
+    and after a late refusal: on a slow link, the next attempt would expire on its way, too.
+    """
     half_s = (max(batch.deadlines) - batch.first_sent) / 2
-    return max(min(half_s, ATTEMPT_S_MAX * 2.0**batch.timeouts), 2 * usual_latency_s, ATTEMPT_S_MIN)
+    expected_s = max(usual_latency_s, batch.answered_after_s)
+    return max(min(half_s, ATTEMPT_S_MAX * 2.0**batch.timeouts), 2 * expected_s, ATTEMPT_S_MIN)
 
 
 class SlowCoordinator:

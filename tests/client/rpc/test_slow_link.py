@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.client.rpc import framed_transport, long_polls
+from kvstore.client.rpc import framed_transport, long_polls, write_attempts
 from tests.server.real_nodes import running_cluster, until
 
 BYTES_PER_S = 500_000
@@ -80,3 +80,17 @@ async def test_a_watch_catches_up(far, monkeypatch):
     async with asyncio.timeout(30), db.watch(since=cursor) as watch:
         assert {(await anext(watch)).key for _ in PAIRS} == PAIRS.keys()
     assert link.relayed < 1.2 * SIZE
+
+
+async def test_a_write_without_a_leader_gets_more_time_after_it_has_expired_on_its_way(far, monkeypatch):
+    db, link, _ = far
+    await db.create_keyspace("carts", mode="leaderless", partitions=1)
+    carts = db.keyspace("carts")
+    for node in ("n1", "n2", "n3", None):  # only connections that have become framed use the link
+        await db.route_to(node=node)
+        await carts.get("k")
+    connections = [each for each in db._runtime.pool.connections if each.transport is not None]
+    await until(lambda: all(each.transport.is_framed for each in connections), "sessions did not move")
+    monkeypatch.setattr(write_attempts, "ATTEMPT_S_MAX", 0.3)
+    await carts.put("k", bytes(BYTES_PER_S), timeout=30)
+    assert link.relayed < 3.5 * BYTES_PER_S
