@@ -43,9 +43,10 @@ class DiskCondition(IntEnum):
 
     GOOD = 0
     DOUBTFUL = 1
-    """It is nearly full, or had a problem a moment ago."""
+    """It is nearly full, or was a moment ago."""
     FULL = 2
     STALLED = 3
+    """It completes no writes, or did not a moment ago."""
 
 
 class NodeHeartbeat(msgspec.Struct, frozen=True, gc=False):

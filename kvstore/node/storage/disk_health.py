@@ -7,6 +7,9 @@ when a disk is nearly full, so that no write has to fail first.
 A lack of room moves a leader only if the good disks are a quorum. Otherwise the group would go on writing until a disk
 that it needs had used up its reserve, and then could not even commit deletes. For the same reason, a leader with room
 refuses writes while its quorum depends on a full disk.
+
+A stall moves a leader only if the other disks are a quorum, because votes have to be written. Otherwise the group would
+lose a leader that still serves reads, and could not elect another.
 """
 
 from typing import Final
@@ -25,6 +28,8 @@ STALL_MS: Final = 1_500
 """A disk has stalled if writes wait for it, and it completes none for this long."""
 PROBATION_MS: Final = 10_000
 """A disk counts as good this long after its last problem, so that leaders do not move back and forth."""
+SETTLE_MS: Final = 500
+"""A stalled node acts when the same disks have been bad for this long. Disks that stall together report one by one."""
 
 
 class DiskHealth:
@@ -45,6 +50,8 @@ class DiskHealth:
         self._batches = _WriteQueue()
         self._rows = _WriteQueue()
         self._probation_left_ms = 0
+        self._since_stall_ms = PROBATION_MS
+        self._settled_ms = 0
         self._bad: dict[NodeId, DiskCondition] = {}
         """The running nodes whose disks are not good."""
 
@@ -60,9 +67,12 @@ class DiskHealth:
         self._rows.observe(self._writes.oldest_rows, self._heartbeat_ms)
         conditions = {name: peer.disk_condition for name, peer in self._liveness.peers.items() if peer.up}
         conditions[self._me] = self._liveness.disk_condition = self._rate()
-        had_bad = bool(self._bad)
+        before = self._bad
         self._bad = {name: each for name, each in conditions.items() if each is not DiskCondition.GOOD}
-        for host in list(self._replicas.raft_groups()) if had_bad or self._bad else ():
+        self._settled_ms = self._settled_ms + self._heartbeat_ms if self._bad.keys() == before.keys() else 0
+        if conditions[self._me] is DiskCondition.STALLED and self._settled_ms < SETTLE_MS:
+            return
+        for host in list(self._replicas.raft_groups()) if before or self._bad else ():
             unfit = self._unfit_to_lead(host.raft)
             if unfit != host.unfit_to_lead:
                 self._replicas.touch(host.group)
@@ -92,9 +102,10 @@ class DiskHealth:
 
     def _rate(self) -> DiskCondition:
         space = self._space
-        if self.is_stalled:
-            condition = DiskCondition.STALLED
-        elif space.is_full:
+        self._since_stall_ms = 0 if self.is_stalled else self._since_stall_ms + self._heartbeat_ms
+        if self.is_stalled or (self._since_stall_ms < PROBATION_MS and not space.is_full):
+            return DiskCondition.STALLED
+        if space.is_full:
             condition = DiskCondition.FULL
         elif space.was_short or space.free_bytes < NEARLY_FULL_BYTES:
             condition = DiskCondition.DOUBTFUL
@@ -108,7 +119,8 @@ class DiskHealth:
         bad = self._bad.keys() & raft.voters
         if self._has_quorum_without(raft, bad):
             return frozenset(bad)
-        return frozenset(name for name in bad if self._bad[name] is DiskCondition.STALLED)
+        stalled = {name for name in bad if self._bad[name] is DiskCondition.STALLED}
+        return frozenset(stalled if self._has_quorum_without(raft, stalled) else ())
 
     def _has_quorum_without(self, raft: RaftReplica, nodes: set[NodeId]) -> bool:
         running = [name for name in raft.voters if name == self._me or self._liveness.is_up(name)]

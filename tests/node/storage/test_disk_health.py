@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.errors import StorageFull
+from kvstore.core.errors import KvError, StorageFull
 from kvstore.sim.faults import FullDisk, RoomyDisk, SlowDisk
 from kvstore.sim.scheduler import SECOND
 from kvstore.testing import SimCluster
@@ -60,3 +60,22 @@ def test_a_leader_with_room_refuses_puts_and_takes_deletes_if_the_other_disks_ar
     cluster.inject(RoomyDisk(others[0]))
     cluster.sleep(1)
     db.put("key", VALUE)
+
+
+@pytest.mark.parametrize("is_one_down", [False, True])
+def test_a_stalled_leader_goes_on_serving_reads_if_no_quorum_could_elect_another(cluster, is_one_down):
+    db = cluster.client(timeout="1s")
+    db.create_keyspace("carts", mode="leaderless", partitions=1)
+    first = leader(db)
+    others = sorted(set(cluster.nodes) - {first})
+    if is_one_down:
+        cluster.kill(others[0])
+    cluster.sleep(1)
+    stalled = [first] if is_one_down else cluster.nodes
+    for name in stalled:
+        cluster.inject(SlowDisk(name, 5 * SECOND, 5 * SECOND))
+    with pytest.raises(KvError):
+        cluster.client(near=first, timeout="1s").keyspace("carts").put("cart", b"milk")
+    for _ in range(6):
+        assert db.read("key").receipt.node == first
+        cluster.sleep(0.5)
