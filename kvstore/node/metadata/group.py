@@ -100,9 +100,9 @@ _POSITION = Struct(">QQ")
 _WAITS_FOR_COPY = "this node waits for a copy from another one. If the metadata is damaged on all, restore a backup"
 _CONTRADICTED = (
     "the other nodes lack changes of keyspaces, users or members that this node has committed, because a node ran on "
-    "an older disk. This node has kept its data: copy its directory. To continue without these changes, start it "
-    "with an empty directory; to continue with them, empty the directories of the others. Then run kvstore cluster "
-    "recover"
+    "an older disk. Each side may have writes that the other lacks, so copy the directories of all nodes. To continue "
+    "without these changes, empty the directories of the nodes that end with this message; to continue with them, "
+    "empty those of the others. Then start all nodes, and run kvstore cluster recover"
 )
 _HAS_NO_COPY = "no other node has a copy of the metadata: restore a backup of the data directory"
 

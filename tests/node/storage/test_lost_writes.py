@@ -1,5 +1,7 @@
 """A node on an older disk forms a majority with one that was down. No acknowledged write vanishes in silence."""
 
+from dataclasses import replace
+
 import pytest
 
 from kvstore.core.errors import PreconditionFailed
@@ -59,7 +61,7 @@ def missing(cluster, written):
     for machine in cluster._cluster.machines.values():
         states = [each.state for each in machine.node.groups.leader_partitions()]
         found.append({key: value for key, value in written.items() if not any(each.read(key) for each in states)})
-    assert found[0] == found[1] == found[2]
+    assert all(each == found[0] for each in found)
     return found[0]
 
 
@@ -77,6 +79,36 @@ def test_each_acknowledged_write_stays_or_is_set_aside(elections, end):
         reunite(cluster)
         assert missing(cluster, FIRST | SECOND) == saved(cluster) != {}
         assert not cluster.client().status().healthy
+
+
+class Level1Cluster(SimCluster):
+    def _make_node(self, config, *more):
+        return super()._make_node(replace(config, cluster=replace(config.cluster, hold_level=True)), *more)
+
+
+def test_writes_are_set_aside_at_format_level_1():
+    with Level1Cluster(partitions=2) as cluster:
+        begin_first_branch(cluster)
+        put_each(cluster, FIRST)
+        begin_second_branch(cluster)
+        reunite(cluster)
+        assert missing(cluster, FIRST) == saved(cluster) == FIRST
+
+
+def test_two_of_five_replicas_set_their_writes_aside():
+    with SimCluster(5, partitions=2, replicas=5) as cluster:
+        cluster.kill("n4")
+        begin_first_branch(cluster)
+        put_each(cluster, FIRST)
+        cluster.sleep(0.3)
+        cluster.kill("n1", "n5")
+        cluster.inject(RestoreDisk("n2"))
+        for name in ("n2", "n3", "n4"):
+            cluster.start(name, wait=False)
+        put_each(cluster, SECOND)
+        cluster.start("n5", wait=False)
+        reunite(cluster)
+        assert missing(cluster, FIRST | SECOND) == saved(cluster) == FIRST
 
 
 def test_a_leader_that_has_never_flushed_can_send_its_state():
@@ -153,7 +185,8 @@ def test_lost_elections_alone_are_no_loss():
         assert cluster.client().status().healthy and not saved(cluster)
 
 
-def test_a_node_ends_if_the_cluster_has_lost_a_keyspace_that_it_holds():
+@pytest.mark.parametrize("emptied", [["n1"], ["n2", "n3"]])
+def test_a_node_ends_if_the_cluster_has_lost_a_keyspace_and_either_side_can_continue(emptied):
     with SimCluster(partitions=2) as cluster:
         begin_first_branch(cluster)
         cluster.client().create_keyspace("orders")
@@ -161,3 +194,13 @@ def test_a_node_ends_if_the_cluster_has_lost_a_keyspace_that_it_holds():
         cluster.start("n1", wait=False)
         cluster.sleep(10)
         assert "lack changes of keyspaces" in cluster._machine("n1").failure
+        cluster.kill("n2", "n3")
+        for name in emptied:
+            cluster.wipe(name)
+        for name in cluster.nodes:
+            cluster.start(name, wait=False)
+        cluster.sleep(5)
+        cluster.client().cluster.recover()
+        cluster.wait_ready()
+        assert cluster.client().get("common") == b"0"
+        assert (cluster._machine("n2").node.ring.keyspaces.get("orders") is None) == ("n1" in emptied)
