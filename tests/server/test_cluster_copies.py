@@ -110,3 +110,15 @@ async def test_all_nodes_move_one_by_one_with_outdated_lines_of_the_others(origi
     for name in NAMES:
         await move(original, name, first_lines)
     assert await advertised_addresses(original) == [line.client for line in original.members]
+
+
+@pytest.mark.parametrize("copy", ["as founded", "with a member list"], indirect=True)
+async def test_a_copy_that_lacks_one_directory_recovers_it_from_the_other_copies(original, copy):
+    shutil.rmtree(copy.folder / "n3")
+    await original.stop("n3")
+    for name in reversed(NAMES):
+        await copy.start(name)
+    await copy.ready()
+    await until_stored(copy, [line.peer for line in copy.members])
+    assert await advertised_addresses(copy) == [line.client for line in copy.members]
+    assert stored_addresses(original) == {line.peer for line in original.members}
