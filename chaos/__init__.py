@@ -11,6 +11,7 @@ faults.
 `netns`, `mixed_versions`         faults of packets; nodes of another revision
 `checkers`, `writers`             verdicts on histories; exports for other checkers
 `recording`, `recording_files`    the data of one run, and its file
+`output_path`                     the type of the options that name a file to write
 `reporting`                       reports of a recording, which use `availability` and `fault_intervals`
 `campaigns`, `shrinking`          many runs; a failing run, reduced
 `mutations`                       patches that break safety rules, to test the checks

@@ -85,8 +85,8 @@ def recording_from(lines: Iterable[str]) -> Recording:
     return Recording(**facts, history=tuple(history), faults=tuple(faults), check_results=tuple(results))
 
 
-def _facts(fields: Fields) -> Fields:
-    if fields.get("recording") != FORMAT:
+def _facts(fields: object) -> Fields:
+    if not isinstance(fields, dict) or fields.get("recording") != FORMAT:
         raise ValueError(f"a recording begins with its facts, in format {FORMAT}")
     names = {name: fields[name] for name in _FACTS}
     names["injected"] = tuple(dict(fields.get("injected", {})).items())

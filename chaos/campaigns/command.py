@@ -1,4 +1,4 @@
-"""`python -m chaos campaign --minutes N`: simulator seeds on all cores, with live runs between them.
+"""`kvstore chaos campaign --minutes N`: simulator seeds on all cores, with live runs between them.
 
 Exit status: 0 if every guarantee held, 1 if one was violated, 3 if a run had no verdict. The last line begins with
 `valid`, `invalid` or `unknown`. Ctrl-C ends it early, with the same summary.

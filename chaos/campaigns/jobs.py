@@ -24,6 +24,7 @@ from chaos.shrinking.shrink import Shrinker
 from chaos.shrinking.summary import summarize
 from chaos.simulation.command import run_guarded
 from chaos.simulation.process_pool import freeze_memory
+from kvstore.local.cluster import environment
 
 EXIT_INVALID = 1
 """Exit status of a command that found a violated guarantee."""
@@ -119,7 +120,7 @@ class Live:
         with tempfile.TemporaryDirectory(prefix="kvstore-campaign-") as folder:
             file = Path(folder, "recording.jsonl")
             arguments += ["--seed", str(self.seed), "--save-history", str(file)]
-            status, last = _run([sys.executable, "-m", "chaos", "live", *arguments])
+            status, last = _run([sys.executable, "-P", "-m", "chaos", "live", *arguments])
             recording = _recording(file)
             if status and recording is not None:
                 self.folder.mkdir(parents=True, exist_ok=True)
@@ -150,7 +151,7 @@ def _run(command: list[str]) -> tuple[int, str]:
     """
     signal.signal(signal.SIGTERM, _on_terminate)
     process = subprocess.Popen(
-        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, start_new_session=True
+        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=environment(), start_new_session=True
     )
     try:
         output, _ = process.communicate()

@@ -5,6 +5,7 @@ arguments are wrong. The last line on standard output begins with `valid`, `inva
 """
 
 import gc
+import shlex
 import sys
 import time
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
@@ -16,6 +17,7 @@ from typing import NoReturn
 
 import click
 
+from chaos import recording_files
 from chaos.checkers import bank, long_fork, raft_configuration, set_and_counter
 from chaos.checkers.excuses import count_by_reason, excused_line
 from chaos.checkers.isolation.check import IsolationVerdict, check_lists, check_registers
@@ -92,15 +94,17 @@ WORKLOAD_CHECKERS: dict[str, Callable[[Iterable[Operation], object], Verdict]] =
 # name -> the checker of transactions
 TRANSACTION_CHECKERS = {"list-append": check_lists, "rw-register": check_registers}
 RAFT_CONFIGURATION = "raft-configuration"
+MODEL_NAMES = sorted({*MODELS, *WORKLOAD_CHECKERS, *TRANSACTION_CHECKERS, RAFT_CONFIGURATION})
+# (mode, workload) of a recording -> its model; other workloads have checks of their own
+RECORDED_MODELS = {("leader", "register"): "cas-register", ("leader", "append"): "list-append"}
 
 
 @click.command()
 @click.option(
     "--model",
     "model_name",
-    required=True,
-    type=click.Choice(sorted({*MODELS, *WORKLOAD_CHECKERS, *TRANSACTION_CHECKERS, RAFT_CONFIGURATION})),
-    help="Type of the objects, or of the transactions.",
+    type=click.Choice(MODEL_NAMES),
+    help="Type of the objects, or of the transactions; default for a recording: that of its run.",
 )
 @click.option("--initial", metavar="V", help="The value at the start, as JSON or EDN: nil, 0, '\"a\"', '{:x 0 :y 0}'.")
 @click.option(
@@ -113,7 +117,7 @@ RAFT_CONFIGURATION = "raft-configuration"
 )
 @click.option("--time-limit", type=click.FloatRange(min=0), default=10.0, show_default=True, help="Seconds to search.")
 @click.argument("file", type=click.Path(exists=True, allow_dash=True))
-def check(model_name: str, initial: str | None, level_name: str, time_limit: float, file: str) -> None:
+def check(model_name: str | None, initial: str | None, level_name: str, time_limit: float, file: str) -> None:
     """Check the history in FILE (- for standard input).
 
     Objects (registers, kv, mutex): is it linearizable? Transactions (list-append, rw-register): does the isolation
@@ -127,6 +131,7 @@ def check(model_name: str, initial: str | None, level_name: str, time_limit: flo
     Exit status: 0 valid, 1 invalid, 3 unknown, 2 bad file or arguments.
     """
     name = "standard input" if file == "-" else file
+    model_name = model_name or _model_of_recording(file)
     if model_name == RAFT_CONFIGURATION:
         if initial is not None:
             raise click.BadParameter(f"{model_name} always starts empty", param_hint="--initial")
@@ -147,6 +152,23 @@ def check(model_name: str, initial: str | None, level_name: str, time_limit: flo
             name, reading, lambda operations: checker(operations, level, complete=reading.is_complete)
         )
     _exit_with_verdict(_as_far_as_known(reading, verdict))
+
+
+def _model_of_recording(file: str) -> str:
+    """Return the model of a recorded run, and print it. Other histories do not tell theirs."""
+    missing = click.UsageError(f"only a recording tells its model; choose one with --model: {', '.join(MODEL_NAMES)}")
+    if file == "-":
+        raise missing
+    try:
+        recording = recording_files.load(Path(file))
+    except (MalformedHistory, UnicodeDecodeError, IsADirectoryError) as error:
+        raise missing from error
+    advice = f"`kvstore chaos report {shlex.quote(file)}` shows the verdicts of all checks of the run"
+    model_name = RECORDED_MODELS.get((recording.mode, recording.workload))
+    if model_name is None:
+        _exit_with_error(file, f"workload {recording.workload!r} in mode {recording.mode!r} has no model; {advice}")
+    click.echo(f"checking only the model {model_name}; {advice}")
+    return model_name
 
 
 def _exit_with_verdict(verdict: Verdict) -> NoReturn:

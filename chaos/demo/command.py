@@ -15,6 +15,7 @@ from rich.console import Console
 
 from chaos.checkers.verdict import Answer
 from chaos.demo.script import DRAWN_FAULT_S, SCRIPT_DURATION_S, Demo
+from chaos.output_path import OutputPath
 from chaos.reporting.formatting import verdict_line
 from chaos.reporting.html import write_report
 from chaos.reporting.progress import ProgressDisplay
@@ -67,9 +68,7 @@ def temporary_file() -> Path:
 
 
 @click.command()
-@click.option(
-    "--report", type=click.Path(dir_okay=False, path_type=Path), help="Path of the report; default: a temporary file."
-)
+@click.option("--report", type=OutputPath(path_type=Path), help="Path of the report; default: a temporary file.")
 @click.option(
     "--drawn", type=click.IntRange(0), default=3, show_default=True, help="Number of drawn faults after the fixed ones."
 )

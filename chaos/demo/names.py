@@ -4,9 +4,9 @@ import asyncio
 import json
 import sys
 import unicodedata
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 from chaos.runner.recording_client import CallResult, RecordingClient
 from chaos.workloads.unique_keys import UniqueKeys
@@ -59,6 +59,11 @@ class Names(UniqueKeys):
     def keyspace(self) -> str:
         """The default keyspace, which clients use if they name none."""
         return KEYSPACE_DEFAULT
+
+    @property
+    def settings(self) -> Mapping[str, Any]:
+        """No settings: the default keyspace exists already."""
+        return {}
 
     async def begin(self, me: RecordingClient) -> None:
         """Import the well-known character, which is read before its turn would come."""

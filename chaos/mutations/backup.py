@@ -1,4 +1,4 @@
-"""Rules of backups. tests/client/backup detects them; `python -m chaos backup --broken RULE` runs seeds."""
+"""Rules of backups. tests/client/backup detects them; `kvstore chaos backup --broken RULE` runs seeds."""
 
 from collections.abc import Callable
 from math import inf

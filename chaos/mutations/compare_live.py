@@ -1,4 +1,4 @@
-"""`python -m chaos agree`: checks that real processes and the simulator give the same verdict on broken builds.
+"""`kvstore chaos agree`: checks that real processes and the simulator give the same verdict on broken builds.
 
 Each rule of the table is broken, and the same run is executed in virtual time and on real processes; then both once
 more with all rules intact. Only the clients' histories are judged, since nothing can inspect the inside of real nodes.

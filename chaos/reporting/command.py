@@ -13,6 +13,7 @@ import click
 
 from chaos.checkers.command import MODELS, TRANSACTION_CHECKERS, WORKLOAD_CHECKERS, check_as
 from chaos.history import Instant, Operation
+from chaos.output_path import OutputPath
 from chaos.readers import MalformedHistory, ParsedHistory, read_history
 from chaos.recording import CheckResult, Recording
 from chaos.recording_files import is_recording, recording_from
@@ -24,9 +25,7 @@ SEARCH_S = 30.0
 
 
 @click.command()
-@click.option(
-    "-o", "--output", type=click.Path(dir_okay=False), help="Path of the page; default: FILE with the suffix .html."
-)
+@click.option("-o", "--output", type=OutputPath(), help="Path of the page; default: FILE with the suffix .html.")
 @click.option(
     "--model",
     type=click.Choice(sorted({*MODELS, *WORKLOAD_CHECKERS, *TRANSACTION_CHECKERS})),

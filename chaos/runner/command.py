@@ -13,6 +13,7 @@ from typing import Final
 import click
 
 from chaos.checkers.verdict import Answer
+from chaos.output_path import OutputPath
 from chaos.runner.background_load import MIXES, BackgroundLoad
 from chaos.runner.cli_options import parse_plan, show_menu, show_workloads
 from chaos.runner.live_run import run_live
@@ -53,8 +54,8 @@ NODES: Final = 5
     type=click.Path(dir_okay=False),
     help="Inject the faults of this file instead of drawing them.",
 )
-@click.option("--save-schedule", type=click.Path(dir_okay=False), help="Path for the schedule of the injected faults.")
-@click.option("--save-history", type=click.Path(dir_okay=False), help="Path for the recording: JSON lines.")
+@click.option("--save-schedule", type=OutputPath(), help="Path for the schedule of the injected faults.")
+@click.option("--save-history", type=OutputPath(), help="Path for the recording: JSON lines.")
 @click.option("--rate", type=click.FloatRange(0), default=0.0, help="Background load in requests a second.")
 @click.option(
     "--mix",
@@ -63,7 +64,7 @@ NODES: Final = 5
     show_default=True,
     help="Mix of reads and writes in that load, as in YCSB.",
 )
-@click.option("--report", type=click.Path(dir_okay=False), help="Path for the report.")
+@click.option("--report", type=OutputPath(), help="Path for the report.")
 def live(
     mode: str,
     workload: str,

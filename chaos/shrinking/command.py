@@ -10,6 +10,7 @@ from pathlib import Path
 import click
 
 from chaos.mutations.rules import RULES
+from chaos.output_path import OutputPath
 from chaos.shrinking.case import Case, to_toml
 from chaos.shrinking.shrink import Shrinker
 from chaos.shrinking.summary import summarize
@@ -25,9 +26,7 @@ RUNS = 200
 @click.option("--seed", type=int, required=True, help="A seed that fails.")
 @click.option("--seconds", type=click.FloatRange(1), default=20, show_default=True, help="Virtual seconds with faults.")
 @click.option("--runs", type=click.IntRange(1), default=RUNS, show_default=True, help="Maximum number of runs.")
-@click.option(
-    "--save", type=click.Path(dir_okay=False, path_type=Path), help="Path of the result; default: a temporary file."
-)
+@click.option("--save", type=OutputPath(path_type=Path), help="Path of the result; default: a temporary file.")
 @click.option("--broken", metavar="RULE", default="", help="A safety rule to break (see `mutants`).")
 def shrink(mode: str, seed: int, seconds: float, runs: int, save: Path | None, broken: str) -> None:
     """Remove everything from a failing seed that the failure does not need, and summarize what remains."""

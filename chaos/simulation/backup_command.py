@@ -1,4 +1,4 @@
-"""`python -m chaos backup`: runs seeds of `backup_run.py`."""
+"""`kvstore chaos backup`: runs seeds of `backup_run.py`."""
 
 from contextlib import nullcontext
 

@@ -1,4 +1,4 @@
-"""One seed of `python -m chaos backup`: backups under load and faults, restored into a cluster of another size.
+"""One seed of `kvstore chaos backup`: backups under load and faults, restored into a cluster of another size.
 
 Two kinds of clients write meanwhile:
 

@@ -15,6 +15,7 @@ import click
 from click.core import ParameterSource
 
 from chaos.checkers.excuses import excused_line
+from chaos.output_path import OutputPath
 from chaos.runner.cli_options import parse_plan, show_menu, show_workloads
 from chaos.shrinking.case import read as read_case
 from chaos.simulation.determinism_guard import forbid_nondeterminism
@@ -69,7 +70,7 @@ def reports(seeds: Iterable[int], seconds: int, processes: int, mode: str) -> It
 @click.option("--nemesis", "faults", metavar="NAMES", default="all", show_default=True, callback=show_menu,
               help="With a workload: kinds of faults, as for `live`.")  # fmt: skip
 @click.option("--schedule", type=click.Path(dir_okay=False), help="With a workload: inject the faults of this file.")
-@click.option("--save-schedule", type=click.Path(dir_okay=False), help="With a workload: save the injected faults.")
+@click.option("--save-schedule", type=OutputPath(), help="With a workload: save the injected faults.")
 @click.option("--previous", metavar="REVISION", default="",
               help="With a workload: half of the nodes run this revision; restarts change the version.")  # fmt: skip
 @click.option("--broken", metavar="RULE", default="",

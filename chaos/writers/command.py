@@ -13,6 +13,7 @@ import click
 
 from chaos.checkers.linearizable import by_key
 from chaos.history import Operation
+from chaos.output_path import OutputPath
 from chaos.readers import MalformedHistory, read_history
 from chaos.writers import elle, knossos, porcupine
 from chaos.writers.events import NotExpressible
@@ -41,7 +42,10 @@ def format_of(name: str, operations: Sequence[Operation]) -> tuple[Lines, str, b
     help="The checker that will read it.",
 )
 @click.option(
-    "-o", "--output", type=click.Path(path_type=Path), help="A file, or a directory for one file of each key."
+    "-o",
+    "--output",
+    type=OutputPath(dir_okay=True, path_type=Path),
+    help="A file, or a directory for one file of each key.",
 )
 @click.option("--key", "wanted", help="Only this key.")
 @click.argument("history", type=click.File(encoding="utf-8"))

@@ -38,7 +38,7 @@ def test_values_match_unicodedata() -> None:
     assert "numeric" not in json.loads(encode_character("☃"))
 
 
-async def test_they_are_imported_and_read_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_they_are_imported_and_read_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog) -> None:
     monkeypatch.setattr(run_module, "QUIET_PHASE_S", 0.0)
     testbed = OneNode(tmp_path)
     async with testbed.database:
@@ -53,3 +53,4 @@ async def test_they_are_imported_and_read_back(tmp_path: Path, monkeypatch: pyte
     put, got = ([each.key for each in history if each.kind == kind] for kind in ("put", "get"))
     assert len(put) >= 1 + CHUNK and sorted(put) == sorted(got)
     assert [each.verdict.answer for each in run.workload.check_history(history, lambda: False)] == [Answer.VALID]
+    assert "exists already" not in caplog.text, "the demo would print this warning"
