@@ -127,8 +127,10 @@ class Verbs(click.Group):
                 raise click.UsageError(
                     f"{name} is a command of the shell; kvstore without a verb starts the shell", ctx
                 )
-            hint = "" if self._group else hint_for(args)
-            raise UnknownCommand(unknown_command_message(name, [] if hint else self.list_commands(ctx)), hint, ctx)
+            if not self._group and (hint := hint_for(args)):
+                raise UnknownCommand(unknown_command_message(name, ()), hint, ctx)
+            in_groups = self._registry.with_verb(name, Availability.CLI)
+            raise UnknownCommand(unknown_command_message(name, self.list_commands(ctx), in_groups), "", ctx)
         return args[0] if command else None, command, args[1:]
 
     def _run_without_verb(self, **_: Any) -> int:
@@ -144,11 +146,11 @@ class Verbs(click.Group):
         return self._invoke(shell, nothing, given_options(self._registry, ctx))
 
 
-def unknown_command_message(name: str, names: Iterable[str]) -> str:
-    """Return the message for an unknown command, with similar names."""
+def unknown_command_message(name: str, names: Iterable[str], in_groups: Sequence[str] = ()) -> str:
+    """Return the message for an unknown command, with the commands of that name in groups, or else similar names."""
     import difflib
 
-    near = difflib.get_close_matches(name.split(" ")[-1].lower(), list(names), 3)
+    near = in_groups or difflib.get_close_matches(name.split(" ")[-1].lower(), list(names), 3)
     return f"no such command: {name}" + (f" (did you mean {' or '.join(near)}?)" if near else "")
 
 

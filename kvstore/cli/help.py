@@ -278,6 +278,9 @@ ALIASES = {
     "cluster ls": "cluster members",
     "cluster status": "status",
     "local create": "local up",  # not its synonym `local add`, which adds a node
+    "local cut": "local partition",
+    "local isolate": "local partition",
+    "local latency": "local delay",
 }
 """Other names of commands, with the same arguments."""
 

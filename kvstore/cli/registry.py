@@ -270,6 +270,10 @@ class Registry:
             paths += [(group, other) for verbs in SYNONYMS if verb in verbs for other in verbs]
         return next((self._by_path[each] for each in paths if each in self._by_path), None)
 
+    def with_verb(self, verb: str, where: Availability) -> list[str]:
+        """Return the names of the commands that have this verb after their group: `local heal` for `heal`."""
+        return [command.name for command in self.at(where) if command.path[1:] == (verb.lower(),)]
+
     def at(self, where: Availability) -> Iterator[CliCommand]:
         return (command for command in self.commands if command.where & where and not command.hidden)
 

@@ -97,6 +97,8 @@ class KeyReplicas(Generic[V]):
 
     def findings(self) -> list[str]:
         """Return sentences that say which copy descends from which, and which are concurrent."""
+        if self.agree and not any(copy.values for copy in self):
+            return ["No replica has a value of this key."]
         if self.agree:
             return [f"All {len(self)} replicas agree." if len(self) > 1 else "This is the only replica."]
         stale = [self._why_stale(copy) for copy in self if copy.state is CopyState.STALE]

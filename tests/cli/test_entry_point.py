@@ -66,6 +66,11 @@ def test_a_wrong_variable_is_named(kvstore: CommandLine) -> None:
 
 USAGE = [
     (["gett", "a"], "no such command: gett (did you mean get?)"),
+    (["heal"], "no such command: heal (did you mean local heal?)"),
+    (["local", "isolate"], "local partition NODES"),
+    (["local", "latency", "80"], "'80' is not a delay"),
+    (["local", "loss", "n1", "10%"], "before any nodes"),
+    (["local", "reorder", "10%"], "reorder takes no percentage"),
     (["get"], "error: get needs KEY...\n  get KEY... [--raw | --meta]"),
     (["put", "a"], "put KEY VALUE|-|@FILE [--if-absent | --if-version V | --context V] [--ttl TIME]"),
     (["put", "a", "b", "c"], "error: got unexpected extra argument (c)"),

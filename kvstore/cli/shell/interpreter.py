@@ -191,7 +191,8 @@ class Shell:
         if hint := hint_for(words):
             return CommandRefused(unknown_command_message(words[0], ()), hint)
         names = [command.path[0] for command in registry.at(Availability.SHELL)]
-        return CommandRefused(unknown_command_message(words[0], names), "\\? lists all commands")
+        in_groups = registry.with_verb(head, Availability.SHELL)
+        return CommandRefused(unknown_command_message(words[0], names, in_groups), "\\? lists all commands")
 
     def _run_backslash(self, text: str) -> int:
         name, _, rest = text.partition(" ")

@@ -83,7 +83,8 @@ def create(context: Context, parsed: Parsed) -> CliResult:
             **chosen,
         )
     levels = f" r={made.read_quorum} w={made.write_quorum}" if made.is_leaderless else ""
-    message = f"OK  keyspace {made.name}: {made.mode} mode, n={made.replicas}{levels}, {made.partitions} partitions"
+    partitions = format_count(made.partitions, "partition")
+    message = f"OK  keyspace {made.name}: {made.mode} mode, n={made.replicas}{levels}, {partitions}"
     return DoneResult(message=message, facts=facts_of(made), raw=made.name, notes=warnings_of(made))
 
 

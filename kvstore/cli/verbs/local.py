@@ -98,7 +98,7 @@ def up(context: Context, parsed: Parsed) -> CliResult:
     data = f"{cluster.folder}" + ("" if record.keep else "   (deleted by `local down`; --keep keeps it)")
     return ReportResult(
         blocks=[
-            StyledLine(f"{record.name}: {len(_states(cluster))} nodes ready in {spent}", "good"),
+            StyledLine(f"{record.name}: {format_count(len(_states(cluster)), 'node')} ready in {spent}", "good"),
             StyledLine(f"  clients  {record.url}"),
             *([StyledLine(f"  redis    {record.redis_url}")] if record.redis_url else []),
             StyledLine(f"  page     http{'s' * bool(record.nodes[0].ca)}://{record.nodes[0].http}/"),

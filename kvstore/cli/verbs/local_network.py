@@ -72,6 +72,8 @@ def delay(context: Context, parsed: Parsed) -> CliResult:
 
 
 def reorder(context: Context, parsed: Parsed) -> CliResult:
+    if any(word.endswith("%") for word in _nodes(parsed)):
+        raise CommandRefused("reorder takes no percentage", "--within 200ms sets how long a message may be held back")
     seconds = parsed.seconds("within")
     window_us = _microseconds(REORDER_WINDOW_S if seconds is None else seconds)
     return _change_links(context, _nodes(parsed), lambda link: link.with_reordering(window_us))
@@ -83,7 +85,8 @@ def _nodes(parsed: Parsed) -> list[str]:
 
 def _per_mille(text: str) -> int:
     if not re.fullmatch(r"0|\d+(\.\d)?%", text) or (percent := float(text.removesuffix("%"))) > 100:
-        raise CommandRefused(f"{text!r} is not a share", "give 0% to 100% with one decimal at most, such as 10%")
+        hint = "give 0% to 100% with one decimal at most, before any nodes: 10%, or 0.5% n3"
+        raise CommandRefused(f"{text!r} is not a percentage", hint)
     return round(percent * 10)
 
 

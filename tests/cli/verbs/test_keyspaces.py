@@ -81,3 +81,7 @@ def test_drop_asks_for_confirmation(kvstore: CommandLine) -> None:
     assert kvstore("keyspace", "drop", "a", "--yes").text == "a\n"
     assert kvstore("keyspace", "drop", "a", "--yes").code == 2
     assert kvstore("keyspace", "drop", "a", "--yes", "--if-exists").code == 0
+
+
+def test_one_partition_is_named_in_the_singular(kvstore):
+    assert kvstore("keyspace", "create", "one", "--partitions", "1", "-o", "table").text.endswith(", 1 partition\n")

@@ -74,3 +74,7 @@ def test_a_replica_that_is_down_is_unknown(cluster, kvstore):
 def test_an_unknown_node_is_refused(kvstore):
     run = kvstore("put", "cart", "milk", "--node", "n9")
     assert run.code == 2 and "there is no node 'n9'" in run.err
+
+
+def test_a_key_that_no_replica_has_is_said_to_be_missing(kvstore):
+    assert "No replica has a value of this key." in kvstore("replicas", "mistyped").text
