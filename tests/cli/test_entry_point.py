@@ -80,7 +80,7 @@ USAGE = [
     (["scan", "--limit", "-3"], "--limit: '-3' is not a whole number"),
     (["get", "a", "--timeout", "3 fortnights"], "is not a duration such as"),
     (["put", "a", "b", "--if-absent", "--if-version", "x"], "--if-absent and --if-version cannot be used together"),
-    (["keyspace"], "keyspace needs a verb: create | list | describe | spread | drop"),
+    (["keyspace"], "keyspace needs a verb: create | list | describe | spread | accept | drop"),
     (["keyspace", "mak", "a"], "no such command: keyspace mak"),
     (["begin"], "begin is a command of the shell; kvstore without a verb starts the shell"),
     (["completion", "tcsh"], "'tcsh' is not one of bash, zsh, fish"),
@@ -188,7 +188,7 @@ def test_the_tab_key_of_bash(
         return [found.partition(",")[2] for found in capsys.readouterr().out.splitlines()]
 
     assert complete("kvstore ge") == ["get"]
-    assert complete("kvstore keyspace ") == ["create", "list", "describe", "spread", "drop", "alter"]
+    assert complete("kvstore keyspace ") == ["create", "list", "describe", "spread", "accept", "drop", "alter"]
     assert complete("kvstore get a --ra") == ["--raw"]
     assert complete("kvstore get a --output js") == ["json", "jsonl"]
     assert complete("kvstore completion ") == ["bash", "zsh", "fish"]
