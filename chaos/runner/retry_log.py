@@ -43,7 +43,7 @@ class RetryLog:
     def follow(self, client: AsyncClient, now: Callable[[], float]) -> None:
         """Follow all connections that the client opens from now on."""
         connect = client._runtime.connect
-        client._runtime.connect = lambda address: _Tap(connect(address), self, now).transport  # type: ignore[method-assign]
+        client._runtime.connect = lambda address: _Tap(connect(address), self, now).transport
 
     def add(self, commands: bytes, attempt: Attempt) -> None:
         """Record that the client sends these writes."""
