@@ -27,7 +27,7 @@ class Reason(enum.StrEnum):
     LOST_COPY = "acknowledged copy on a lost or damaged disk"
     """A quorum is complete only with a disk that was lost, damaged or in recovery during the request."""
     DAMAGED_ROW = "damaged row"
-    """A key whose row has a flipped bit was refused, or had an older value until its repair."""
+    """A request that needs a row with a flipped bit was refused, or its key had an older value until its repair."""
     LEDGER_LOST = "ledger entry on a lost disk"
     LEDGER_FULL = "ledger entry refused by a full disk"
     OTHER_PARTITION = "write applied before a cause in another partition"

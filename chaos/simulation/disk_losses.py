@@ -1,10 +1,13 @@
 """Tracks which machines have lost a disk and when they recovered, so that checks exempt only that node and time."""
 
+from collections.abc import Iterable
 from typing import Final
 
 from chaos.nemesis.limits import has_all_replicas
 from chaos.simulation.oracle import Violation
+from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation, NodeId
+from kvstore.node.requests import Answer, Failure
 from kvstore.replication.raft.effects import VoterStatus
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
@@ -69,3 +72,14 @@ def was_flipped(machine: Machine, key: bytes) -> bool:
     """Return whether a bit has flipped in the row of this key, on any disk of the machine."""
     prefix_bytes = len(value_prefix(0))
     return any(row.startswith(VALUE) and row[prefix_bytes:] == key for row in machine.flipped_rows)
+
+
+def check_refused_key(machines: Iterable[Machine], answer: Answer) -> None:
+    """Raise Violation if a node reports a key as damaged in which no bit has flipped.
+
+    Only the node's answer names that key: the client passes the error on to all keys of the same request.
+    """
+    if isinstance(answer, Failure) and answer.code == Corruption.code:
+        key = answer.error().facts.get("key")
+        if key is not None and not any(was_flipped(machine, key) for machine in machines):
+            raise Violation("valid requests are accepted", f"the intact key {key!r} was refused: {answer.message}")

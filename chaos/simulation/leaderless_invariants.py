@@ -9,7 +9,7 @@ All other guarantees are checked from the clients' history (`chaos.checkers.sibl
 import msgspec
 
 from chaos.checkers.excuses import Excused, Reason
-from chaos.simulation.disk_losses import was_flipped
+from chaos.simulation.disk_losses import check_refused_key, was_flipped
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.leaderless_disk_state import DiskView, is_leaderless
 from chaos.simulation.oracle import Violation
@@ -64,6 +64,7 @@ class LeaderlessInvariants(Invariants):
             super().replied(machine, request, answer, asked_at)
             return
         self.replies += 1
+        check_refused_key(self.machines.values(), answer)
         if isinstance(answer, Written) and isinstance(request, WriteRequest):
             self._check_stored(machine, request, answer, asked_at)
             self._record_executions(request, answer)

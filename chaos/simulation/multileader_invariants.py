@@ -15,7 +15,7 @@ from operator import or_
 import msgspec
 
 from chaos.checkers.excuses import Excused, Reason
-from chaos.simulation.disk_losses import was_flipped
+from chaos.simulation.disk_losses import check_refused_key, was_flipped
 from chaos.simulation.invariants import Invariants
 from chaos.simulation.ledger_invariants import LedgerInvariants
 from chaos.simulation.multileader_disk_state import applied_on_disk
@@ -281,6 +281,7 @@ class MultileaderInvariants(Invariants):
             super().replied(machine, request, answer, asked_at)
             return
         self.replies += 1
+        check_refused_key(self.machines.values(), answer)
         if isinstance(answer, Written) and isinstance(request, WriteRequest):
             self._check_stored(request, answer, request.write_quorum or place.keyspace.settings.w, asked_at)
         elif isinstance(answer, Found):

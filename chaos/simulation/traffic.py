@@ -18,7 +18,6 @@ from chaos.runner.retry_log import RetryLog
 from chaos.runner.sim_cluster import PinnedTransport, SimTestbed
 from chaos.simulation.alterations import keep_altering
 from chaos.simulation.cross_keyspace import CrossKeyspaceCommits
-from chaos.simulation.disk_losses import was_flipped
 from chaos.simulation.offline_leader import OfflineLeaderDriver
 from chaos.simulation.oracle import Violation
 from chaos.simulation.run_config import KEYSPACE, RunConfig
@@ -312,20 +311,13 @@ class Traffic:
     def _check_refusal(self, error: KvError) -> None:
         """Raise Violation if a valid request was refused with an error that it must never receive."""
         is_expected = error.facts.get("reason") is False or str(error) == UNKNOWN_WRITES
-        if isinstance(error, Corruption) and self._is_caused_by_flip(error):
+        if isinstance(error, Corruption) and any(machine.flipped_rows for machine in self.cluster.machines.values()):
             self.excused.add(Excused(Reason.DAMAGED_ROW, repr(error.facts.get("key", error))))
-            return  # some clients reach only the node with the damaged row
+            return  # some clients reach only the node with the damaged row; `check_refused_key` checks the key
         if type(error).__name__ in NEVER_VALID_ERRORS and not is_expected:
             raise Violation(
                 "valid requests are accepted", f"a valid request was refused: {type(error).__name__}: {error}"
             )
-
-    def _is_caused_by_flip(self, error: Corruption) -> bool:
-        """Return whether a bit has flipped in the refused key. In mode leader, any row can damage a whole replica."""
-        machines = self.cluster.machines.values()
-        if self.config.is_causal:
-            return any(was_flipped(machine, error.facts.get("key", b"")) for machine in machines)
-        return any(machine.flipped_rows for machine in machines)
 
     # --- results ------------------------------------------------------------------------------------------------------
 

@@ -5,6 +5,8 @@ import pytest
 from chaos.mutations.rules import RULES
 from chaos.simulation.disk_losses import was_flipped
 from chaos.simulation.oracle import Violation
+from kvstore.core.errors import Corruption
+from kvstore.node.requests import Failure
 from kvstore.sim.faults import Restart, SlowDisk, WipeDisk
 from kvstore.sim.scheduler import SECOND
 from tests.chaos.simulation.test_false_alarms import Checked
@@ -45,3 +47,6 @@ def test_a_flipped_bit_concerns_one_key_of_one_node():
         first.flip_bit(b"v")
     assert was_flipped(first, b"k")
     assert not was_flipped(first, b"other") and not was_flipped(second, b"k")
+    run.invariants.replied(first, run.write(2), Failure.of(Corruption("damaged", key=b"k")), run.cluster.now)
+    with pytest.raises(Violation, match="the intact key b'other'"):
+        run.invariants.replied(first, run.write(3), Failure.of(Corruption("damaged", key=b"other")), run.cluster.now)
