@@ -44,7 +44,7 @@ GLOBAL_OPTIONS = (
     _global("sloppy", kind=ArgumentType.CHOICE, choices=("yes", "no"), metavar="yes|no",
             help="leaderless: whether hints for replicas that are down count towards W"),
     _global("node", kind=ArgumentType.NODE, metavar="NODE", may_be_hidden=True,
-            help="send reads and writes to this node only"),
+            help="send all requests to this node; a follower forwards them"),
     _global("zone", metavar="ZONE", may_be_hidden=True, help="prefer the replicas in this zone"),
     _global("timeout", kind=ArgumentType.DURATION, help="time limit of one request, such as 500ms or 5s"),
     _global("key_format", kind=ArgumentType.CHOICE, choices=KEY_FORMATS, metavar="FORMAT",

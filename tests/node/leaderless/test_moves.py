@@ -1,8 +1,9 @@
 """Changes of the replicas of a leaderless partition, on simulated nodes with the real client."""
 
 import pytest
-from msgspec import msgpack
+from msgspec import msgpack, structs
 
+from chaos.mutations.rules import RULES
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.errors import InvalidRequest
 from kvstore.node.cluster_requests import RestorePageRequest
@@ -71,7 +72,7 @@ def test_a_retried_increment_counts_once_after_the_move():
         for _ in range(3):
             moving.db.counter("hits").add(1)
         moving.move(moving.spare[0])
-        moving.request(sent[0])
+        moving.request(structs.replace(sent[0], expires_at=0))
         assert moving.db.counter("hits").value() == 3
 
 
@@ -213,7 +214,8 @@ def test_a_write_that_only_a_leaving_replica_has_survives_the_death_of_the_new_o
 
 
 def test_a_hint_from_before_a_move_does_not_restore_a_deleted_value():
-    with Moving(5, 2, sloppy=True, conflicts="lww") as moving:
+    """Like a released node, the collector asks only the present fallback nodes, so the tombstone goes."""
+    with RULES["all-members-vote-on-tombstones"].broken(), Moving(5, 2, sloppy=True, conflicts="lww") as moving:
         cluster, db = moving.cluster, moving.db
         if moving.old != ["n1", "n2"]:
             moving.move("n1", "n2")
