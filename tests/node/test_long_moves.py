@@ -4,6 +4,7 @@ import pytest
 
 from kvstore.core.commands import decode_results
 from kvstore.node.leader import rolling_sender
+from kvstore.node.metadata.hand_over import HandOverCoordinator
 from kvstore.node.requests import FeedRequest
 from kvstore.node.storage import rolling_snapshot
 from kvstore.storage.keys import VALUE
@@ -94,7 +95,8 @@ def test_a_move_outlasts_readers_and_the_log_while_clients_write_faster_than_the
 
 
 @pytest.mark.parametrize("single_groups", [False, True])
-def test_a_snapshot_continues_after_restarts_of_its_receiver(single_groups):
+def test_a_snapshot_continues_after_restarts_of_its_receiver(single_groups, monkeypatch):
+    monkeypatch.setattr(HandOverCoordinator, "_next_migration", lambda *_: None)  # its bytes would count, too
     cluster, new = slow_move(single_groups=single_groups)
     _, cursor = changes(cluster, b"")
     (rolling,) = rolling_of(cluster)

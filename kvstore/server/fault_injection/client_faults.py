@@ -77,11 +77,11 @@ class FaultySession(ServerSession):
             if message is None or self._send_faults.is_idle(self._now_us()):
                 return message
             if message.replies:
-                replies = pb.SessionReply(replies=message.replies)
+                replies = pb.SessionReply(replies=message.replies, clock_ms=message.clock_ms)
                 message.ClearField("replies")
                 for delay_us in self._draw_delays(self._send_faults, replies):
                     self._delayed_out.put(replies, delay_us)
-            if message.ByteSize():
+            if message != pb.SessionReply(clock_ms=message.clock_ms):  # it has more than the time
                 return message
         return self._outgoing.popleft()
 
