@@ -26,6 +26,13 @@ async def until_stored(cluster, addresses):
     await until(lambda: stored_addresses(cluster) == set(addresses), "the metadata has other addresses")
 
 
+async def check_unchanged(original, copy):
+    """A node that has just started may still have an earlier address of the original, but never one of the copy."""
+    own = {line.peer for line in original.members}
+    assert stored_addresses(original).isdisjoint({line.peer for line in copy.members} - own)
+    await until_stored(original, own)
+
+
 async def advertised_addresses(cluster):
     async with client_of(cluster) as db:
         return [node.client_address for node in await db.nodes()]
@@ -82,7 +89,7 @@ async def test_a_copy_that_starts_node_by_node_never_reaches_the_original(origin
     await original.start("n1")
     async with client_of(original) as db:
         assert await db.get("price") == b"real"
-    assert stored_addresses(original) == {line.peer for line in original.members}
+    await check_unchanged(original, copy)
 
 
 @pytest.mark.parametrize("copy", ["with a member list"], indirect=True)
@@ -101,7 +108,7 @@ async def test_a_copy_of_a_running_member_is_refused_and_ends(original, copy):
     duplicate = await copy.start("n1")
     assert await advertised_addresses(copy) == [copy.members[0].client, "", ""]
     assert f"n1 runs at {original.members[0].peer}" in await asyncio.wait_for(duplicate.ended, TIMEOUT_S)
-    assert stored_addresses(original) == {line.peer for line in original.members}
+    await check_unchanged(original, copy)
     assert not original.runtimes["n1"].ended.done()
 
 
@@ -121,4 +128,4 @@ async def test_a_copy_that_lacks_one_directory_recovers_it_from_the_other_copies
     await copy.ready()
     await until_stored(copy, [line.peer for line in copy.members])
     assert await advertised_addresses(copy) == [line.client for line in copy.members]
-    assert stored_addresses(original) == {line.peer for line in original.members}
+    await check_unchanged(original, copy)

@@ -19,7 +19,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.commands import Status, decode_results
-from kvstore.core.errors import ChangeIncomplete, KvError, Unavailable, UnknownKeyspace, reason_of
+from kvstore.core.errors import ChangeIncomplete, KvError, MalformedFrame, Unavailable, UnknownKeyspace, reason_of
 from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.text_format import quoted
@@ -123,6 +123,8 @@ async def _has_delivered(host: NodeHandle, partition: GroupId, revision: int, en
                 return True
         elif isinstance(answer, Failure) and isinstance(answer.error(), UnknownKeyspace):
             return True  # another call has dropped it
+        elif isinstance(answer, Failure) and isinstance(answer.error(), MalformedFrame):
+            return True  # a leader of the first release does not know the query, and itself drops without it
         elif isinstance(answer, Failure) and not answer.error().retryable:
             break
         await asyncio.sleep(pause_s)
