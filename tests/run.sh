@@ -1,6 +1,11 @@
 #!/usr/bin/env bash
-# Everything that must be green: formatting, lint, types, tests. Arguments go to pytest: tests/run.sh -k raft
-# Slow tests, mostly of the benchmarks and of the chaos harness, are left out: tests/run.sh -m heavy
+# Checks formatting, lint and types, and runs tests.
+#
+#     tests/run.sh            the quick suite of tests/quick.txt: about five minutes on two cores
+#     tests/run.sh --full     the suite that CI runs
+#     tests/run.sh -k raft    other arguments go to pytest, and select from the full suite
+#     tests/run.sh -m heavy   long runs of benchmarks and seeds, which the full suite leaves out
+#
 # Needs bash and Python 3.11 or later. A failed check does not stop the tests, it makes the exit status 1 and is named
 # above pytest's closing line, which is always the last line printed.
 set -uo pipefail
@@ -8,6 +13,12 @@ set -uo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/../cluster/venv.sh"
 cd "$kvstore_root" || exit 1
 kvstore_venv dev || exit 1
+
+if [ "$#" -eq 0 ]; then
+    set -- $(grep -v '^#' tests/quick.txt)  # unquoted: each line is one argument
+elif [ "$1" = --full ]; then
+    shift
+fi
 
 failed=""
 check() {
