@@ -40,4 +40,5 @@ def test_writes_survive_a_kill_and_a_restart():
             cluster.kill(2)
             for mode in MODES:
                 assert session.keyspace(mode).get_many(["before", "during"]) == {"before": b"1", "during": b"2"}
-        assert dict(db.scan()) == {b"redis": b"1", b"http": b"2", b"grpc": b"3"}
+        assert dict(db.scan()) == {b"http": b"2", b"grpc": b"3"}
+        assert db.keyspace("redis-0").get("redis") == b"1"
