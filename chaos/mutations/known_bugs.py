@@ -36,7 +36,7 @@ def _wait_at_future_cursors(after: Function) -> Function:
     return broken
 
 
-async def _renew_unconditionally(self: AsyncLock, *, timeout: float | str | None = None) -> None:
+async def _renew_unconditionally(self: AsyncLock, caller: object, timeout: float | str | None) -> None:
     requested_at = self._clock()
     self._latest.version = await self._keys.put(self._name, self._latest.owner, ttl=self._ttl_s, timeout=timeout)
     self._latest.expires_at = requested_at + self._ttl_s
@@ -67,7 +67,7 @@ RULES: Final = (
     Rule(
         "renewals-are-conditional",
         "A lock is renewed only if it has not expired or been deleted.",
-        replace_with(AsyncLock, "renew", _renew_unconditionally),
+        replace_with(AsyncLock, "_renew", _renew_unconditionally),
         mode="transactions",
     ),
     Rule(

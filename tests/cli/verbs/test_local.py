@@ -134,7 +134,7 @@ def test_up_prints_the_address_and_first_commands(kvstore: CommandLine, cluster:
     assert lines[0].startswith("demo: 3 nodes ready in ")
     assert lines.pop(2) == "  redis    redis://n1:3"
     assert lines[1:3] == ["  clients  kv://127.0.0.1:7401", "  page     http://n1:2/"]
-    assert "kvstore put hello world" in lines[4]
+    assert "kvstore put hello world" in lines[-1]  # a line that sets PATH may precede it
     assert kvstore("local", "up", "-q").text == "kv://127.0.0.1:7401\n"
     assert json.loads(kvstore("local", "up", "-o", "json").out)["nodes"][0]["state"] == "up"
 
