@@ -35,6 +35,7 @@ def test_nothing_is_lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     assert re.search(
         r"n6 joins.*moves have ended.* n6 [1-9].*cluster leave n.*moves have ended", done.output, re.DOTALL
     )
+    assert calls[-1].startswith("excused anomalies: ")
     report = Path(reported.removeprefix("report, for a browser: "))
     assert "linearizable" in report.read_text(encoding="utf-8")
     assert sorted(path.name for path in tmp_path.iterdir()) == sorted([report.name, "run"]), "data is removed"
