@@ -19,7 +19,7 @@ from bench.sim_cluster import REQUEST_TIMEOUT_MS, SimulationFailed, start_cluste
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import FrameArrived
-from kvstore.node.requests import Answer, Found, ReadRequest
+from kvstore.node.requests.messages import Answer, Found, ReadRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.scheduler import MILLI, SECOND, Micros

@@ -3,7 +3,7 @@
 import click
 
 from kvstore.core.ids import GroupId
-from kvstore.node.requests import AdminResult, Answer, CreateKeyspaceRequest
+from kvstore.node.requests.messages import AdminResult, Answer, CreateKeyspaceRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.scheduler import SECOND, Micros

@@ -29,7 +29,7 @@ from kvstore.core.commands import Command, CommandBatch, Kind, encode
 from kvstore.core.ids import NodeId
 from kvstore.node.config import LeaderlessConfig, RaftConfig
 from kvstore.node.effects import Addressed
-from kvstore.node.requests import Answer, Found, ReadRequest, WriteRequest, Written
+from kvstore.node.requests.messages import Answer, Found, ReadRequest, WriteRequest, Written
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Store, Stored
 from kvstore.sim.cluster import SimSettings

@@ -25,10 +25,10 @@ from kvstore.node.effects import (
     ForwardReply,
     FrameArrived,
 )
-from kvstore.node.liveness import Identity
+from kvstore.node.members.liveness import Identity
 from kvstore.node.node import Node
-from kvstore.node.replicas import Replicas
-from kvstore.node.requests import Answer
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.requests.messages import Answer
 from kvstore.placement.ring import Ring
 from kvstore.sim.machine import Machine
 from kvstore.storage.engine import DiskBatch, Engine
@@ -53,7 +53,7 @@ class OtherNode:
         with package.active():
             carried = package.convert
             # The node changes its identity, so that must be an object of its own package.
-            self.identity = package.find("kvstore.node.liveness.Identity")(
+            self.identity = package.find("kvstore.node.members.liveness.Identity")(
                 identity.me, identity.incarnation, identity.boot, identity.members, identity.place
             )
             self._node = package.node.Node(carried(config), self.identity, engine, carried(now), rng)

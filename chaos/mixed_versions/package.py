@@ -10,7 +10,7 @@ their own. Neither package can use the other's objects: they cross as bytes, or 
 import json
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from importlib import import_module
@@ -37,6 +37,7 @@ class Package:
         self._tree = str(tree)
         self._has_former_names = has_former_names(tree)
         self._modules: dict[str, ModuleType] = {}
+        self._found: dict[tuple[str, str], Any] = {}
         with self._own_messages(), self.active():
             self.node: Any = import_module("kvstore.node.node")
             self.effects: Any = import_module("kvstore.node.effects")
@@ -70,12 +71,13 @@ class Package:
 
     def find(self, name: str) -> Any:
         """Return the class or function that has this dotted name today. Works only inside `active`. Raise Unknown."""
-        name = name.replace(".config_sections.", ".config.")  # every revision has the tables there
+        name = name.replace(".config.sections.", ".config.")  # every revision has the tables there
         module, _, kind = (former_name(name) if self._has_former_names else name).rpartition(".")
-        try:
-            return getattr(import_module(module), kind)
-        except (ImportError, AttributeError) as error:
-            raise Unknown(name) from error
+        if (module, kind) not in self._found:
+            self._found[module, kind] = _find_definition(module, kind)
+        if (found := self._found[module, kind]) is None:
+            raise Unknown(name)
+        return found
 
     def member(self, kind: type, name: str) -> str:
         """Return the name that a member of a current class has in this package."""
@@ -121,6 +123,16 @@ def package_of(revision: str) -> Iterator[Package]:
     """Check out a revision and yield its package. Raise ConfigError if git does not have it."""
     with checkout(revision) as tree:
         yield Package(tree)
+
+
+def _find_definition(module: str, name: str) -> Any:
+    """Return what a module calls `name`. If the code has moved since, return the only such thing in the same layer."""
+    with suppress(ImportError, AttributeError):
+        return getattr(import_module(module), name)
+    layer = module.split(".")[:2]
+    neighbours = [each for path, each in sys.modules.items() if path.split(".")[:2] == layer]
+    found = {vars(each)[name] for each in neighbours if name in vars(each)}
+    return found.pop() if len(found) == 1 else None
 
 
 def _remove_modules() -> dict[str, ModuleType]:

@@ -17,7 +17,7 @@ from kvstore.core.session_token import LOG
 from kvstore.node.backup.service import BackupService
 from kvstore.node.backup.sources import ExecutedWrites, LeaderlessSource
 from kvstore.node.node import Node
-from kvstore.server.grpc_api.backup import BackupApi
+from kvstore.server.admin.backup import BackupApi
 
 Function = Callable[..., Any]
 

@@ -11,7 +11,7 @@ from kvstore.client.keys import WriteCondition
 from kvstore.client.rpc import session_state
 from kvstore.core.log_entries import Entry
 from kvstore.node.feeds.leader_feed import CountedChanges, LogFeed
-from kvstore.node.leader.reads import LeaderPartitionReads
+from kvstore.node.leader.serving.reads import LeaderPartitionReads
 from kvstore.node.multileader.partition import MultileaderPartition
 
 

@@ -1,10 +1,10 @@
 """Rules for data directories that are copied, that return, or that the cluster does not know yet."""
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with
-from kvstore.node.address_book import AddressBook
+from kvstore.node.members.address_book import AddressBook
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
-from kvstore.server.duplicate_nodes import DuplicateDetector
+from kvstore.server.peers.duplicate_nodes import DuplicateDetector
 
 RULES = (
     Rule(

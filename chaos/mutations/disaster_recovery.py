@@ -5,7 +5,7 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.core.ids import NodeId
-from kvstore.node import disaster_recovery
+from kvstore.node.members import disaster_recovery
 from kvstore.placement import recovery_plan
 from kvstore.placement.recovery_plan import RecoveryPlan, ReplicaState
 from kvstore.placement.replica_change import ReplicaSet

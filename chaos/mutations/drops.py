@@ -6,10 +6,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, wrap_with
-from kvstore.node.leader import partition
+from kvstore.node.leader.serving import partition
 from kvstore.node.metadata.group import MetadataGroup
-from kvstore.node.requests import DropKeyspaceRequest
-from kvstore.server.grpc_api import drop_keyspace
+from kvstore.node.requests.messages import DropKeyspaceRequest
+from kvstore.server.admin import drop_keyspace
 
 
 def _silence_confirms(has_delivered: Callable[..., Any]) -> Callable[..., Any]:

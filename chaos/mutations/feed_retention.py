@@ -4,11 +4,11 @@ from collections.abc import Callable
 from typing import Any
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, return_true, wrap_with
-from kvstore.node import request_router
 from kvstore.node.backup import service
-from kvstore.node.leader.carried_partitions import CarriedPartitions
-from kvstore.node.leader.log_retention import SharedLogCompaction
-from kvstore.node.leader.state_machine import PartitionState
+from kvstore.node.leader.group.log_retention import SharedLogCompaction
+from kvstore.node.leader.state.carried_partitions import CarriedPartitions
+from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.requests import request_router
 from kvstore.storage.feed_archive import FeedArchive
 
 

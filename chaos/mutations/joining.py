@@ -6,8 +6,8 @@ from typing import Any
 import msgspec
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, wrap_with
-from kvstore.node.liveness import Liveness
-from kvstore.node.member_tracker import MemberTracker
+from kvstore.node.members.liveness import Liveness
+from kvstore.node.members.member_tracker import MemberTracker
 from kvstore.node.metadata import joining
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.member_list import MemberList

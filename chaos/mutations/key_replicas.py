@@ -3,7 +3,7 @@
 from typing import Any
 
 from chaos.mutations.patching import Break, Patch, Rule, do_nothing, replace_with
-from kvstore.node.replicas import Replicas
+from kvstore.node.replicas.registry import Replicas
 from kvstore.server.access import admin_rules
 
 

@@ -8,11 +8,11 @@ from msgspec.structs import replace
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.backup.take import BackupRun
 from kvstore.core.log_entries import AlterPartition
-from kvstore.node.leader.mvcc_store import History
-from kvstore.node.leader.state_machine import PartitionState
+from kvstore.node.leader.state.mvcc_store import History
+from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.metadata.group import MetadataGroup
-from kvstore.node.requests import DropKeyspaceRequest
-from kvstore.server.grpc_api.alter_keyspace import KeyspaceAlteration
+from kvstore.node.requests.messages import DropKeyspaceRequest
+from kvstore.server.admin.alter_keyspace import KeyspaceAlteration
 
 
 def _collect_by_new_history(alter: Callable[..., bool]) -> Callable[..., bool]:

@@ -6,11 +6,11 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.transactions import lock_turn
-from kvstore.node.leader.apply_budget import ApplyBudget, may_take_long
-from kvstore.node.leader.mvcc_store import PartitionRows
-from kvstore.node.leader.state_machine import PartitionState
-from kvstore.node.leader.transaction_coordinator import TransactionCoordinators
-from kvstore.node.replicas import WriteGathering
+from kvstore.node.leader.group.apply_budget import ApplyBudget, may_take_long
+from kvstore.node.leader.state.mvcc_store import PartitionRows
+from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.replicas.registry import WriteGathering
 from kvstore.txn.lock_queue import LockQueue
 
 Function = Callable[..., Any]

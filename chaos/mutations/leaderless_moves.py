@@ -12,7 +12,7 @@ from kvstore.core.ids import NodeId
 from kvstore.node.leaderless.hint_stores import HintStores
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.metadata import replica_changes, replica_state
-from kvstore.node.replica_lifecycle import ReplicaLifecycle
+from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.replication.leaderless import catch_up, reads, reconfiguration, writes
 from kvstore.replication.leaderless import replica as replica_module
 from kvstore.replication.leaderless.catch_up import CatchUp

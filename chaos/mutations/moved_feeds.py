@@ -1,4 +1,4 @@
-"""Rules by which watches continue at new replicas (`node/feeds/feed_copy.py`, `node/leader/history_sender.py`)."""
+"""Rules by which watches continue at new replicas (`feeds/feed_copy.py`, `node/leader/group/history_sender.py`)."""
 
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -6,10 +6,10 @@ from math import inf
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_true, wrap_with
 from kvstore.core.change_feed import Source, Sources
-from kvstore.node import change_reports
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
 from kvstore.node.feeds.feed_history import FeedHistory
-from kvstore.node.leader.history_sender import HistorySender
+from kvstore.node.leader.group.history_sender import HistorySender
+from kvstore.node.members import change_reports
 from kvstore.replication.leaderless.catch_up import CatchUp
 
 

@@ -5,8 +5,8 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.core.ids import Millis, NodeId
-from kvstore.node.leader.member_changes import MemberChanges
-from kvstore.node.replica_lifecycle import ReplicaLifecycle
+from kvstore.node.leader.group.member_changes import MemberChanges
+from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.storage.snapshot_parts import HistoryReader
 from kvstore.placement.replica_change import RAFT_PREPARING, ReplicaChange
 from kvstore.replication.quorum import reached_by_majority

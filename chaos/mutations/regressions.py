@@ -10,12 +10,12 @@ from chaos.simulation.leaderless_invariants import LeaderlessInvariants
 from chaos.simulation.oracle import Violation
 from kvstore.core.errors import NotReady, UnknownKeyspace
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.node.leader.mvcc_store import PartitionRows
-from kvstore.node.leader.raft_group import RaftGroup
-from kvstore.node.leader.reads import LeaderPartitionReads
+from kvstore.node.leader.serving.reads import LeaderPartitionReads
+from kvstore.node.leader.state.mvcc_store import PartitionRows
 from kvstore.node.leaderless.hint_stores import HintStores
-from kvstore.node.replica_lifecycle import ReplicaLifecycle
-from kvstore.node.replicas import Replicas
+from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft import commitment
 from kvstore.replication.raft.effects import VoterStatus

@@ -13,7 +13,7 @@ from kvstore.server.access.data_rules import DataRules
 from kvstore.server.access.fairness import Share
 from kvstore.server.access.gate import Gate
 from kvstore.server.access.guard import Guard
-from kvstore.server.grpc_api import admin
+from kvstore.server.admin import api as admin
 
 Function = Callable[..., Any]
 

@@ -5,7 +5,7 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
 from kvstore.node.feeds.watchers import Feeds
-from kvstore.node.forwards import Forwards
+from kvstore.node.requests.forwards import Forwards
 from kvstore.node.storage import rolling_snapshot
 from kvstore.node.storage.rolling_snapshot import RollingSnapshot
 from kvstore.node.storage.snapshot_parts import Action, Item

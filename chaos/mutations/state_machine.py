@@ -6,18 +6,19 @@ from typing import Any
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
 from kvstore.core.commands import WriteBatch
 from kvstore.core.ids import Index, Millis
-from kvstore.node.forwards import Forwards
-from kvstore.node.leader import read_results, write_batches
-from kvstore.node.leader.client_table import ClientTable, Window
-from kvstore.node.leader.flush import Flush, PartitionMeta
-from kvstore.node.leader.memtable import NEVER, TtlIndex
-from kvstore.node.leader.mvcc_store import PartitionRows
-from kvstore.node.leader.partition_group import PartitionGroup
-from kvstore.node.leader.state_machine import PartitionState
-from kvstore.node.liveness import Liveness
+from kvstore.node.leader.group.partition_group import PartitionGroup
+from kvstore.node.leader.serving import read_results
+from kvstore.node.leader.state import write_batches
+from kvstore.node.leader.state.flush import Flush, PartitionMeta
+from kvstore.node.leader.state.memtable import NEVER, TtlIndex
+from kvstore.node.leader.state.mvcc_store import PartitionRows
+from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.members.liveness import Liveness
 from kvstore.node.node import Node
-from kvstore.node.open_requests import OpenRequests
+from kvstore.node.requests.forwards import Forwards
+from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.client_table import ClientTable, Window
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import DiskBatch
 

@@ -11,13 +11,15 @@ from kvstore.client.transactions.requests import SharedCall, TransactionEnd
 from kvstore.core.commands import Result, Status, StoredValue
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.transaction_messages import DecisionQuery, LockRequest, LogBatch, PrepareRequest
-from kvstore.node.leader import joint_commit, partition, reads, spanning, state_machine, transactions
-from kvstore.node.leader.client_table import Answer, ClientTable
-from kvstore.node.leader.mvcc_store import PartitionRows
-from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.leader.proposals import ClosedTimestamps, Proposals
-from kvstore.node.leader.state_machine import PartitionState
-from kvstore.node.leader.transactions import OpenTransactions
+from kvstore.node.leader.group.proposals import ClosedTimestamps, Proposals
+from kvstore.node.leader.serving import partition, reads, spanning
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.leader.state import state_machine
+from kvstore.node.leader.state.mvcc_store import PartitionRows
+from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.txn import joint_commit, transactions
+from kvstore.node.leader.txn.transactions import OpenTransactions
+from kvstore.node.storage.client_table import Answer, ClientTable
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
 from kvstore.txn.locks import LockTable, PreparedLocks
 from kvstore.txn.range_index import RangeIndex

@@ -7,7 +7,7 @@ from kvstore.node.metadata.group import MetadataGroup
 from kvstore.server.access.authentication import Authenticator
 from kvstore.server.access.freshness import Freshness
 from kvstore.server.access.password_checks import PasswordChecks
-from kvstore.server.grpc_api.admin import AdminApi
+from kvstore.server.admin.api import AdminApi
 
 
 async def _without_catching_up(self: AdminApi, call: str, deadline_ms: int) -> int:

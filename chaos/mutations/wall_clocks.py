@@ -4,8 +4,8 @@ from collections.abc import Callable
 from typing import Any
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.node import peer_clocks
-from kvstore.node.peer_clocks import PeerClocks
+from kvstore.node.members import peer_clocks
+from kvstore.node.members.peer_clocks import PeerClocks
 
 
 def _ignore_peers_that_are_down(choose_reference: Callable[..., Any]) -> Callable[..., Any]:

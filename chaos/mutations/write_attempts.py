@@ -3,7 +3,7 @@
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false
 from kvstore.client.rpc.connection import NodeConnection
 from kvstore.client.rpc.write_attempts import SlowWrites
-from kvstore.node.forwards import Forwards
+from kvstore.node.requests.forwards import Forwards
 from kvstore.replication import attempts
 from kvstore.replication.attempts import Attempt
 from kvstore.replication.multileader import conflict_policies

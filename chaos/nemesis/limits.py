@@ -15,7 +15,7 @@ from chaos.simulation.leaderless_disk_state import others_have_all
 from chaos.simulation.multileader_disk_state import others_have_applied_all
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.node.leader.shared_group import SharedGroup
+from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.placement.nodes import MembershipState
 from kvstore.placement.ring import Ring
 from kvstore.sim.cluster import Simulator

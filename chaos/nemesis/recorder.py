@@ -13,7 +13,7 @@ from chaos.simulation.step_events import EventBus
 from chaos.simulation.traffic import Traffic
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.node.requests import Acks, ReadLevel, ReadRequest, Request, WriteRequest
+from kvstore.node.requests.messages import Acks, ReadLevel, ReadRequest, Request, WriteRequest
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.faults import BitRot, Fault, LeaderTransfer, LoseNode, RestoreDisk, Stop, WipeDisk
 from kvstore.sim.scheduler import Micros

@@ -9,7 +9,7 @@ from kvstore.client.config import Target
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import KvError, NotConnected, NotReady
 from kvstore.core.ids import NodeId
-from kvstore.server.grpc_api.admin import AdminApi
+from kvstore.server.admin.api import AdminApi
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.faults import Fault
 from kvstore.sim.scheduler import SECOND, Micros

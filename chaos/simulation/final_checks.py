@@ -21,10 +21,10 @@ from chaos.simulation.traffic import Traffic
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core.errors import KvError
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.node.cluster_requests import PlanRequest
-from kvstore.node.leader.partition import LeaderPartition
+from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.node import Node
-from kvstore.node.requests import AdminResult, Answer
+from kvstore.node.requests.cluster_requests import PlanRequest
+from kvstore.node.requests.messages import AdminResult, Answer
 from kvstore.placement.cluster_plan import ClearPlan, ClusterPlan, ShowPlan
 from kvstore.placement.nodes import MembershipState
 from kvstore.sim.faults import Crash, Heal, Restart, WipeDisk

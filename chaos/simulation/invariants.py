@@ -47,13 +47,12 @@ from kvstore.core.transaction_messages import (
     decode_any,
 )
 from kvstore.node.effects import Effects
-from kvstore.node.leader.client_table import WINDOW_STAMPS
-from kvstore.node.leader.flush import load_meta
-from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.leader.raft_group import RaftGroup
-from kvstore.node.leader.shared_state import SharedState
-from kvstore.node.leader.state_machine import PartitionState
-from kvstore.node.requests import (
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.leader.state.flush import load_meta
+from kvstore.node.leader.state.shared_state import SharedState
+from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.node.requests.messages import (
     Acks,
     Answer,
     FeedFound,
@@ -68,6 +67,7 @@ from kvstore.node.requests import (
     WriteRequest,
     Written,
 )
+from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.quorum import majority
 from kvstore.replication.raft.effects import VoterStatus

@@ -21,7 +21,17 @@ from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import ClientId, GroupId, NodeId, OperationId
 from kvstore.node.effects import Effects
-from kvstore.node.requests import Acks, Answer, Found, ReadRequest, Receipt, Request, Sloppy, WriteRequest, Written
+from kvstore.node.requests.messages import (
+    Acks,
+    Answer,
+    Found,
+    ReadRequest,
+    Receipt,
+    Request,
+    Sloppy,
+    WriteRequest,
+    Written,
+)
 from kvstore.placement.keyspaces import REPLICAS_MAX
 from kvstore.placement.replica_change import ReplicaSet
 from kvstore.replication.quorum import majority

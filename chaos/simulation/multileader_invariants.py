@@ -29,7 +29,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import ClientId, GroupId, Index, NodeId, OperationId
 from kvstore.node.effects import Effects
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.requests import Answer, Found, Request, WriteRequest, Written
+from kvstore.node.requests.messages import Answer, Found, Request, WriteRequest, Written
 from kvstore.replication.multileader.change_sets import Change, LoggedCommit, decode_commit
 from kvstore.replication.multileader.conflict_policies import (
     CRDT,

@@ -13,7 +13,7 @@ from chaos.simulation.oracle import AppliedWrite, GroupOracle, Oracle, Violation
 from kvstore.core.change_feed import COMMANDS_OF_NEXT, decode_changes
 from kvstore.core.ids import GroupId
 from kvstore.core.session_token import LOG, decode_position
-from kvstore.node.requests import FeedFound, FeedRequest
+from kvstore.node.requests.messages import FeedFound, FeedRequest
 
 
 def check_feed(oracle: GroupOracle, node: str, request: FeedRequest, answer: FeedFound) -> None:

@@ -11,7 +11,7 @@ from chaos.simulation.oracle import Oracle
 from kvstore.core.commands import CommandBatch, decode_batch, decode_results
 from kvstore.core.ids import GroupId
 from kvstore.core.transaction_messages import CommitBatch, CommitRequest, decode_any, decode_commit_results
-from kvstore.node.requests import Found, ReadRequest, WriteRequest, Written
+from kvstore.node.requests.messages import Found, ReadRequest, WriteRequest, Written
 from kvstore.placement.keyspace_table import Place
 
 

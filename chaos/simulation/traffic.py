@@ -33,7 +33,7 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import Corruption, KvError
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.session_token import UNKNOWN_WRITES
-from kvstore.node.requests import HandOverRequest
+from kvstore.node.requests.messages import HandOverRequest
 from kvstore.placement.keyspaces import Keyspace, Settings
 from kvstore.sim.scheduler import SECOND
 

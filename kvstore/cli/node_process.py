@@ -49,7 +49,7 @@ def run_nodes(file: str, join: str | None = None, count: int | None = None) -> i
         config = replace(config, cluster=replace(config.cluster, join=tuple(join.rpartition("://")[2].split(","))))
     if count is None:
         return run_node(config)
-    from kvstore.server.shared_machine import configs_on_machine, run_all
+    from kvstore.server.process.shared_machine import configs_on_machine, run_all
 
     return run_all(configs_on_machine(config, count), run_node)
 

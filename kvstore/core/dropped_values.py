@@ -3,7 +3,7 @@
 A write replaces the values that its client has seen; that is no conflict and is not recorded here. A value is dropped
 in two other cases. Where a key keeps one of several concurrent values, the others are lost although no client meant to
 replace them. And a node refuses a value if the key has too many siblings, or if the clock of the node is wrong. The
-code that drops a value creates a `DroppedValue`; the node keeps these for a while (`node/conflict_ledger.py`).
+code that drops a value creates a `DroppedValue`; the node keeps these for a while (`node/causal/conflict_ledger.py`).
 """
 
 from collections.abc import Iterable

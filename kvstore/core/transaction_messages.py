@@ -195,7 +195,7 @@ class DecisionForgotten(msgspec.Struct, array_like=True, frozen=True, gc=False, 
 
     transactions: list[tuple[int, int]]
     revision: int = 0
-    """The leader refuses it until the partition has this revision of its keyspace (`node/leader/drop_fence.py`)."""
+    """The leader refuses it until the partition has this revision of its keyspace (`node/leader/txn/drop_fence.py`)."""
 
     def __len__(self) -> int:
         return 1
@@ -355,7 +355,7 @@ class LockRequest(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class LockGrant(msgspec.Struct, array_like=True, frozen=True, gc=False):
-    """The result for one key of a read with a batch of locks, if it got its lock (`node/leader/spanning.py`)."""
+    """The result for one key of a read with a batch of locks, if it got its lock (`leader/serving/spanning.py`)."""
 
     started: int
     """That of the request, or the stamp that the leader has chosen in place of 0."""

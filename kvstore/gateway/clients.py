@@ -15,7 +15,7 @@ from kvstore.core.errors import NotConnected
 from kvstore.gateway.commit_delay import CommitDelay
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.fairness import Share
-from kvstore.server.grpc_api.admin import AdminApi, InProcessAdmin
+from kvstore.server.admin.api import AdminApi, InProcessAdmin
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.session import ServerSession
 from kvstore.v1 import kv_pb2 as pb

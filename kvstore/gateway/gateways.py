@@ -7,7 +7,7 @@ import grpc
 
 from kvstore.gateway.grpc_services.dispatch import GrpcServices
 from kvstore.node.config import ListenConfig
-from kvstore.server.http_server import HttpServer
+from kvstore.server.http.server import HttpServer
 from kvstore.server.runtime import NodeRuntime
 
 if TYPE_CHECKING:

@@ -43,8 +43,8 @@ from kvstore.local.process import (
     wait_until,
 )
 from kvstore.local.topology import Topology
-from kvstore.node.config_schema import split_address
-from kvstore.server.logs import BYTES_MAX
+from kvstore.node.config.schema import split_address
+from kvstore.server.monitoring.logs import BYTES_MAX
 
 if TYPE_CHECKING:
     from kvstore.local.injected_faults import InjectedFaults

@@ -32,7 +32,7 @@ from kvstore.local.ports import free_ports
 from kvstore.local.process import Process
 from kvstore.local.topology import PLAIN_ZONES, SETTINGS
 from kvstore.node.config import parse_config
-from kvstore.node.config_schema import (
+from kvstore.node.config.schema import (
     Name,
     check_value,
 )

@@ -42,14 +42,14 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import MergeConfig, NodeConfig
-from kvstore.node.requests import Answer, CreateKeyspaceRequest, Failure, WriteRequest, Written
+from kvstore.node.requests.messages import Answer, CreateKeyspaceRequest, Failure, WriteRequest, Written
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.nodes import HomeCluster
 from kvstore.placement.ring import Ring
-from kvstore.server.grpc_api.admin import AdminApi, InProcessAdmin
+from kvstore.server.admin.api import AdminApi, InProcessAdmin
 from kvstore.server.grpc_api.retry import commit_change
-from kvstore.server.home_cluster import HomeClusterClient
 from kvstore.server.main import open_runtime
+from kvstore.server.offline.home_cluster import HomeClusterClient
 from kvstore.server.runtime import NodeRuntime
 from kvstore.tls.channels import find_tls_error, open_channel
 from kvstore.tls.credentials import Authorization

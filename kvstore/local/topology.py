@@ -18,7 +18,7 @@ from msgspec import Meta
 
 from kvstore.core.errors import ConfigError
 from kvstore.node.config import MEMBERS_MAX, NodeConfig
-from kvstore.node.config_schema import (
+from kvstore.node.config.schema import (
     Name,
     Section,
     as_table,

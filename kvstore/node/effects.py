@@ -12,7 +12,7 @@ import msgspec
 
 from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import GroupId, Incarnation, Millis, NodeId, TimelineId
-from kvstore.node.requests import Answer, Request
+from kvstore.node.requests.messages import Answer, Request
 from kvstore.placement.member_list import MemberList
 from kvstore.replication.leaderless.messages import Message as LeaderlessMessage
 from kvstore.replication.multileader.messages import Message as MultileaderMessage

@@ -14,7 +14,7 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import Millis, NodeId
 from kvstore.node.effects import Addressed, ClusterFormation, Effects, SetAside
-from kvstore.node.requests import Answer
+from kvstore.node.requests.messages import Answer
 from kvstore.storage.engine import DiskBatch
 
 

@@ -8,11 +8,10 @@ from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Instant, Millis, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
-from kvstore.node.backlog import Backlog
 from kvstore.node.backup.service import BackupService
-from kvstore.node.change_reports import change_reports
+from kvstore.node.causal.conflict_ledger import ClockRefusals, ConflictLedger
+from kvstore.node.causal.ledger_hand_over import LedgerHandOver
 from kvstore.node.config import NodeConfig
-from kvstore.node.conflict_ledger import ClockRefusals, ConflictLedger
 from kvstore.node.effects import (
     NODE_LEVEL,
     ClientRequest,
@@ -38,27 +37,26 @@ from kvstore.node.effects import (
 )
 from kvstore.node.feeds.first_readers import FirstReaders
 from kvstore.node.feeds.watchers import Feeds
-from kvstore.node.forwards import HOPS_MAX, Forwarded, Forwards
-from kvstore.node.leader.hand_over import HandOverMember
-from kvstore.node.leader.raft_group import RaftGroup
-from kvstore.node.leader.shared_group import SharedGroup
-from kvstore.node.leader.transaction_coordinator import TransactionCoordinators
-from kvstore.node.ledger_hand_over import LedgerHandOver
-from kvstore.node.liveness import Identity, PeerChange
-from kvstore.node.member_tracker import MemberTracker, create_liveness
+from kvstore.node.leader.group.hand_over import HandOverMember
+from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.members.change_reports import change_reports
+from kvstore.node.members.liveness import Identity, PeerChange
+from kvstore.node.members.member_tracker import MemberTracker, create_liveness
+from kvstore.node.members.node_reports import NodeReporter
 from kvstore.node.metadata.group import EpochWaiters
 from kvstore.node.metadata.leader import MetadataLeader, Report
 from kvstore.node.metadata.level_raise import LevelRaise
 from kvstore.node.metadata.state import is_being_founded
 from kvstore.node.multileader.commit_backlog import CommitBacklog
-from kvstore.node.node_reports import NodeReporter
-from kvstore.node.open_requests import OpenRequests
 from kvstore.node.readiness import lacks_data
-from kvstore.node.replica_factory import check_founders
-from kvstore.node.replica_lifecycle import ReplicaLifecycle
-from kvstore.node.replicas import Replicas
-from kvstore.node.request_router import resume_pages, route_deferred, route_request
-from kvstore.node.requests import (
+from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.replicas.replica_factory import check_founders
+from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
+from kvstore.node.requests.backlog import Backlog
+from kvstore.node.requests.forwards import HOPS_MAX, Forwarded, Forwards
+from kvstore.node.requests.messages import (
     Answer,
     Failure,
     FeedRequest,
@@ -66,6 +64,8 @@ from kvstore.node.requests import (
     Request,
     UsageReport,
 )
+from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.requests.request_router import resume_pages, route_deferred, route_request
 from kvstore.node.step_output import PendingWrites, StepOutput
 from kvstore.node.storage.disk_health import DiskHealth
 from kvstore.node.storage.disk_space import DiskSpace, needs_disk_space

@@ -6,9 +6,9 @@ forward requests long before it has copied its data; if the next disk went then,
 
 from collections.abc import Iterator
 
-from kvstore.node.leader.raft_group import RaftGroup
-from kvstore.node.replica_factory import Host
-from kvstore.node.replicas import Replicas
+from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.replicas.replica_factory import Host
 from kvstore.placement.keyspaces import Keyspace
 
 

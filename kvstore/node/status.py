@@ -7,10 +7,9 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from kvstore.core.ids import METADATA_GROUP, GroupId, Instant, NodeId, PartitionId
-from kvstore.node.leader.partition_group import PartitionGroup
-from kvstore.node.leader.raft_group import RaftGroup
-from kvstore.node.leader.shared_group import SharedGroup
-from kvstore.node.leader.state_machine import PartitionState
+from kvstore.node.leader.group.partition_group import PartitionGroup
+from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.member_status import (
     MemberStatus,
@@ -25,6 +24,7 @@ from kvstore.node.metadata.level_raise import LevelStatus
 from kvstore.node.metadata.state import Metadata, is_being_founded
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.readiness import counted_replicas
+from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.storage.disk_space import NEARLY_FULL_BYTES
 from kvstore.node.storage.lost_writes import Loss
 from kvstore.node.storage.scrubber import ScrubStatus
@@ -55,7 +55,7 @@ class PeerStatus(msgspec.Struct, frozen=True):
     heard_ms_ago: int | None
     clock_ahead_ms: int
     suspicion: float
-    """How likely it has failed: φ of `node/liveness.py`. From 3 on, other nodes are preferred."""
+    """How likely it has failed: φ of `node/members/liveness.py`. From 3 on, other nodes are preferred."""
     patience_ms: int
     """How long leaderless reads wait for it before they query one more replica."""
 

@@ -16,7 +16,7 @@ from kvstore.core.dropped_values import DroppedValue
 from kvstore.core.ids import GroupId, Instant, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.effects import Addressed, Effects, LostKey, PeerMessage
-from kvstore.node.requests import Answer
+from kvstore.node.requests.messages import Answer
 from kvstore.storage.engine import DiskBatch, Operation
 
 
@@ -56,7 +56,7 @@ class StepOutput(msgspec.Struct, eq=False):
     """Answers to requests that were not admitted."""
     replies_after_fsync: list[tuple[int, Answer]] = []
     read_effort: int = 0
-    """What the reads of this step have cost, in bytes (`leader/reads.py`)."""
+    """What the reads of this step have cost, in bytes (`leader/serving/reads.py`)."""
     commit_bytes: int = 0
     """The size of the commits of other leaders that this step has handled (`multileader/commit_backlog.py`)."""
     has_merged: bool = False

@@ -60,7 +60,7 @@ class Settings(msgspec.Struct, frozen=True, array_like=True):
     (`crdt:counter` allows that type alone); with `merge:json-union@1` readers get what that merge function returns
     (`core/merge_functions`).
 
-    `is_dropping` marks a drop in progress (`server/grpc_api/drop_keyspace.py`), `is_incomplete` a restore
+    `is_dropping` marks a drop in progress (`server/admin/drop_keyspace.py`), `is_incomplete` a restore
     (`client/backup/restore.py`). They change like settings, so that older nodes can ignore them.
     """
 

@@ -1,7 +1,7 @@
 """Member list: the part of the metadata that a node needs before it has the metadata, to find and accept its peers.
 
 A cluster has none until a node joins, is removed or moves to another peer address; until then `cluster.nodes` of the
-configuration has the peers. Each node keeps the newest list that it knows in its manifest (`node/member_tracker.py`).
+configuration has the peers. Each node keeps the newest list that it knows in its manifest (`member_tracker.py`).
 """
 
 import msgspec

@@ -4,7 +4,7 @@ The metadata has at most one change for each group. A change passes the steps of
 names the nodes that confirm it; when all of them have, the leader of group 0 logs the next step. No step waits for a
 node that the operator has declared dead. A cancelled change ends with a step of its own, which is confirmed too.
 
-`node/metadata/replica_changes.py` has the part of group 0, `node/change_reports.py` that of every node. The replicas
+`metadata/replica_changes.py` has the part of group 0, `node/members/change_reports.py` that of every node. The replicas
 do the work of each step.
 """
 

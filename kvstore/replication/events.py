@@ -1,6 +1,6 @@
 """Events of replicas that take writes beside others: disk, peers and time.
 
-`leaderless` and `multileader` share these, and so do their hosts (`node/causal_partition.py`). Client requests and
+`leaderless` and `multileader` share these, and so do their hosts (`causal/causal_partition.py`). Client requests and
 effects are defined by each protocol.
 """
 

@@ -1,4 +1,4 @@
-"""Reads configuration files. `kvstore/node/config.py` defines their content."""
+"""Reads configuration files. `kvstore/node/config/__init__.py` defines their content."""
 
 from dataclasses import replace
 from pathlib import Path

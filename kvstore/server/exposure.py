@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.core.errors import ConfigError
 from kvstore.node.config import NodeConfig
-from kvstore.node.config_schema import split_address
+from kvstore.node.config.schema import split_address
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime

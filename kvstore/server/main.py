@@ -21,22 +21,22 @@ from grpc_reflection.v1alpha import reflection
 from kvstore.core.errors import ConfigError, KvError
 from kvstore.core.ids import ClusterId, Millis, NodeId
 from kvstore.node.config import ListenConfig, NodeConfig
-from kvstore.node.config_schema import split_address
+from kvstore.node.config.schema import split_address
 from kvstore.server import REMOVED
 from kvstore.server.access.root_password import start_setting_root
+from kvstore.server.admin.api import AdminApi, AdminService
 from kvstore.server.exposure import check_new_node
-from kvstore.server.garbage import free_removed_replicas, return_freed_memory, tune_collector
-from kvstore.server.grpc_api.admin import AdminApi, AdminService
 from kvstore.server.grpc_api.admission import AdmissionInterceptor, current_call
 from kvstore.server.grpc_api.draining import RunningCalls, close_connections
 from kvstore.server.grpc_api.errors import MalformedRequestInterceptor
 from kvstore.server.grpc_api.health import HealthService
 from kvstore.server.grpc_api.kv_service import KvService
-from kvstore.server.http_server import HttpServer
-from kvstore.server.joining import join_cluster
-from kvstore.server.logs import reopen_logs, set_up_logs
+from kvstore.server.http.server import HttpServer
 from kvstore.server.merge_functions import admit
-from kvstore.server.offline_sync import SyncService
+from kvstore.server.monitoring.logs import reopen_logs, set_up_logs
+from kvstore.server.offline.offline_sync import SyncService
+from kvstore.server.peers.joining import join_cluster
+from kvstore.server.process.garbage import free_removed_replicas, return_freed_memory, tune_collector
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.framed_endpoint import FramedEndpoint
 from kvstore.server.sessions.session import ServerSession, SessionStream

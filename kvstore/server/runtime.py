@@ -33,22 +33,22 @@ from kvstore.node.effects import (
     TimePassed,
 )
 from kvstore.node.environment import Environment, execute_effects
-from kvstore.node.liveness import Identity
+from kvstore.node.members.liveness import Identity
 from kvstore.node.node import Node
 from kvstore.node.readiness import lacks_data
-from kvstore.node.replicas import can_serve
-from kvstore.node.request_router import read_key
-from kvstore.node.requests import Answer, Request
+from kvstore.node.replicas.registry import can_serve
+from kvstore.node.requests.messages import Answer, Request
+from kvstore.node.requests.request_router import read_key
 from kvstore.node.storage.rollback import check_rows_owner, recover_if_older
 from kvstore.placement.ring import Ring
 from kvstore.server.access.gate import Gate
-from kvstore.server.clock import Clock
-from kvstore.server.cpu_load import CpuMeter
-from kvstore.server.event_log import ClusterEventLog
 from kvstore.server.exposure import Exposure
-from kvstore.server.metrics import Metrics
-from kvstore.server.offline_sync import SyncStreams
-from kvstore.server.peer_connections import PeerConnections
+from kvstore.server.monitoring.event_log import ClusterEventLog
+from kvstore.server.monitoring.metrics import Metrics
+from kvstore.server.offline.offline_sync import SyncStreams
+from kvstore.server.peers.peer_connections import PeerConnections
+from kvstore.server.process.clock import Clock
+from kvstore.server.process.cpu_load import CpuMeter
 from kvstore.server.storage.address_file import AddressFile
 from kvstore.server.storage.data_directory import DataDirectory
 from kvstore.server.storage.disk_writer import DiskWriter
@@ -311,7 +311,7 @@ class NodeRuntime:
                 self._scheduled = False
 
     def read_key(self, group: GroupId, key: bytes) -> bytes | None:
-        """Read a key without a request, on any thread (`node/request_router.py`). Waits for the end of a step."""
+        """Read a key without a request, on any thread (`requests/request_router.py`). Waits for the end of a step."""
         if self._node_lock.locked() and get_ident() == self._thread:
             raise NotReady("a merge function reads during a step")
         with self._node_lock:

@@ -6,7 +6,6 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, assert_never
 
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.node.cluster_requests import ChangeReplicasRequest, PlanRequest
 from kvstore.node.config import (
     ClusterConfig,
     LeaderlessConfig,
@@ -20,7 +19,8 @@ from kvstore.node.config import (
     StorageConfig,
 )
 from kvstore.node.effects import FrameArrived, LinkLost
-from kvstore.node.requests import Answer, Request, TransferRequest
+from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, PlanRequest
+from kvstore.node.requests.messages import Answer, Request, TransferRequest
 from kvstore.placement.cluster_plan import DrainNode, Leave, Replace
 from kvstore.placement.ring import Ring
 from kvstore.sim.faults import (

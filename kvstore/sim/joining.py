@@ -1,4 +1,4 @@
-"""Sends the `JoinRequest` of a simulated node to the other machines, as `server/joining.py` does for a real one."""
+"""Sends the `JoinRequest` of a simulated node to the other machines, as `peers/joining.py` does for a real one."""
 
 from functools import partial
 from itertools import count
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from kvstore.node.effects import MemberListArrived
-from kvstore.node.requests import AdminResult, Answer, Failure
+from kvstore.node.requests.messages import AdminResult, Answer, Failure
 from kvstore.placement.member_list import MemberList
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import MILLI

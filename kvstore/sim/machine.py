@@ -34,9 +34,9 @@ from kvstore.node.effects import (
     TimePassed,
 )
 from kvstore.node.environment import PendingFailpoints, execute_effects
-from kvstore.node.liveness import Identity
+from kvstore.node.members.liveness import Identity
 from kvstore.node.node import Node
-from kvstore.node.requests import Answer, Failure, Request
+from kvstore.node.requests.messages import Answer, Failure, Request
 from kvstore.node.storage.rollback import recover_if_older
 from kvstore.placement.member_list import MemberList
 from kvstore.placement.ring import Ring

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.node.cluster_requests import PlanRequest
-from kvstore.node.requests import AdminResult, Answer
+from kvstore.node.requests.cluster_requests import PlanRequest
+from kvstore.node.requests.messages import AdminResult, Answer
 from kvstore.placement.cluster_plan import (
     ClearPlan,
     ClusterPlan,

@@ -17,7 +17,14 @@ from kvstore.node.effects import (
     OfflineLeaderDisconnected,
     OfflineLeaderMessages,
 )
-from kvstore.node.requests import AdminResult, AdmitRequest, Answer, ChangeHomeRequest, CreateKeyspaceRequest, Request
+from kvstore.node.requests.messages import (
+    AdminResult,
+    AdmitRequest,
+    Answer,
+    ChangeHomeRequest,
+    CreateKeyspaceRequest,
+    Request,
+)
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.nodes import HomeCluster, HomeTable, OfflineLeader
 from kvstore.placement.ring import Ring

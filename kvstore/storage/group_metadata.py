@@ -154,7 +154,7 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     voter_status: int = 0
     """0: a voter. 1: recovering: its vote or part of its log may be lost. 2: no replica, but a store of hints for
     others. 3: kept under another number until the replica of the group is complete (see `node/storage/rollback.py`).
-    4: no replica any more, because its partition was handed over (see `node/leader/hand_over.py`).
+    4: no replica any more, because its partition was handed over (see `node/leader/group/hand_over.py`).
     """
     staging: int = 0
     staging_mark: LogPosition = LOG_START

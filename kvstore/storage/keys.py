@@ -8,18 +8,18 @@ are adjacent.
     w partition [position]       writes that the log no longer has, kept for change feeds (see `feed_archive.py`)
     m data                       a state's applied index, and the data that must change with it
     m data e                     the latest expiry of a value whose row was removed, at format level 2
-    m data f                     present if the change feed is retained (see `node/leader/log_retention.py`)
+    m data f                     present if the change feed is retained (see `node/leader/group/log_retention.py`)
     m data r                     the log rounds of a leaderless state (see `node/leaderless/log.py`)
     m data s                     the seal of a partition that is being handed over (see `group_metadata.py`)
     v data key                   the current version of a key; leaderless: all its siblings and their context
     h data stamp                 a version that the write with this stamp replaced
     e data instant key           empty: the current version of the key expires then (milliseconds since 1970)
-    x data client sequence       an open transaction (see `node/leader/transactions.py`)
-    o data client sequence       outcomes of one client's writes (see `node/leader/client_table.py`)
+    x data client sequence       an open transaction (see `node/leader/txn/transactions.py`)
+    o data client sequence       outcomes of one client's writes (see `node/storage/client_table.py`)
     q data client sequence       the same for runs of successful writes, at format level 2
-    r data stamp                 the reply to an edit, at format level 2 (see `node/leader/edit_replies.py`)
+    r data stamp                 the reply to an edit, at format level 2 (see `node/leader/state/edit_replies.py`)
     d data                       the data id is being deleted; with a value: it belongs to an incomplete snapshot
-    c ledger stamp operation     a value that was dropped then (see `node/conflict_ledger.py`)
+    c ledger stamp operation     a value that was dropped then (see `node/causal/conflict_ledger.py`)
     i ledger operation           the stamp of that row
     t ledger                     the number of these values, and their bytes
     f                            the recovery floor of a node that once lost its disk (see `node/metadata/group.py`)

@@ -19,8 +19,8 @@ from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, NotCo
 from kvstore.core.ids import NodeId
 from kvstore.node.config import NodeConfig
 from kvstore.node.node import Node
-from kvstore.node.requests import Answer, Failure, Request
-from kvstore.server.grpc_api.admin import AdminApi, InProcessAdmin
+from kvstore.node.requests.messages import Answer, Failure, Request
+from kvstore.server.admin.api import AdminApi, InProcessAdmin
 from kvstore.server.sessions.session import check_hello
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
@@ -123,7 +123,7 @@ class SimSession:
 
 
 class SimHost:
-    """The machine for admin requests; see `kvstore.server.grpc_api.maintenance.NodeHandle`. While the ring is watched,
+    """The machine for admin requests; see `kvstore.server.admin.maintenance.NodeHandle`. While the ring is watched,
     the machine notifies it as a client connection.
     """
 

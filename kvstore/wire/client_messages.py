@@ -13,7 +13,7 @@ from msgspec.structs import astuple
 from kvstore.core.errors import MalformedFrame, RequestTooLarge
 from kvstore.core.ids import GroupId
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     Answer,
     DataRequest,
     Failure,

@@ -15,7 +15,7 @@ from kvstore.core.format_levels import FIRST_LEVEL
 from kvstore.core.ids import Incarnation, Index, Millis, Term, TimelineId
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node.effects import DiskCondition, DiskSeen, Forward, ForwardReply, NodeHeartbeat, PeerMessage
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     AdminRequest,
     AdminResult,
     FeedRequest,

@@ -17,7 +17,7 @@ from kvstore.core.commands import Command, Condition, Kind, Result, StampRun, St
 from kvstore.core.errors import DeadlineExceeded, KvError, NotConnected, NotLeader, UnknownKeyspace, WrongPartition
 from kvstore.core.transaction_messages import Release, decode_any
 from kvstore.placement.hashing import partition_of
-from kvstore.server.grpc_api.admin import CALLS
+from kvstore.server.admin.api import CALLS
 from kvstore.v1 import admin_pb2, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
 

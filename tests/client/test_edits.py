@@ -20,7 +20,7 @@ from kvstore.core.errors import (
     WrongType,
 )
 from kvstore.core.vectors import vector_of
-from kvstore.node.leader import edit_commands
+from kvstore.node.leader.state import edit_commands
 from kvstore.sim.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
 

@@ -13,9 +13,9 @@ from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
 from kvstore.client.rpc.routing import Route
 from kvstore.core.errors import Corruption, KvError, Overloaded, PreconditionFailed, StorageFull, ValueTooLarge
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
-from kvstore.node.leader import mvcc_store
-from kvstore.node.open_requests import OpenRequests
-from kvstore.node.requests import WriteRequest
+from kvstore.node.leader.state import mvcc_store
+from kvstore.node.requests.messages import WriteRequest
+from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.testing import SimCluster

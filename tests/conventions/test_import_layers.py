@@ -53,7 +53,7 @@ USES_PROTOBUF = ("kvstore.wire", "kvstore.server", "kvstore.client", "kvstore.ga
 PURE_DEPENDENCIES = {
     "mmh3": ("kvstore.placement",),  # hashes keys
     "msgspec": PURE,  # immutable records with a binary encoding
-    "zlib_ng": ("kvstore.core", "kvstore.storage", "kvstore.wire", "kvstore.node.leader.row_format"),  # checksums
+    "zlib_ng": ("kvstore.core", "kvstore.storage", "kvstore.wire", "kvstore.node.leader.state.row_format"),  # checksums
     "google": ("kvstore.wire",),  # google.protobuf
 }
 
@@ -195,7 +195,7 @@ ALLOWED = [
     ("kvstore/sim/cluster.py", "import heapq\nfrom kvstore.node.node import Node"),
     ("kvstore/cli/shell.py", "import os\nfrom kvstore.client import Client\nfrom kvstore.local import processes"),
     ("kvstore/__init__.py", "from kvstore.client.sync.client import Client"),
-    ("kvstore/wire/client_messages.py", "from kvstore.node.requests import Request"),
+    ("kvstore/wire/client_messages.py", "from kvstore.node.requests.messages import Request"),
     ("cluster/demo.py", "from chaos.history import History\nfrom kvstore.local import processes"),
     ("chaos/__main__.py", "import time\nfrom kvstore.sim import world\nfrom chaos.history import History"),
 ]

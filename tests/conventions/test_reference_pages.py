@@ -14,10 +14,10 @@ from kvstore.core import errors, limits
 from kvstore.core.transaction_messages import DURATION_MS_MAX, OPERATIONS_MAX
 from kvstore.gateway.http.schema import ITEMS_MAX
 from kvstore.node import config
-from kvstore.node.open_requests import OPERATIONS_PER_BATCH_MAX
+from kvstore.node.requests.open_requests import OPERATIONS_PER_BATCH_MAX
 from kvstore.placement.keyspaces import REPLICAS_MAX
 from kvstore.replication.leaderless.settings import SIBLINGS_MAX
-from kvstore.server.http_connection import HEAD_BYTES_MAX, WAIT_S_MAX
+from kvstore.server.http.connection import HEAD_BYTES_MAX, WAIT_S_MAX
 from tests.conventions import reference
 
 ROOT = Path(__file__).parents[2]

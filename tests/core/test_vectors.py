@@ -10,7 +10,7 @@ from kvstore.core import edits, typed_values
 from kvstore.core.edits import AddVector
 from kvstore.core.errors import InvalidRequest, NotANumber, NumberOutOfRange, ValueTooLarge, WrongType
 from kvstore.core.vectors import LENGTH_MAX, WORKERS_MAX, vector_of
-from kvstore.node.leader.edit_commands import ENTRY_BYTES_MAX
+from kvstore.node.leader.state.edit_commands import ENTRY_BYTES_MAX
 
 FLOAT32_MAX = (2 - 2**-23) * 2.0**127
 

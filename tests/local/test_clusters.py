@@ -16,7 +16,7 @@ from kvstore.local.cluster_files import config_file
 from kvstore.local.clusters import attach, kept_nodes, list_clusters, unused_name, up
 from kvstore.local.ports import HOST, free_ports, is_free
 from kvstore.local.topology import read_topology
-from kvstore.node.config_schema import split_address
+from kvstore.node.config.schema import split_address
 from kvstore.server.config_file import read_config
 
 FAKE = (sys.executable, str(Path(__file__).with_name("fake_node.py")))

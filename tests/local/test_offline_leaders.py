@@ -26,8 +26,8 @@ from kvstore.core.errors import (
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
-from kvstore.server import offline_sync
-from kvstore.server.clock import Clock
+from kvstore.server.offline import offline_sync
+from kvstore.server.process.clock import Clock
 
 pytestmark = pytest.mark.cluster
 

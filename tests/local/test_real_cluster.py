@@ -18,7 +18,7 @@ from kvstore.local.cluster import ProcessCluster, environment
 from kvstore.local.clusters import status
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
-from kvstore.node.config_schema import split_address
+from kvstore.node.config.schema import split_address
 
 pytestmark = pytest.mark.cluster
 

@@ -7,10 +7,10 @@ from kvstore.core.crdt.state import Refusal
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import Entry
-from kvstore.node.leader.client_table import WINDOW_STAMPS, Answer
-from kvstore.node.leader.mvcc_store import PageRow, Row
-from kvstore.node.leader.row_format import Version
-from kvstore.node.leader.write_batches import value_after
+from kvstore.node.leader.state.mvcc_store import PageRow, Row
+from kvstore.node.leader.state.row_format import Version
+from kvstore.node.leader.state.write_batches import value_after
+from kvstore.node.storage.client_table import WINDOW_STAMPS, Answer
 
 Whole = tuple[int, int, int]
 """status, stamp, decided"""

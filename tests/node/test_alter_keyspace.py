@@ -19,8 +19,8 @@ from kvstore.core.errors import (
     ValueTooLarge,
 )
 from kvstore.core.ids import KeyspaceId
-from kvstore.node.cluster_requests import AlterKeyspaceRequest
-from kvstore.node.requests import CreateKeyspaceRequest
+from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
+from kvstore.node.requests.messages import CreateKeyspaceRequest
 from kvstore.placement.alteration import check_alteration
 from kvstore.placement.keyspaces import Keyspace, Settings
 from kvstore.placement.nodes import OfflineLeader

@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.core.errors import NoLeader, OutcomeUnknown, UnknownKeyspace
-from kvstore.server.grpc_api.admin import AdminApi
+from kvstore.server.admin.api import AdminApi
 from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.commands import Command, Kind, batch_of, decode_results, encode
 from kvstore.core.limits import OUTCOME_WINDOW_MS
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     AdminResult,
     Answer,
     CreateKeyspaceRequest,

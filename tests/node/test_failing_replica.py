@@ -3,8 +3,8 @@
 import pytest
 
 from kvstore.core.commands import PutBatch, encode
-from kvstore.node.peer_clocks import PeerClocks
-from kvstore.node.requests import Failure, WriteRequest
+from kvstore.node.members.peer_clocks import PeerClocks
+from kvstore.node.requests.messages import Failure, WriteRequest
 from kvstore.sim.faults import ClockJump
 from tests.node.leaderless.moving import Moving
 from tests.node.multileader.test_moves import answer

@@ -11,9 +11,9 @@ from kvstore.core.commands import Command, Kind, batch_of, decode_results, encod
 from kvstore.core.ids import GroupId
 from kvstore.core.session_token import LOG
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.leader import log_retention
-from kvstore.node.leader.shared_group import SharedGroup
-from kvstore.node.requests import (
+from kvstore.node.leader.group import log_retention
+from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
@@ -387,7 +387,7 @@ def test_prepared_replicas_keep_flushing_while_they_wait_for_a_slow_one():
     ("has_writers", "calm_ms", "pauses"), [(True, 120_000, True), (False, 120_000, False), (True, 8, False)]
 )
 def test_the_archive_pauses_for_writers_for_some_time(monkeypatch, has_writers, calm_ms, pauses):
-    monkeypatch.setattr("kvstore.node.leader.hand_over.GROUP_CALM_MS_MAX", calm_ms)
+    monkeypatch.setattr("kvstore.node.leader.group.hand_over.GROUP_CALM_MS_MAX", calm_ms)
     cluster = SteppedCluster(storage=StorageConfig(flush_interval_ms=1_000))
     cluster.run(3_000)
     for number in range(20):
@@ -401,7 +401,7 @@ def test_the_archive_pauses_for_writers_for_some_time(monkeypatch, has_writers, 
         return archive(batch, group, partition, upto)
 
     monkeypatch.setattr(log_retention, "ENTRIES_AT_ONCE", 1)
-    monkeypatch.setattr("kvstore.node.leader.hand_over.archive_next_piece", timed)
+    monkeypatch.setattr("kvstore.node.leader.group.hand_over.archive_next_piece", timed)
     before = carriers(cluster)
     begin(cluster)
     for _ in steps(cluster):

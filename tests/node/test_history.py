@@ -5,8 +5,15 @@ import pytest
 
 from kvstore.core.commands import Command, Kind, StoredVersion
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.node.leader import read_results
-from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, Failure, HistoryRequest, PageFound, ReadLevel
+from kvstore.node.leader.serving import read_results
+from kvstore.node.requests.messages import (
+    AdminResult,
+    CreateKeyspaceRequest,
+    Failure,
+    HistoryRequest,
+    PageFound,
+    ReadLevel,
+)
 from kvstore.placement.keyspaces import Settings
 from tests.node.three_nodes import SteppedCluster
 

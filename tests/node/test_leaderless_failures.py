@@ -6,7 +6,7 @@ import pytest
 from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, encode
 from kvstore.core.ids import GroupId, Instant, Millis, NodeId
 from kvstore.node.effects import Event, FrameArrived
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     AdminResult,
     ComparedPeer,
     CreateKeyspaceRequest,

@@ -3,9 +3,9 @@
 import pytest
 
 from kvstore.core.commands import decode_results
-from kvstore.node.leader import rolling_sender
+from kvstore.node.leader.group import rolling_sender
 from kvstore.node.metadata.hand_over import HandOverCoordinator
-from kvstore.node.requests import FeedRequest
+from kvstore.node.requests.messages import FeedRequest
 from kvstore.node.storage import rolling_snapshot
 from kvstore.storage.keys import VALUE
 from kvstore.testing import SimCluster

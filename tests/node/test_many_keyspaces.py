@@ -7,7 +7,7 @@ import msgspec
 from kvstore.client.cluster_view import combine_reports
 from kvstore.node import status
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,

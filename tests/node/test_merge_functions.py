@@ -11,9 +11,9 @@ from kvstore.core.errors import MergeFunctionMissing, UnknownMergeFunction
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.merge_functions.functions import BUILT_IN, lines, merge_function
 from kvstore.core.merge_functions.merger import SURPLUS_SIBLINGS, MergeFunctionRegistry
-from kvstore.node.liveness import Identity
+from kvstore.node.members.liveness import Identity
 from kvstore.node.node import Node
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,
     Failure,

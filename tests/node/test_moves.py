@@ -6,11 +6,11 @@ from msgspec.structs import replace
 from kvstore.core.commands import decode_results
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.core.log_entries import LogPosition
-from kvstore.node.cluster_requests import ChangeReplicasRequest
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.leader import rolling_sender
+from kvstore.node.leader.group import rolling_sender
 from kvstore.node.metadata.state import SetNode
-from kvstore.node.requests import (
+from kvstore.node.requests.cluster_requests import ChangeReplicasRequest
+from kvstore.node.requests.messages import (
     Acks,
     AdminResult,
     CreateKeyspaceRequest,

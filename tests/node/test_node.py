@@ -7,7 +7,7 @@ from kvstore.core.commands import Command, Condition, Kind, Status, decode_resul
 from kvstore.core.ids import METADATA_GROUP, Incarnation, Millis
 from kvstore.node.config import LimitsConfig, RaftConfig, StorageConfig
 from kvstore.node.effects import NODE_LEVEL, FrameArrived, LinkLost
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     AdminResult,
     Answer,
     CreateKeyspaceRequest,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.node.leader import shared_state
+from kvstore.node.leader.state import shared_state
 from kvstore.node.node import Node
 from kvstore.storage.keys import HISTORY, VALUE
 from kvstore.storage.memory_engine import MemoryEngine

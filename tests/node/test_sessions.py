@@ -8,7 +8,7 @@ from kvstore.core.commands import StoredValue
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES
 from kvstore.node.config import MultileaderConfig
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,
     Failure,

@@ -10,8 +10,8 @@ from kvstore.core.change_feed import decode_changes
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.log_entries import decode_entry
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.leader.shared_group import SharedGroup
-from kvstore.node.requests import (
+from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.requests.messages import (
     AdminResult,
     Answer,
     CreateKeyspaceRequest,

@@ -5,8 +5,8 @@ import pytest
 from kvstore.core.ids import Instant, Millis, NodeId
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import Addressed, FrameArrived
-from kvstore.node.liveness import SLOW_PHI
-from kvstore.node.requests import PageFound, PageRequest, ReadRequest
+from kvstore.node.members.liveness import SLOW_PHI
+from kvstore.node.requests.messages import PageFound, PageRequest, ReadRequest
 from kvstore.node.status import node_status
 from kvstore.replication.leaderless.messages import Fetch, FetchPage
 from tests.node.leaderless.test_partition import Carts

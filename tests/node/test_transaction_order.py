@@ -26,7 +26,7 @@ from kvstore.core.transaction_messages import (
     digest_of,
     latest_earlier_stamp,
 )
-from kvstore.node.leader.client_table import WINDOW_STAMPS
+from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
 from kvstore.txn.locks import TransactionId
 from tests.node.crashing_state import Replica

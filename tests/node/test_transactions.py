@@ -21,8 +21,8 @@ from kvstore.core.transaction_messages import (
     digest_of,
 )
 from kvstore.node.effects import NODE_LEVEL, Forward, FrameArrived
-from kvstore.node.leader.transaction_coordinator import DECISION_TIMEOUT_MS
-from kvstore.node.requests import (
+from kvstore.node.leader.txn.transaction_coordinator import DECISION_TIMEOUT_MS
+from kvstore.node.requests.messages import (
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
     Failure,

@@ -16,9 +16,9 @@ from kvstore.node.effects import (
     Persisted,
     RowsWritten,
 )
-from kvstore.node.liveness import Identity
+from kvstore.node.members.liveness import Identity
 from kvstore.node.node import Node
-from kvstore.node.requests import Answer, Request, WriteRequest
+from kvstore.node.requests.messages import Answer, Request, WriteRequest
 from kvstore.node.storage.rollback import recover_if_older
 from kvstore.storage.memory_engine import MemoryEngine
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.core.ids import Millis
-from kvstore.node.liveness import SAMPLES_MAX, SLOW_PHI, PhiAccrualDetector
+from kvstore.node.members.liveness import SAMPLES_MAX, SLOW_PHI, PhiAccrualDetector
 
 INTERVALS = st.lists(st.integers(0, 5_000), max_size=150)
 

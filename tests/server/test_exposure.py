@@ -10,14 +10,14 @@ import pytest
 
 from kvstore.core.access.actions import AddUser, SetEnabled
 from kvstore.core.errors import ConfigError
-from kvstore.node.cluster_requests import AccessRequest
 from kvstore.node.config import AuthConfig, ListenConfig, config_from
+from kvstore.node.requests.cluster_requests import AccessRequest
 from kvstore.server import main
 from kvstore.server.access.passwords import hash_password
 from kvstore.server.exposure import check_new_node, is_loopback
 from kvstore.server.main import open_runtime
 from kvstore.server.storage.data_directory import PROTECTED_FILE, is_unused
-from tests.node.test_config import tables
+from tests.node.config.test_config import tables
 from tests.server.real_nodes import config_of, members_on, until
 from tests.tls.certificate_files import Authority
 

@@ -15,7 +15,7 @@ from kvstore.core.errors import ConfigError, ForeignData, Unavailable
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.local.ports import free_ports
 from kvstore.node.config import ClusterConfig, MemberConfig, NodeConfig, StorageConfig
-from kvstore.node.config_schema import split_address
+from kvstore.node.config.schema import split_address
 from kvstore.server.main import Listeners, open_runtime, run
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, config_of, members_on, running_cluster, until

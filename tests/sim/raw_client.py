@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.node.requests import AdminResult, Answer, DataRequest, Failure, ReadLevel, ReadRequest, Request
+from kvstore.node.requests.messages import AdminResult, Answer, DataRequest, Failure, ReadLevel, ReadRequest, Request
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.scheduler import MILLI, Micros, happens
 from kvstore.wire.client_messages import encode_call, encode_reply

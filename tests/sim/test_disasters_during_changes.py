@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import OutcomeUnknown, Unavailable
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.node import disaster_recovery
+from kvstore.node.members import disaster_recovery
 from kvstore.placement.hand_over import Stage
 from kvstore.placement.recovery_plan import Loss
-from kvstore.server.grpc_api.recovery import Recovery
+from kvstore.server.admin.recovery import Recovery
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.testing import SimCluster
 

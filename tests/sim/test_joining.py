@@ -6,10 +6,16 @@ import msgspec
 import pytest
 
 from kvstore.core.ids import METADATA_GROUP, Incarnation, NodeId
-from kvstore.node.cluster_requests import JoinRequest, PlanRequest
 from kvstore.node.effects import NODE_LEVEL, Forward, FrameArrived, MemberListArrived
 from kvstore.node.metadata.state import SetNode
-from kvstore.node.requests import AdmitRequest, CreateKeyspaceRequest, DropKeyspaceRequest, Failure, HoldLevelRequest
+from kvstore.node.requests.cluster_requests import JoinRequest, PlanRequest
+from kvstore.node.requests.messages import (
+    AdmitRequest,
+    CreateKeyspaceRequest,
+    DropKeyspaceRequest,
+    Failure,
+    HoldLevelRequest,
+)
 from kvstore.placement.cluster_plan import CommitPlan, Replace, StageChange
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import MembershipState, NodeInfo, OfflineLeader

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.effects import Effects
-from kvstore.node.requests import AdminResult, Answer, Failure, StatusRequest
+from kvstore.node.requests.messages import AdminResult, Answer, Failure, StatusRequest
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.faults import Crash, Heal, Pause, Restart, Resume, Stop, Suspend, WipeDisk
 from kvstore.sim.machine import Machine, NullObserver

@@ -8,7 +8,7 @@ import pytest
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.ids import NodeId
 from kvstore.node.config import KIB, MultileaderConfig, StorageConfig
-from kvstore.node.requests import CreateKeyspaceRequest, WriteRequest
+from kvstore.node.requests.messages import CreateKeyspaceRequest, WriteRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.faults import Crash, Heal, NetworkFaults, Restart

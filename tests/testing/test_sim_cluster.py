@@ -12,7 +12,7 @@ import kvstore
 from kvstore import AsyncClient
 from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, LockHeld, UnknownKeyspace
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.server.grpc_api.admin import AdminApi
+from kvstore.server.admin.api import AdminApi
 from kvstore.sim.faults import LeaderTransfer
 from kvstore.sim.scheduler import SECOND
 from kvstore.testing import SimCluster, Stuck, sim_transport

@@ -5,7 +5,7 @@ import msgspec
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.log_entries import batches_of
 from kvstore.node.effects import Forward
-from kvstore.node.requests import WriteRequest, Written
+from kvstore.node.requests.messages import WriteRequest, Written
 from kvstore.storage.entry_log import load
 from kvstore.wire.frames import FrameReader, decode_messages, encode_frame
 from tests.node.three_nodes import SteppedCluster

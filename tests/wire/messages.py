@@ -10,9 +10,10 @@ from kvstore.core.access.actions import AlterRole
 from kvstore.core.ids import NodeId
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.core.rights import Grant, Right
-from kvstore.node import cluster_requests, requests
 from kvstore.node.effects import Addressed, DiskCondition, Forward, ForwardReply, NodeHeartbeat
-from kvstore.node.requests import Acks, ReadLevel, Sloppy
+from kvstore.node.requests import cluster_requests
+from kvstore.node.requests import messages as requests
+from kvstore.node.requests.messages import Acks, ReadLevel, Sloppy
 from kvstore.placement.cluster_plan import Replace, StageChange
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.member_list import ListedNode, MemberList

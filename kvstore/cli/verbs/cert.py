@@ -33,7 +33,7 @@ def make(context: Context, parsed: Parsed) -> CliResult:
 
 def _nodes(parsed: Parsed) -> dict[str, list[str]]:
     """Return the hosts of each node. Raises ConfigError."""
-    from kvstore.node.config_schema import split_address
+    from kvstore.node.config.schema import split_address
     from kvstore.server.config_file import read_config
 
     nodes: dict[str, list[str]] = {}

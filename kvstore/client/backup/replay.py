@@ -29,7 +29,7 @@ from kvstore.core.errors import BackupError
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import RECORD_BYTES_MAX
 from kvstore.core.session_token import LOG
-from kvstore.node.leader.write_batches import value_after
+from kvstore.node.leader.state.write_batches import value_after
 from kvstore.replication.multileader.change_sets import Change, decode_commit
 from kvstore.replication.multileader.conflict_policies import encode_record, policy_of
 

@@ -1,7 +1,7 @@
 """Request batch: operations that are sent, answered and retried together, as one call.
 
 A batch has the keys of one partition, or it *spans* partitions that one Raft group carries. If a node cannot serve such
-a batch, it is replaced by one batch for each partition (`node/leader/spanning.py`).
+a batch, it is replaced by one batch for each partition (`node/leader/serving/spanning.py`).
 
 There are two kinds. `SingleWrites` and `SingleReads` are filled while they wait for their node, with one future for
 each operation. The others (`BulkWriteCall`, `MultiGetCall`, `ScanPageCall` …) are complete from the beginning and have

@@ -14,8 +14,8 @@ from kvstore.gateway.http.routing import Call, Route, find_route
 from kvstore.gateway.http.schema import ApiProblem
 from kvstore.gateway.page.routes import ROUTES as PAGE_ROUTES
 from kvstore.server.access.audit import client_address
-from kvstore.server.http_messages import JSON, HttpError, Request, Response, problem_response
-from kvstore.server.http_server import HttpServer
+from kvstore.server.http.messages import JSON, HttpError, Request, Response, problem_response
+from kvstore.server.http.server import HttpServer
 from kvstore.server.runtime import NodeRuntime
 
 API_ROUTES: Final = tuple(

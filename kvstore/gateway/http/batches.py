@@ -31,7 +31,7 @@ from kvstore.gateway.http.schema import (
     space_of,
     token_of,
 )
-from kvstore.server.http_messages import JSON, Response
+from kvstore.server.http.messages import JSON, Response
 
 READ_BYTES_MAX: Final = 4 * REQUEST_BYTES_MAX
 """The most bytes that the keys which are read at once may have, by the keyspace's limit for a value."""

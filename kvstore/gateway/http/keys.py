@@ -33,7 +33,7 @@ from kvstore.gateway.http.schema import (
     space_of,
     token_of,
 )
-from kvstore.server.http_messages import JSON, Request, Response
+from kvstore.server.http.messages import JSON, Request, Response
 
 T = TypeVar("T")
 RAW: Final = "application/octet-stream"

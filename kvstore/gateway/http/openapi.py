@@ -8,7 +8,7 @@ import msgspec
 
 from kvstore.gateway.http.routing import Content, Route
 from kvstore.gateway.http.schema import ApiProblem
-from kvstore.server.http_messages import JSON, PROBLEM_JSON
+from kvstore.server.http.messages import JSON, PROBLEM_JSON
 
 _PROBLEM: Final = Content(
     "An error. `maybe_applied` says whether a write may have happened.", {PROBLEM_JSON: ApiProblem}

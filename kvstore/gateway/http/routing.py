@@ -13,7 +13,7 @@ import msgspec
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import RequestTooLarge
 from kvstore.server.access.caller import Caller
-from kvstore.server.http_messages import HttpError, Request
+from kvstore.server.http.messages import HttpError, Request
 from kvstore.server.runtime import NodeRuntime
 
 QUOTES_MAX: Final = 200_000

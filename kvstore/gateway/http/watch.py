@@ -24,7 +24,7 @@ from kvstore.gateway.http.schema import (
     Token,
     bytes_of,
 )
-from kvstore.server.http_messages import Response
+from kvstore.server.http.messages import Response
 
 EVENT_STREAM: Final = "text/event-stream"
 CHECK_S: Final = 0.5

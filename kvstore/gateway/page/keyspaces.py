@@ -12,7 +12,7 @@ from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.rights import KeyRange, Right
 from kvstore.core.text_format import quoted
 from kvstore.gateway.page.key_counter import KeyCount, KeyCounter, Subject, keeps_siblings
-from kvstore.node.replicas import can_serve
+from kvstore.node.replicas.registry import can_serve
 from kvstore.placement.keyspace_table import NO_KEYSPACES
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.server.access.caller import Caller

@@ -15,12 +15,12 @@ from kvstore.client.request_rates import MetricsSample, Rates, rates
 from kvstore.core.errors import KvError
 from kvstore.gateway.page.faults import own_cluster
 from kvstore.gateway.page.findings import Finding, Health, LocalNodes, findings_of, health_of
-from kvstore.node.replicas import can_serve
+from kvstore.node.replicas.registry import can_serve
 from kvstore.placement.cluster_plan import ClusterPlan, RunningMove
 from kvstore.server.access.caller import Caller
-from kvstore.server.event_log import ClusterEvent
-from kvstore.server.grpc_api.admin import AdminApi
-from kvstore.server.metrics import BOUNDS_S
+from kvstore.server.admin.api import AdminApi
+from kvstore.server.monitoring.event_log import ClusterEvent
+from kvstore.server.monitoring.metrics import BOUNDS_S
 from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import admin_pb2 as pb
 

@@ -11,7 +11,7 @@ from kvstore.core.errors import KvError
 from kvstore.gateway.http.routing import Call
 from kvstore.gateway.http.schema import Data, Input, KeyspaceName, bytes_of, data_of
 from kvstore.gateway.page.faults import own_cluster
-from kvstore.server.http_access import credentials_of
+from kvstore.server.http.access import credentials_of
 
 ANSWER_S_MAX: Final = 2.0
 PREVIEW_LENGTH: Final = 200

@@ -20,8 +20,8 @@ from kvstore.gateway.page.faults import Faults, change_faults, faults_for
 from kvstore.gateway.page.keyspaces import KeyspaceList, KeyspaceRow, KeyspaceSource
 from kvstore.gateway.page.overview import OverviewSource
 from kvstore.gateway.page.replicas import Key, get_replicas, read_all_replicas
-from kvstore.node.config_schema import split_address
-from kvstore.server.http_messages import HttpError, Response
+from kvstore.node.config.schema import split_address
+from kvstore.server.http.messages import HttpError, Response
 from kvstore.server.runtime import NodeRuntime
 
 CONTENT_SECURITY_POLICY: Final = (

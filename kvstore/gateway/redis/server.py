@@ -10,8 +10,8 @@ from prometheus_client import Counter
 
 from kvstore.core.errors import ConfigError
 from kvstore.gateway.redis.replies import ERROR_WORDS
-from kvstore.node.config_schema import split_address
-from kvstore.server.metrics import Durations
+from kvstore.node.config.schema import split_address
+from kvstore.server.monitoring.metrics import Durations
 from kvstore.server.runtime import NodeRuntime
 
 if TYPE_CHECKING:

@@ -17,11 +17,11 @@ from kvstore.core.crdt.state import merge_states
 from kvstore.core.crdt.updates import INTEGER_MAX, Type
 from kvstore.core.errors import WrongMode
 from kvstore.core.hybrid_clock import stamp_at
-from kvstore.node.client_records import ROWS, decode_rows
-from kvstore.node.leader.partition import LeaderPartition
+from kvstore.node.causal.client_records import ROWS, decode_rows
+from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.open_requests import check_partition
-from kvstore.node.replica_factory import AnyPartition
+from kvstore.node.replicas.replica_factory import AnyPartition
+from kvstore.node.requests.open_requests import check_partition
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.events import TimePassed

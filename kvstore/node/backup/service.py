@@ -12,17 +12,17 @@ from kvstore.core.ids import METADATA_GROUP, GroupId, Millis
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.backup.loading import load
 from kvstore.node.backup.sources import source_of
-from kvstore.node.cluster_requests import (
+from kvstore.node.feeds.decoded_entries import LogReader
+from kvstore.node.feeds.first_readers import lacks_retention
+from kvstore.node.requests.cluster_requests import (
     BackupLogRequest,
     BackupMarkRequest,
     BackupPageRequest,
     BackupRequest,
     RestorePageRequest,
 )
-from kvstore.node.feeds.decoded_entries import LogReader
-from kvstore.node.feeds.first_readers import lacks_retention
-from kvstore.node.open_requests import check_bound
-from kvstore.node.requests import AdminResult
+from kvstore.node.requests.messages import AdminResult
+from kvstore.node.requests.open_requests import check_bound
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.ring import Ring
 

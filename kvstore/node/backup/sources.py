@@ -22,18 +22,18 @@ from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.core.transaction_messages import PLAIN_BATCHES, Decision, LogBatch, PrepareRequest, decode_logged
-from kvstore.node.client_records import decode_rows
-from kvstore.node.cluster_requests import BackupPageRequest
+from kvstore.node.causal.client_records import decode_rows
 from kvstore.node.feeds.causal_feeds import ENTRIES_AT_ONCE
 from kvstore.node.feeds.decoded_entries import LogReader, StretchEnd
 from kvstore.node.feeds.leader_feed import LogFeed
-from kvstore.node.leader.client_table import Answer
-from kvstore.node.leader.partition import LeaderPartition
+from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leaderless.log import read_payload
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.leaderless.state import CausalState
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.replica_factory import AnyPartition
+from kvstore.node.replicas.replica_factory import AnyPartition
+from kvstore.node.requests.cluster_requests import BackupPageRequest
+from kvstore.node.storage.client_table import Answer
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.leaderless.messages import Record
 from kvstore.replication.leaderless.record_store import merge_versions, new_writes_in

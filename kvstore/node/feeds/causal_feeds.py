@@ -36,14 +36,14 @@ from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry
 from kvstore.core.session_token import LOG
-from kvstore.node.causal_partition import CausalPartition
+from kvstore.node.causal.causal_partition import CausalPartition
 from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.node.feeds.examined_keys import LogPlace
 from kvstore.node.feeds.feed_history import HISTORY_BYTES_MAX, FeedHistory
 from kvstore.node.leaderless.log import read_payload
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.requests import Receipt
+from kvstore.node.requests.messages import Receipt
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.replica_change import ReplicaChange
 from kvstore.replication.multileader.change_sets import Change, decode_commit

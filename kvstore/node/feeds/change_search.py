@@ -14,8 +14,8 @@ from kvstore.core.session_token import decode_position
 from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.node.feeds.examined_keys import ExaminedKeys, LogPlace
 from kvstore.node.feeds.expiry_feed import ExpiryFeed, Mark, without_foreign_key
-from kvstore.node.replica_factory import AnyPartition
-from kvstore.node.requests import FeedFound, Receipt
+from kvstore.node.replicas.replica_factory import AnyPartition
+from kvstore.node.requests.messages import FeedFound, Receipt
 
 EXAMINED_MAX = 2_000
 """Writes that are examined for one answer, which takes some 10 ms."""

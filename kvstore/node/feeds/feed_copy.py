@@ -12,12 +12,12 @@ from kvstore.core.causality import Context, decode_context, encode_context
 from kvstore.core.change_feed import FEED_BYTES_MAX, ChangeBatch, encode_feed
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import GroupId, Millis, NodeId
-from kvstore.node.cluster_requests import FeedCopyPage, FeedCopyRequest
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
 from kvstore.node.feeds.change_search import EXAMINED_MAX
 from kvstore.node.feeds.feed_history import FeedHistory
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.requests.cluster_requests import FeedCopyPage, FeedCopyRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import ReplicaChange
 

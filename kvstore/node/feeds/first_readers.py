@@ -1,11 +1,11 @@
-"""Starts the retention of a partition's feed at its first watch or backup (`leader/log_retention.py`)."""
+"""Starts the retention of a partition's feed at its first watch or backup (`leader/group/log_retention.py`)."""
 
 from typing import TYPE_CHECKING, TypeGuard
 
-from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.leader.shared_group import SharedGroup
-from kvstore.node.replica_factory import AnyPartition
-from kvstore.node.requests import FeedRequest
+from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.replicas.replica_factory import AnyPartition
+from kvstore.node.requests.messages import FeedRequest
 from kvstore.node.step_output import StepOutput
 
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 (`storage/feed_archive.py`).
 
 A log entry has the writes that clients requested. Whether they were executed is recorded in the client table
-(`kvstore/node/leader/client_table.py`), where no retry changes a result. (A write that was delayed by a prepared
+(`kvstore/node/storage/client_table.py`), where no retry changes a result. (A write that was delayed by a prepared
 transaction has its result from a later entry.) When results are not kept any more, the rows decide about plain writes:
 a write did not happen if its key has an older row. If the row is newer, the write may have been a retry of an earlier
 one; then it is sent once more, followed by the write that replaced it. A put whose key has no row is sent if it has
@@ -36,11 +36,11 @@ from kvstore.core.transaction_messages import (
 from kvstore.node.feeds.decoded_entries import DecodedEntries, LogReader, StretchEnd
 from kvstore.node.feeds.examined_keys import LogPlace
 from kvstore.node.feeds.later_removals import LaterRemovals, SearchPaused
-from kvstore.node.leader.client_table import WINDOW_STAMPS, Answer
-from kvstore.node.leader.log_retention import archived_writes_after
-from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.leader.state_machine import PartitionState
-from kvstore.node.requests import Receipt
+from kvstore.node.leader.group.log_retention import archived_writes_after
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.requests.messages import Receipt
+from kvstore.node.storage.client_table import WINDOW_STAMPS, Answer
 from kvstore.placement.keyspace_table import Place
 from kvstore.storage.feed_archive import LoggedWrites
 

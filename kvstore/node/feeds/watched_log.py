@@ -11,8 +11,8 @@ from typing import Final
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import Entry, decode_entry, has_commands
 from kvstore.node.feeds.decoded_entries import LogReader
-from kvstore.node.leader.carried_partitions import ExpiryQueue
-from kvstore.node.leader.shared_group import SharedGroup
+from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.state.carried_partitions import ExpiryQueue
 
 ENTRIES_MAX: Final = 256
 """After more new entries, as after a time without waiting requests, all partitions are visited."""

@@ -17,18 +17,18 @@ from kvstore.core.change_feed import encode_feed, log_position
 from kvstore.core.errors import KvError, NotReady, WrongMode
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, decode_position
-from kvstore.node.backlog import Backlog
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
 from kvstore.node.feeds.change_search import BEHIND_MS_MAX, ChangeSearch, ExpirySearch, Feed, FoundChanges, KeyFilter
 from kvstore.node.feeds.expiry_feed import ExpiryFeed
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.feeds.watched_log import FeedId, WatchedLog
-from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.liveness import Liveness
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.members.liveness import Liveness
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.replica_factory import AnyPartition
-from kvstore.node.replicas import Replicas, reaches_majority
-from kvstore.node.requests import Failure, FeedFound, FeedRequest
+from kvstore.node.replicas.registry import Replicas, reaches_majority
+from kvstore.node.replicas.replica_factory import AnyPartition
+from kvstore.node.requests.backlog import Backlog
+from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 

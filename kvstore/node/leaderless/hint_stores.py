@@ -11,7 +11,7 @@ from random import Random
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import LOG_START, LogPosition
-from kvstore.node.causal_partition import EventDrivenReplica
+from kvstore.node.causal.causal_partition import EventDrivenReplica
 from kvstore.node.effects import PeerMessage
 from kvstore.node.leaderless.replica_changes import configuration_of
 from kvstore.node.step_output import StepOutput

@@ -21,19 +21,19 @@ from kvstore.core.hybrid_clock import HybridClock, Stamp
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.vector_clocks import draw_node_actor
-from kvstore.node.causal_partition import (
+from kvstore.node.causal.causal_partition import (
     PAGE_RECORDS_MAX,
     RECOVERED,
     RECOVERING,
     CausalPartition,
     check_response_size,
 )
-from kvstore.node.leader.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
+from kvstore.node.leader.serving.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.leaderless.log import LogTail
 from kvstore.node.leaderless.merkle_tree import StateTree
 from kvstore.node.leaderless.replica_changes import KNOWS_OF_DEAD, configuration_of, encode_round, fallback_nodes_in
 from kvstore.node.leaderless.state import CausalState
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     Acks,
     AdminResult,
     ComparedPeer,
@@ -53,7 +53,7 @@ from kvstore.node.requests import (
     WriteRequest,
     Written,
 )
-from kvstore.node.requests import Answer as NodeAnswer
+from kvstore.node.requests.messages import Answer as NodeAnswer
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.orderly_stops import OrderlyStops
 from kvstore.placement.keyspace_table import Place

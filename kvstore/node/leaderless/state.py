@@ -4,14 +4,14 @@ The caller merges, puts the record of a key here, and keeps a log of the records
 first. They can be read from memory at once (`_dirty`), and reach the engine later, many at a time, in slices. Records
 of a flush in progress are read from `_flushing`.
 
-The results of operations are kept as in leader mode (`kvstore/node/leader/client_table.py`). But stamps are in no order
+The results of operations are kept as in leader mode (`node/storage/client_table.py`). But stamps are in no order
 here, so the age of an operation is counted from the largest stamp that was ever recorded.
 
 A flush writes the changed records to the engine, in slices, in key order.
 
     row v(data, key) := record(encoded Versions); deleted if the record was removed
 
-Rows go first, then answers (`kvstore/node/leader/client_table.py`), the meta row last. After a crash between two slices
+Rows go first, then answers (`node/storage/client_table.py`), the meta row last. After a crash between two slices
 the applied index is still the old one, and some rows are newer than that. This does no harm, because replaying merges.
 The first slice writes `redo_until`, the last entry of the flush: a record of a later entry is newer than any row, and
 need not be merged with it.
@@ -35,10 +35,10 @@ from kvstore.core.commands import WriteBatch
 from kvstore.core.errors import Corruption
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.node.leader.client_table import PARTS_PER_ROW, WINDOW_STAMPS, Answer, ClientTable, expired
-from kvstore.node.leader.flush import PartitionMeta, load_meta
+from kvstore.node.leader.state.flush import PartitionMeta, load_meta
 from kvstore.node.leaderless.log import LoggedStep, load_rounds, log_payload, put_rounds, read_step
 from kvstore.node.storage.amortized import DeferredFree, SortedRuns
+from kvstore.node.storage.client_table import PARTS_PER_ROW, WINDOW_STAMPS, Answer, ClientTable, expired
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.messages import Operation, Record, Run
 from kvstore.storage.engine import DiskBatch, Engine

@@ -1,6 +1,6 @@
 """Removes the mark of a drop that has not ended, for example because its node has failed.
 
-That is safe at any time: the drop is then refused, and begins again (`server/grpc_api/drop_keyspace.py`).
+That is safe at any time: the drop is then refused, and begins again (`server/admin/drop_keyspace.py`).
 """
 
 from typing import Final

@@ -42,10 +42,8 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, Millis, NodeId, Term, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry, LogPosition, has_commands
-from kvstore.node.cluster_requests import AccessRequest, AlterKeyspaceRequest
 from kvstore.node.config import LimitsConfig
-from kvstore.node.leader.log_retention import LogLimits
-from kvstore.node.leader.raft_group import RaftGroup
+from kvstore.node.leader.group.log_retention import LogLimits
 from kvstore.node.metadata.access import ChangeAccess, plan_access
 from kvstore.node.metadata.keyspace_planning import (
     check_partition_limits,
@@ -73,8 +71,9 @@ from kvstore.node.metadata.state import (
     is_being_founded,
     plan_alteration,
 )
-from kvstore.node.open_requests import OpenRequests
-from kvstore.node.requests import (
+from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.node.requests.cluster_requests import AccessRequest, AlterKeyspaceRequest
+from kvstore.node.requests.messages import (
     AdminResult,
     AdmitRequest,
     ChangeHomeRequest,
@@ -84,6 +83,7 @@ from kvstore.node.requests import (
     Failure,
     ForgetRequest,
 )
+from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore, decode_part
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable

@@ -10,7 +10,7 @@ from typing import Final
 from kvstore.core.errors import InvalidRequest, Unavailable
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL, Seal
-from kvstore.node.liveness import Liveness
+from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.state import (
     AdvanceHandOver,
@@ -21,7 +21,7 @@ from kvstore.node.metadata.state import (
     Metadata,
     SetTrial,
 )
-from kvstore.node.requests import HandOverReport, HandOverRequest, UsageReport
+from kvstore.node.requests.messages import HandOverReport, HandOverRequest, UsageReport
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import HandOver, Stage
 from kvstore.placement.keyspaces import Partition

@@ -20,12 +20,12 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import has_same_origin
 from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.node.cluster_requests import AddressReport, JoinRequest
 from kvstore.node.config import MEMBERS_MAX
-from kvstore.node.liveness import Liveness
+from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.state import Metadata, SetNode
-from kvstore.node.requests import AdminResult
+from kvstore.node.requests.cluster_requests import AddressReport, JoinRequest
+from kvstore.node.requests.messages import AdminResult
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.nodes import MembershipState, NodeInfo, check_node
 

@@ -1,6 +1,15 @@
 """The leader of group 0: passes requests, reports and time to the components that decide changes of the cluster."""
 
-from kvstore.node.cluster_requests import (
+from kvstore.node.config import NodeConfig
+from kvstore.node.members.disaster_recovery import on_recover_request
+from kvstore.node.members.liveness import Liveness
+from kvstore.node.metadata.abandoned_drops import AbandonedDrops
+from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.metadata.hand_over import HandOverCoordinator
+from kvstore.node.metadata.joining import on_address_report, on_join_request
+from kvstore.node.metadata.plan_coordinator import PlanCoordinator
+from kvstore.node.metadata.replica_changes import ChangeCoordinator
+from kvstore.node.requests.cluster_requests import (
     AddressReport,
     ChangeReplicasRequest,
     ChangeReport,
@@ -9,16 +18,7 @@ from kvstore.node.cluster_requests import (
     PlanRequest,
     RecoverRequest,
 )
-from kvstore.node.config import NodeConfig
-from kvstore.node.disaster_recovery import on_recover_request
-from kvstore.node.liveness import Liveness
-from kvstore.node.metadata.abandoned_drops import AbandonedDrops
-from kvstore.node.metadata.group import MetadataGroup
-from kvstore.node.metadata.hand_over import HandOverCoordinator
-from kvstore.node.metadata.joining import on_address_report, on_join_request
-from kvstore.node.metadata.plan_coordinator import PlanCoordinator
-from kvstore.node.metadata.replica_changes import ChangeCoordinator
-from kvstore.node.requests import AdminResult, ChangeRequest, HandOverReport, HandOverRequest, UsageReport
+from kvstore.node.requests.messages import AdminResult, ChangeRequest, HandOverReport, HandOverRequest, UsageReport
 from kvstore.node.step_output import StepOutput
 
 Report = AddressReport | ChangeReport | HandOverReport | NodeReport | UsageReport

@@ -17,10 +17,10 @@ from kvstore.core.checksummed import seal
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import NodeConfig
-from kvstore.node.liveness import Liveness
+from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
-from kvstore.node.replicas import Replicas
-from kvstore.node.requests import AdminResult
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.requests.messages import AdminResult
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.ring_plan import single_partitions
 from kvstore.storage.engine import Engine

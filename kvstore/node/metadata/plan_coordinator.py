@@ -9,16 +9,16 @@ import msgspec
 from kvstore.core.errors import NotYetAvailable
 from kvstore.core.ids import Millis, NodeId, Term
 from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.node.cluster_requests import NodeReport, PlanRequest
 from kvstore.node.config import NodeConfig
-from kvstore.node.liveness import Liveness
+from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.plan_actions import command_for
 from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_view import MoveProgress, show_plan
 from kvstore.node.metadata.replica_changes import ChangeCoordinator
 from kvstore.node.metadata.state import Metadata
-from kvstore.node.requests import AdminResult
+from kvstore.node.requests.cluster_requests import NodeReport, PlanRequest
+from kvstore.node.requests.messages import AdminResult
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.cluster_plan import ShowPlan
 from kvstore.placement.move_plan import ChangeMembers

@@ -17,12 +17,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from kvstore.core.ids import METADATA_GROUP, KeyspaceId, Millis, NodeId
-from kvstore.node.cluster_requests import NodeReport
 from kvstore.node.metadata.plan_actions import goal_of
 from kvstore.node.metadata.plan_state import Activity, DropGroup, PlanState, SetPlan, lost_empty_groups
 from kvstore.node.metadata.plan_tasks import OutdatedPlanError, TaskList
 from kvstore.node.metadata.replica_state import CancelChange
 from kvstore.node.metadata.state import Change, Metadata
+from kvstore.node.requests.cluster_requests import NodeReport
 from kvstore.placement.cluster_plan import Rebalance, Replace
 from kvstore.placement.move_plan import ChangeMembers, fragile_groups, plan_cluster, voters_for
 from kvstore.placement.nodes import MembershipState, NodeInfo

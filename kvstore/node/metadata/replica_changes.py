@@ -6,12 +6,12 @@ Reports are in memory only; a new leader gets them again.
 from kvstore.core.errors import InvalidRequest, NotYetAvailable, Unavailable
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.node.cluster_requests import ChangeReplicasRequest, ChangeReport
 from kvstore.node.leaderless.replica_changes import check_direct_move, is_outdated, must_cancel
-from kvstore.node.liveness import Liveness
+from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.replica_state import AdvanceChange, BeginChange, CancelChange
 from kvstore.node.metadata.state import Metadata, apply_change
+from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, ChangeReport
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import Confirmers, Kind, Progress, ReplicaChange, change_of
 

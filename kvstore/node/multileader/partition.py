@@ -34,18 +34,18 @@ from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.session_token import decode_position
 from kvstore.core.text_format import quoted
-from kvstore.node.causal_partition import (
+from kvstore.node.causal.causal_partition import (
     PAGE_RECORDS_MAX,
     RECOVERED,
     RECOVERING,
     CausalPartition,
     check_response_size,
 )
-from kvstore.node.leader.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
+from kvstore.node.leader.serving.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.multileader.replica_change import observe_clocks, progress_of
 from kvstore.node.multileader.session_waits import SessionWaits, decode_seen
 from kvstore.node.multileader.state import MultileaderState, open_log
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     Acks,
     AdminResult,
     Failure,
@@ -62,7 +62,7 @@ from kvstore.node.requests import (
     WriteRequest,
     Written,
 )
-from kvstore.node.requests import Answer as NodeAnswer
+from kvstore.node.requests.messages import Answer as NodeAnswer
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.orderly_stops import OrderlyStops
 from kvstore.placement.keyspace_table import Place

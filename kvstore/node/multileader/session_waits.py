@@ -7,7 +7,7 @@ from kvstore.core.causality import Context, descends
 from kvstore.core.errors import InvalidRequest, KvError, NotReady
 from kvstore.core.ids import Millis
 from kvstore.core.session_token import UNKNOWN_WRITES, decode_position
-from kvstore.node.requests import Failure
+from kvstore.node.requests.messages import Failure
 from kvstore.node.step_output import StepOutput
 
 

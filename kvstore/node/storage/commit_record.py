@@ -18,7 +18,7 @@ from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Millis
 from kvstore.core.log_entries import LOG_START, LogPosition
-from kvstore.node.leader.raft_group import RaftGroup
+from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.step_output import StepOutput
 from kvstore.storage.engine import Reader
 from kvstore.storage.keys import COMMITS

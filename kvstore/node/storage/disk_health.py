@@ -18,8 +18,8 @@ from kvstore.core.errors import Overloaded, StorageFull
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.text_format import format_names
 from kvstore.node.effects import DiskCondition
-from kvstore.node.liveness import Liveness
-from kvstore.node.replicas import Replicas
+from kvstore.node.members.liveness import Liveness
+from kvstore.node.replicas.registry import Replicas
 from kvstore.node.step_output import PendingWrites, StepOutput
 from kvstore.node.storage.disk_space import NEARLY_FULL_BYTES, DiskSpace
 from kvstore.replication.raft.replica import RaftReplica

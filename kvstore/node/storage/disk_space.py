@@ -27,7 +27,7 @@ from kvstore.replication.raft.messages import AppendRequest
 
 if TYPE_CHECKING:
     from kvstore.node.node import Node
-    from kvstore.node.replica_factory import Host
+    from kvstore.node.replicas.replica_factory import Host
 
 UNLIMITED: Final = 1 << 60
 NEARLY_FULL_BYTES: Final = 64 << 20

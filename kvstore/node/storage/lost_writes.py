@@ -16,7 +16,7 @@ import msgspec
 from kvstore.core.checksummed import seal, unseal
 from kvstore.core.text_format import format_count
 from kvstore.node.effects import LostKey, SetAside
-from kvstore.node.requests import AdminResult
+from kvstore.node.requests.messages import AdminResult
 from kvstore.node.step_output import LostBranch, StepOutput
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.storage.engine import Reader

@@ -13,7 +13,7 @@ from collections.abc import Collection
 from typing import Final
 
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
-from kvstore.node.liveness import Liveness
+from kvstore.node.members.liveness import Liveness
 from kvstore.storage.group_metadata import StopMark
 
 WAIT_MS_MAX: Final = 2_000

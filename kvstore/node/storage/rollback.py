@@ -81,7 +81,7 @@ from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, Millis, NodeI
 from kvstore.core.log_entries import LOG_START, HardState
 from kvstore.node.effects import REPLACED, DiskSeen
 from kvstore.node.leaderless.hint_stores import HINTS_ONLY
-from kvstore.node.liveness import Identity, Peer
+from kvstore.node.members.liveness import Identity, Peer
 from kvstore.node.metadata.group import MetadataState
 from kvstore.placement.ring import Ring
 from kvstore.replication.raft.recovery import VOTE_USED

@@ -19,7 +19,7 @@ from typing import Final
 from kvstore.core.errors import Unavailable
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import LOG_START
-from kvstore.node.leader.flush import load_applied
+from kvstore.node.leader.state.flush import load_applied
 from kvstore.node.storage.snapshot_parts import OWN_ROWS, Action, Item, PartSize, encode_items
 from kvstore.node.storage.snapshot_transfer import DATA_ID_BYTES, Part, SnapshotStore, check_row, checked_rows, row_key
 from kvstore.storage.engine import Operation, Snapshot

@@ -16,10 +16,10 @@ import msgspec
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Instant, Millis
 from kvstore.node.config import StorageConfig
-from kvstore.node.leader.partition_group import PartitionGroup
+from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.metadata.group import MetadataGroup
-from kvstore.node.replicas import Replicas
-from kvstore.node.requests import AdminResult, Scrubbed
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.requests.messages import AdminResult, Scrubbed
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import DATA_ID_BYTES, check_row
 from kvstore.storage.engine import Engine

@@ -19,8 +19,8 @@ from kvstore.core.checksummed import seal, unseal
 from kvstore.core.errors import Corruption, MalformedFrame, Unavailable
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.log_entries import LogPosition
-from kvstore.node.leader.flush import load_applied
-from kvstore.node.leader.row_format import unpack_superseded
+from kvstore.node.leader.state.flush import load_applied
+from kvstore.node.leader.state.row_format import unpack_superseded
 from kvstore.node.storage.snapshot_parts import (
     HISTORY_CURSOR,
     ITEMS_TAG,

@@ -10,7 +10,7 @@ from kvstore.core.ids import METADATA_GROUP, GroupId
 from kvstore.core.rights import ALL_RIGHTS, Right
 from kvstore.core.text_format import quoted
 from kvstore.core.watch_groups import WATCH_GROUPS
-from kvstore.node.client_records import decode_rows
+from kvstore.node.causal.client_records import decode_rows
 from kvstore.node.node import Node
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.stamps import check_reached

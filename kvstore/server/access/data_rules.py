@@ -27,7 +27,7 @@ from kvstore.core.transaction_messages import (
     latest_earlier_stamp,
 )
 from kvstore.core.watch_groups import WATCH_GROUPS
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     DataRequest,
     FeedRequest,
     HistoryRequest,

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import prometheus_client as prometheus
 
 from kvstore.core.errors import Overloaded
-from kvstore.node.open_requests import FEEDS_MAX
-from kvstore.node.requests import Answer, DataRequest, FeedRequest, Found, PageFound, ReadRequest, WriteRequest
+from kvstore.node.requests.messages import Answer, DataRequest, FeedRequest, Found, PageFound, ReadRequest, WriteRequest
+from kvstore.node.requests.open_requests import FEEDS_MAX
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime, Reply

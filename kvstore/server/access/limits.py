@@ -19,7 +19,7 @@ from kvstore.core.transaction_messages import (
     decode_any,
 )
 from kvstore.node.config import LimitsConfig
-from kvstore.node.requests import DataRequest, ReadRequest, WriteRequest
+from kvstore.node.requests.messages import DataRequest, ReadRequest, WriteRequest
 from kvstore.server.access.authentication import host_of
 from kvstore.server.access.caller import Caller
 

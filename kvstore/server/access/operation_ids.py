@@ -21,7 +21,7 @@ from kvstore.core.transaction_messages import (
     decode_lock_batch,
     decode_lock_request,
 )
-from kvstore.node.requests import DataRequest, OutcomeRequest, ReadRequest, WriteRequest
+from kvstore.node.requests.messages import DataRequest, OutcomeRequest, ReadRequest, WriteRequest
 from kvstore.replication.multileader.change_sets import decode_commit, encode_commit
 
 _PLAIN_HEADS: Final = frozenset(bytes([0x90 + size, tag, 0xCF]) for size in range(2, 16) for tag in (0, 1))

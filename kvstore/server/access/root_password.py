@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.core.access.actions import SetRoot
 from kvstore.core.errors import ConfigError, InvalidRequest
-from kvstore.node.cluster_requests import AccessRequest
 from kvstore.node.metadata.access import known_access
-from kvstore.node.requests import Failure
+from kvstore.node.requests.cluster_requests import AccessRequest
+from kvstore.node.requests.messages import Failure
 from kvstore.server.access.passwords import check_new_password, hash_password
 from kvstore.server.config_file import read_text
 

@@ -15,8 +15,8 @@ from kvstore.core.errors import Corruption, MalformedFrame
 from kvstore.core.ids import GroupId
 from kvstore.core.rights import ALL_RIGHTS, Right
 from kvstore.core.text_format import quoted
-from kvstore.node.client_records import checked_commit, checked_record
-from kvstore.node.replicas import Replicas
+from kvstore.node.causal.client_records import checked_commit, checked_record
+from kvstore.node.replicas.registry import Replicas
 from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import Commit
 from kvstore.replication.multileader.messages import Applied, Commits, FetchState, Message, StateFetched, Truncated

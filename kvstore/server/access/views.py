@@ -14,7 +14,7 @@ from kvstore.core.rights import NO_RIGHTS, Right
 from kvstore.core.text_format import quoted
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.server.access.caller import Caller
-from kvstore.server.metrics import Metrics
+from kvstore.server.monitoring.metrics import Metrics
 from kvstore.v1 import admin_pb2, ring_pb2
 
 PUBLIC_STATUS: Final = frozenset({

@@ -25,7 +25,7 @@ from kvstore.node.environment import (
     Environment,
     PendingFailpoints,
 )
-from kvstore.node.requests import Answer
+from kvstore.node.requests.messages import Answer
 from kvstore.server.storage.journal import Journal
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine

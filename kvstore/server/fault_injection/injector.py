@@ -18,11 +18,11 @@ from prometheus_client.registry import Collector
 
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import Millis
-from kvstore.server.clock import Clock
 from kvstore.server.fault_injection.client_faults import ClientFaultInterceptor
 from kvstore.server.fault_injection.disk import FailpointEnvironment, Failpoints, FaultyDisk
 from kvstore.server.fault_injection.message_faults import FaultyConnections
 from kvstore.server.grpc_api.errors import handle_errors
+from kvstore.server.process.clock import Clock
 from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import testing_pb2 as pb
 from kvstore.v1 import testing_pb2_grpc

@@ -16,7 +16,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 from kvstore.core.ids import NodeId
 from kvstore.node.effects import Event, FrameArrived, LinkLost
-from kvstore.server.peer_connections import OutgoingPeerConnection, PeerConnections
+from kvstore.server.peers.peer_connections import OutgoingPeerConnection, PeerConnections
 from kvstore.v1 import testing_pb2 as pb
 
 SECOND_US = 1_000_000

@@ -28,7 +28,7 @@ from kvstore.core.text_format import quoted
 from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, CommitRequest, PrepareRequest
 from kvstore.core.typed_values import escape_marked
 from kvstore.core.versions import Version
-from kvstore.node.requests import Answer, Failure, PageFound, PageRequest, ReadLevel, WriteRequest, Written
+from kvstore.node.requests.messages import Answer, Failure, PageFound, PageRequest, ReadLevel, WriteRequest, Written
 from kvstore.server.grpc_api.errors import write_error
 from kvstore.server.grpc_api.record_encoding import KeyState, RecordEncoder
 from kvstore.v1 import kv_pb2 as pb
@@ -196,7 +196,7 @@ class Scan:
                 merged, size = [], 0
 
     async def _fetch_merged_page(self) -> PageFound | None:
-        """Return the first rows of all partitions, if one leader can merge them (`node/leader/spanning.py`)."""
+        """Return the first rows of all partitions, if one leader can merge them (`node/leader/serving/spanning.py`)."""
         request, partitions = self._request, self._encoder.keyspace.partitions
         is_latest = 0 <= request.level <= ReadLevel.LINEARIZABLE and not (self._after or self._as_of)
         may_merge = is_latest and 1 < len(partitions) <= MERGED_PARTITIONS_MAX

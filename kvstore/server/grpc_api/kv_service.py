@@ -28,8 +28,8 @@ from kvstore.core.text_format import quoted
 from kvstore.core.typed_values import escape_marked
 from kvstore.core.versions import Version
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE
-from kvstore.node.replicas import reaches_majority
-from kvstore.node.requests import (
+from kvstore.node.replicas.registry import reaches_majority
+from kvstore.node.requests.messages import (
     Answer,
     DataRequest,
     Failure,

@@ -29,8 +29,8 @@ from kvstore.core.errors import (
     reason_of,
 )
 from kvstore.core.ids import GroupId, Millis
-from kvstore.node.requests import Answer, ChangeRequest, Failure, OutcomeFound, OutcomeRequest, WriteRequest
-from kvstore.server.clock import seconds
+from kvstore.node.requests.messages import Answer, ChangeRequest, Failure, OutcomeFound, OutcomeRequest, WriteRequest
+from kvstore.server.process.clock import seconds
 
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime

@@ -34,7 +34,7 @@ from kvstore.core.commands import check_key
 from kvstore.core.errors import FeedCompacted, KvError, QuorumUnreachable
 from kvstore.core.ids import GroupId
 from kvstore.core.ranges import range_after
-from kvstore.node.requests import Answer, Failure, FeedFound, FeedRequest
+from kvstore.node.requests.messages import Answer, Failure, FeedFound, FeedRequest
 from kvstore.placement.keyspaces import Partition
 from kvstore.server.grpc_api.cross_partition import RequestPage, Row, Scan
 from kvstore.server.grpc_api.record_encoding import PART_BYTES, WHOLE_BYTES_MAX, RecordEncoder, split_messages

@@ -31,7 +31,7 @@ from kvstore.core.errors import (
 from kvstore.core.rights import NO_RIGHTS
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import RequestsAbandoned
-from kvstore.node.requests import Answer, Failure, FeedFound, Found, PageFound, ReadRequest
+from kvstore.node.requests.messages import Answer, Failure, FeedFound, Found, PageFound, ReadRequest
 from kvstore.placement.ring import Ring
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.fairness import Share

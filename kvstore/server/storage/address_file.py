@@ -1,4 +1,4 @@
-"""Stores the record of the address book (`node/address_book.py`) in the data directory.
+"""Stores the record of the address book (`node/members/address_book.py`) in the data directory.
 
     {"lines": {node: peer address, …}, "former": {node: peer address, …}}
 
@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from kvstore.node.address_book import AddressRecord
+from kvstore.node.members.address_book import AddressRecord
 from kvstore.server.storage.data_directory import fsync_folder
 
 log = logging.getLogger("kvstore.server.peers")

@@ -5,7 +5,7 @@ from typing import Self
 
 from kvstore.core.errors import ConfigError
 from kvstore.node.config import NodeConfig
-from kvstore.node.config_schema import split_address
+from kvstore.node.config.schema import split_address
 from kvstore.tls.certificates import NODE_UNIT, Certificates, Description, TlsFiles, is_node_certificate
 from kvstore.tls.failures import explain
 

@@ -14,7 +14,7 @@ from prometheus_client import Counter, Gauge
 
 from kvstore.core.errors import ConfigError
 from kvstore.node.config import NodeConfig
-from kvstore.server.metrics import Metrics
+from kvstore.server.monitoring.metrics import Metrics
 from kvstore.server.tls.listener import ProtocolFactory, TlsListener, bind_all
 from kvstore.server.tls.node_certificates import NodeCertificates
 from kvstore.server.tls.origin import Origin, origin_of

@@ -8,7 +8,7 @@ from kvstore.core.change_feed import log_position
 from kvstore.core.commands import Command
 from kvstore.core.errors import FeedCompacted, InvalidRequest, LockLost
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.requests import Failure, FeedRequest, Written
+from kvstore.node.requests.messages import Failure, FeedRequest, Written
 from kvstore.sim.faults import Crash, Restart, SlowDisk
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import log_key

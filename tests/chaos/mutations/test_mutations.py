@@ -114,5 +114,5 @@ def test_the_tests_of_the_table_exist() -> None:
 
 
 def test_a_test_detects_a_broken_rule() -> None:
-    test = "tests/node/leader/test_spanning.py::test_a_partition_that_is_being_sealed_refuses_writes"
+    test = "tests/node/leader/serving/test_spanning.py::test_a_partition_that_is_being_sealed_refuses_writes"
     assert detect_by_tests("spanning-writes-are-checked", [test]).check == test

@@ -2,7 +2,7 @@
 
 from chaos.nemesis.limits import FaultLimits, has_all_replicas
 from kvstore.core.commands import Command, Kind, batch_of, encode
-from kvstore.node.requests import Answer, CreateKeyspaceRequest, Failure, Request, WriteRequest
+from kvstore.node.requests.messages import Answer, CreateKeyspaceRequest, Failure, Request, WriteRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.faults import BitRot, Crash, Mend, Restart, WipeDisk, isolated

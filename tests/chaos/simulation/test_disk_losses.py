@@ -6,7 +6,7 @@ from chaos.mutations.rules import RULES
 from chaos.simulation.disk_losses import was_flipped
 from chaos.simulation.oracle import Violation
 from kvstore.core.errors import Corruption
-from kvstore.node.requests import Failure
+from kvstore.node.requests.messages import Failure
 from kvstore.sim.faults import Restart, SlowDisk, WipeDisk
 from kvstore.sim.scheduler import SECOND
 from tests.chaos.simulation.test_false_alarms import Checked

@@ -11,7 +11,13 @@ from kvstore.core.causality import Sibling
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import Corruption
 from kvstore.node.config import LeaderlessConfig, RaftConfig, StorageConfig
-from kvstore.node.requests import CreateKeyspaceRequest, DropKeyspaceRequest, Failure, ReadRequest, WriteRequest
+from kvstore.node.requests.messages import (
+    CreateKeyspaceRequest,
+    DropKeyspaceRequest,
+    Failure,
+    ReadRequest,
+    WriteRequest,
+)
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.multileader.conflict_policies import build_versions, encode_record
 from kvstore.replication.raft.effects import VoterStatus

@@ -16,7 +16,7 @@ from chaos.simulation.run_config import KEYSPACE, ClientBehavior
 from kvstore.core.commands import Command, CommandBatch, Kind, Status
 from kvstore.core.ids import OperationId
 from kvstore.node.config import LeaderlessConfig
-from kvstore.node.requests import Receipt, WriteRequest, Written
+from kvstore.node.requests.messages import Receipt, WriteRequest, Written
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
 from tests.seeds import heavy_after

@@ -19,7 +19,7 @@ from chaos.simulation.run import SimulationRun, config_of
 from chaos.simulation.run_config import KEYSPACE, ClientBehavior
 from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry
 from kvstore.node.metadata.replica_changes import ChangeCoordinator
-from kvstore.node.replica_lifecycle import ReplicaLifecycle
+from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import MembershipState
 from kvstore.replication.raft.configuration import Configuration

@@ -7,7 +7,7 @@ import pytest
 
 from chaos.simulation.run import SimulationRun, config_of
 from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.node.leader.shared_group import SharedGroup
+from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.replication.raft.messages import SnapshotChunk
 from tests.seeds import heavy_after
 

@@ -12,8 +12,8 @@ from kvstore.client.rpc.connection_pool import call_node
 from kvstore.core.backup_data import BATCH_REQUESTS_MAX
 from kvstore.node.backup import sources
 from kvstore.node.feeds import decoded_entries
-from kvstore.server.grpc_api import backup as backup_api
-from kvstore.server.grpc_api.admin import AdminApi
+from kvstore.server.admin import backup as backup_api
+from kvstore.server.admin.api import AdminApi
 from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2 as pb
 from tests.client.backup.test_take import kinds, restored

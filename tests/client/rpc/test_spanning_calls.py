@@ -17,8 +17,8 @@ from kvstore.core.errors import (
     TransactionConflict,
 )
 from kvstore.core.versions import CausalVersion
-from kvstore.node.open_requests import OpenRequests
-from kvstore.node.requests import Failure
+from kvstore.node.requests.messages import Failure
+from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import encode_failure

@@ -10,7 +10,7 @@ import msgspec
 from kvstore.core.commands import Command, Kind, Result, Status, encode
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.transaction_messages import CommitRequest, LockRequest, PrepareRequest, Release, decode_any, digest_of
-from kvstore.node.leader.write_batches import value_after
+from kvstore.node.leader.state.write_batches import value_after
 from kvstore.v1 import kv_pb2 as pb
 from tests.client.fake_cluster import Answer, FakeCluster, FakeGroup, FakeNode, page_of
 

@@ -9,9 +9,9 @@ from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.routing import Route
 from kvstore.client.transactions.requests import Commits, LockBatch, LockedReads, TransactionEnd
 from kvstore.core.errors import KvError, OutcomeUnknown, RequestTooLarge, StorageFull, TransactionConflict, WrongType
-from kvstore.node.leader.joint_commit import JointCommit
-from kvstore.node.open_requests import OpenRequests
-from kvstore.node.requests import Failure
+from kvstore.node.leader.txn.joint_commit import JointCommit
+from kvstore.node.requests.messages import Failure
+from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import encode_failure

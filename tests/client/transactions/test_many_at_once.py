@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from kvstore.errors import DeadlineExceeded, TransactionConflict
 
-from kvstore.node.leader.apply_budget import range_rows
-from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.leader.proposals import Proposals
+from kvstore.node.leader.group.apply_budget import range_rows
+from kvstore.node.leader.group.proposals import Proposals
+from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.testing import SimCluster
 from kvstore.txn.coordinator import Coordinator
 from kvstore.txn.locks import LockTable, PreparedLocks
@@ -62,7 +62,7 @@ def test_waiting_transactions_cost_other_writes_nothing(cluster, monkeypatch):
 
 
 def test_a_read_of_the_past_passes_a_limited_number_of_versions(cluster, monkeypatch):
-    monkeypatch.setattr("kvstore.node.leader.mvcc_store.NEWER_VERSIONS_MAX", 20)
+    monkeypatch.setattr("kvstore.node.leader.state.mvcc_store.NEWER_VERSIONS_MAX", 20)
 
     async def main():
         await cluster.db.put_many({"warm": b"old", "hot": b"old"})
@@ -78,7 +78,7 @@ def test_a_read_of_the_past_passes_a_limited_number_of_versions(cluster, monkeyp
 
 @pytest.mark.parametrize("partitions", [1, 8])
 def test_large_ranges_are_validated_in_several_entries(cluster, monkeypatch, partitions):
-    monkeypatch.setattr("kvstore.node.leader.apply_budget.ROWS_MAX", 150)
+    monkeypatch.setattr("kvstore.node.leader.group.apply_budget.ROWS_MAX", 150)
     entries = count_calls(monkeypatch, Proposals, "propose_entry")
 
     async def main():
@@ -111,7 +111,7 @@ async def write_both(db, one, other, key):
 
 
 def test_a_burst_of_two_phase_commits_runs_a_few_at_a_time(cluster, monkeypatch):
-    monkeypatch.setattr("kvstore.node.leader.transaction_coordinator.SHARES_AT_ONCE", 10)
+    monkeypatch.setattr("kvstore.node.leader.txn.transaction_coordinator.SHARES_AT_ONCE", 10)
     prepared, add = [], PreparedLocks.add
     monkeypatch.setattr(PreparedLocks, "add", lambda self, new: add(self, new) or prepared.append(len(self.prepared)))
 
@@ -135,7 +135,7 @@ def stuck_keys(monkeypatch):
             write(self, out, handle, request, batch)
 
     monkeypatch.setattr(LeaderPartition, "write", write_unless_stuck)
-    monkeypatch.setattr("kvstore.node.leader.transaction_coordinator.SHARES_AT_ONCE", 2)
+    monkeypatch.setattr("kvstore.node.leader.txn.transaction_coordinator.SHARES_AT_ONCE", 2)
 
 
 def begin_stuck(db, names, count):

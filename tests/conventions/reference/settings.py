@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from dataclasses import MISSING, fields
 from typing import Any, get_args, get_type_hints
 
-from kvstore.node import config_sections
 from kvstore.node.config import NodeConfig
-from kvstore.node.config_schema import Section, describe_type, format_value
+from kvstore.node.config import sections as config_sections
+from kvstore.node.config.schema import Section, describe_type, format_value
 from tests.conventions.reference.markdown import inline, prose
 from tests.conventions.reference.source import fields_of
 

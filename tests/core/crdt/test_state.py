@@ -22,7 +22,7 @@ from kvstore.core.crdt.state import (
 from kvstore.core.crdt.updates import INTEGER_MAX, Type, Update, Verb
 from kvstore.core.crdt.updates import encode as encode_update
 from kvstore.core.errors import Corruption
-from kvstore.node.leader.write_batches import value_after
+from kvstore.node.leader.state.write_batches import value_after
 from tests.core.crdt.replicas import TYPES, WITHOUT_DELETES, replicas, updates
 
 

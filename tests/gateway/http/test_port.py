@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core import errors
-from kvstore.server import http_connection
+from kvstore.server.http import connection as http_connection
 from tests.gateway.http.api_client import ALLOWED_ORIGIN, api_of
 from tests.server.real_nodes import running_cluster, until
 

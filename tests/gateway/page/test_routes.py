@@ -10,7 +10,7 @@ import pytest_asyncio
 from kvstore.core.edits import SetFields
 from kvstore.gateway.page import key_counter, keyspaces, overview
 from kvstore.node.config import StorageConfig
-from kvstore.server.grpc_api.admin import AdminApi
+from kvstore.server.admin.api import AdminApi
 from tests.gateway.http.api_client import api_of
 from tests.server.real_nodes import TIMEOUT_S, running_cluster, until
 

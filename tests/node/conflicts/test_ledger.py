@@ -7,9 +7,9 @@ import pytest
 from kvstore.core.causality import Sibling
 from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.ids import GroupId, Instant, Millis
+from kvstore.node.causal.conflict_ledger import PAGE_ROWS_MAX, ConflictLedger, LedgerPage, _BoundedLog
 from kvstore.node.config import ConflictsConfig
-from kvstore.node.conflict_ledger import PAGE_ROWS_MAX, ConflictLedger, LedgerPage, _BoundedLog
-from kvstore.node.requests import ConflictsRequest
+from kvstore.node.requests.messages import ConflictsRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import CONFLICT, CONFLICT_INDEX, CONFLICT_TABLES, CONFLICT_TOTALS

@@ -5,10 +5,11 @@ from itertools import islice
 import pytest
 
 from kvstore.core.errors import FeedCompacted
-from kvstore.node.leader import log_retention, partition_changes
-from kvstore.node.requests import Failure, FeedFound, FeedRequest
+from kvstore.node.leader.group import log_retention
+from kvstore.node.leader.state import partition_changes
+from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest
 from kvstore.node.storage import snapshot_parts
-from kvstore.server.metrics import raft_group_metrics
+from kvstore.server.monitoring.metrics import raft_group_metrics
 from kvstore.testing import SimCluster
 from tests.node.test_ageing import MIB, log_bytes, table_bytes
 from tests.node.test_hand_over import KEY, changes, founded, write

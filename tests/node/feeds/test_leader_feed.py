@@ -15,7 +15,7 @@ from kvstore.core.transaction_messages import Decision, DecisionQuery, LogBatch,
 from kvstore.node.feeds.change_search import FoundChanges
 from kvstore.node.feeds.decoded_entries import LogReader
 from kvstore.node.feeds.leader_feed import LogFeed
-from kvstore.node.leader.client_table import WINDOW_STAMPS
+from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.replication.raft.log import Log
 
 FIRST, CLIENT = 1_000, 7

@@ -12,7 +12,7 @@ from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import GroupId, Index, NodeId, Term
 from kvstore.core.log_entries import Entry
 from kvstore.node.leaderless.log import LogTail
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,
     Failure,

@@ -11,7 +11,7 @@ from kvstore.node.effects import ClientRequest
 from kvstore.node.feeds import change_search, examined_keys, watchers
 from kvstore.node.feeds.expiry_feed import ExpiryFeed
 from kvstore.node.feeds.leader_feed import LogFeed
-from kvstore.node.requests import FeedRequest
+from kvstore.node.requests.messages import FeedRequest
 from kvstore.testing import LocalCluster, SimCluster
 from tests.node.feeds.test_watchers import PUT, Watched, changes, cluster, watched
 

@@ -11,7 +11,7 @@ from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import MultileaderConfig
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,
     Failure,

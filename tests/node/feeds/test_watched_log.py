@@ -9,7 +9,13 @@ from kvstore.core.change_feed import decode_changes
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.feeds import decoded_entries, leader_feed, watchers
-from kvstore.node.requests import CreateKeyspaceRequest, DropKeyspaceRequest, Failure, FeedRequest, WriteRequest
+from kvstore.node.requests.messages import (
+    CreateKeyspaceRequest,
+    DropKeyspaceRequest,
+    Failure,
+    FeedRequest,
+    WriteRequest,
+)
 from kvstore.placement.keyspaces import Settings
 from tests.node.three_nodes import SteppedCluster
 

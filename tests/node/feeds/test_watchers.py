@@ -8,8 +8,8 @@ from kvstore.core.crdt import updates
 from kvstore.core.errors import FeedCompacted, InvalidRequest
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import RaftConfig
-from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.requests import (
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,
     Failure,

@@ -16,7 +16,7 @@ from kvstore.core.log_entries import (
     Share,
     encode_entry,
 )
-from tests.node.leader.test_shared_state import KEYS, SECOND, Replica
+from tests.node.leader.state.test_shared_state import KEYS, SECOND, Replica
 
 
 class History:

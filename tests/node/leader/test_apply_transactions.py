@@ -20,8 +20,8 @@ from kvstore.core.transaction_messages import (
     PrepareRequest,
     RangeCheck,
 )
-from kvstore.node.leader import state_machine
-from kvstore.node.leader.client_table import WINDOW_STAMPS
+from kvstore.node.leader.state import state_machine
+from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import HISTORY, table_range, value_prefix
 from kvstore.txn import validation

@@ -7,7 +7,7 @@ import pytest
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import FrameArrived
-from kvstore.node.requests import CreateKeyspaceRequest, DropKeyspaceRequest, HandOverRequest, TransferRequest
+from kvstore.node.requests.messages import CreateKeyspaceRequest, DropKeyspaceRequest, HandOverRequest, TransferRequest
 from kvstore.placement.hand_over import Stage
 from kvstore.placement.keyspaces import Settings
 from tests.node.test_hand_over import KEY, KEYS, carriers, changes, metadata, run_until_stage, write

@@ -4,8 +4,8 @@ import pytest
 
 from kvstore.node.config import RaftConfig
 from kvstore.node.effects import ClientRequest
-from kvstore.node.leader.mvcc_store import PartitionRows
-from kvstore.node.requests import Failure, Found, PageFound, PageRequest, ReadLevel, ReadRequest
+from kvstore.node.leader.state.mvcc_store import PartitionRows
+from kvstore.node.requests.messages import Failure, Found, PageFound, PageRequest, ReadLevel, ReadRequest
 from tests.node.three_nodes import SteppedCluster
 
 KEY, MIB = b"large", 1 << 20

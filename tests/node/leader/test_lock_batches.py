@@ -4,9 +4,9 @@ import pytest
 
 from kvstore.core.commands import encode
 from kvstore.core.transaction_messages import LOCK_BATCH_BYTES_MAX, LockRequest, Release, decode_lock_grants
-from kvstore.node.requests import Found, ReadLevel, ReadRequest, WriteRequest
-from tests.node.leader import test_spanning
-from tests.node.leader.test_spanning import KEYS, prepare, puts, spanning
+from kvstore.node.requests.messages import Found, ReadLevel, ReadRequest, WriteRequest
+from tests.node.leader.serving import test_spanning
+from tests.node.leader.serving.test_spanning import KEYS, prepare, puts, spanning
 
 cluster = test_spanning.cluster
 

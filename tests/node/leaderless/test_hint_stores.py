@@ -7,7 +7,14 @@ from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import FrameArrived
 from kvstore.node.leaderless.hint_stores import HintStoreHost
-from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Failure, Sloppy, Written
+from kvstore.node.requests.messages import (
+    AdminResult,
+    CreateKeyspaceRequest,
+    DropKeyspaceRequest,
+    Failure,
+    Sloppy,
+    Written,
+)
 from kvstore.node.status import hints_status
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspaces import Settings

@@ -6,7 +6,7 @@ from msgspec import msgpack, structs
 from chaos.mutations.rules import RULES
 from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.errors import InvalidRequest
-from kvstore.node.cluster_requests import RestorePageRequest
+from kvstore.node.requests.cluster_requests import RestorePageRequest
 from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch

@@ -11,7 +11,7 @@ from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.node.config import LeaderlessConfig, StorageConfig
 from kvstore.node.effects import ClientRequest
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     Acks,
     AdminResult,
     ComparedPeer,
@@ -368,7 +368,7 @@ def test_siblings_that_exceed_a_request_are_reported_and_replaced() -> None:
 
 
 def test_siblings_that_exceed_any_message_can_be_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvstore.node.causal_partition.RECORD_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("kvstore.node.causal.causal_partition.RECORD_BYTES_MAX", 1 << 20)
     carts = Carts()
     on_both_sides(carts, b"l" * (1 << 20), b"r")
     refused = carts.answer(N2, ReadRequest(carts.group(), [b"k"]))
@@ -429,7 +429,7 @@ def test_the_writes_in_one_message_are_bounded(monkeypatch: pytest.MonkeyPatch) 
     host = carts.nodes[N1].groups.leaderless_partition(carts.group())
     assert host is not None
     before = host.replica.last.index
-    monkeypatch.setattr("kvstore.node.causal_partition.BATCH_BYTES_MAX", 1)
+    monkeypatch.setattr("kvstore.node.causal.causal_partition.BATCH_BYTES_MAX", 1)
     requested = [
         ClientRequest(client, put_of(carts, client, b"k%d" % client), Millis(1 << 40))
         for client in (1_000, 1_001, 1_002)

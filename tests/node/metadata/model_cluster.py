@@ -8,12 +8,12 @@ from random import Random
 
 from kvstore.core.ids import METADATA_GROUP, ClusterId, TimelineId
 from kvstore.core.log_entries import Seal
-from kvstore.node.cluster_requests import NodeReport
 from kvstore.node.metadata import keyspace_planning, state
 from kvstore.node.metadata.plan_actions import command_for
 from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_tasks import MOVES_PER_NODE_MAX
 from kvstore.node.metadata.plan_view import show_plan
+from kvstore.node.requests.cluster_requests import NodeReport
 from kvstore.placement.cluster_plan import CommitPlan, StageChange
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import MembershipState, NodeInfo

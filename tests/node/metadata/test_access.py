@@ -5,10 +5,10 @@ import pytest
 from kvstore.core.access.actions import AddRole, AddUser, DeleteUser, SetRoot
 from kvstore.core.access.state import PasswordHash
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.node.cluster_requests import AccessRequest
 from kvstore.node.config import RaftConfig
 from kvstore.node.metadata.access import known_access
-from kvstore.node.requests import StatusRequest
+from kvstore.node.requests.cluster_requests import AccessRequest
+from kvstore.node.requests.messages import StatusRequest
 from kvstore.wire.rings import encode_ring
 from tests.node.three_nodes import SteppedCluster
 

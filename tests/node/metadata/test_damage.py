@@ -5,13 +5,13 @@ import pytest
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.node.config import StorageConfig
-from kvstore.node.requests import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Written
+from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Written
 from kvstore.node.status import problems_of
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import META, VALUE
+from tests.node.replicas.test_replicas import groups_of
 from tests.node.storage.test_scrubber import flip
-from tests.node.test_replicas import groups_of
 from tests.node.three_nodes import SteppedCluster
 
 

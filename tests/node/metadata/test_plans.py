@@ -7,10 +7,10 @@ import pytest
 from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest, UnknownKeyspace
-from kvstore.node.cluster_requests import NodeReport
 from kvstore.node.member_status import lost_partitions_problems
 from kvstore.node.metadata import plan_executor, state
 from kvstore.node.metadata.plan_state import SetPlan
+from kvstore.node.requests.cluster_requests import NodeReport
 from kvstore.placement.cluster_plan import (
     CancelPlan,
     ClearPlan,

@@ -12,7 +12,7 @@ from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import MultileaderConfig, StorageConfig
 from kvstore.node.multileader import commit_backlog
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.requests import (
+from kvstore.node.requests.messages import (
     Acks,
     AdminResult,
     CreateKeyspaceRequest,

@@ -5,7 +5,7 @@ from copy import deepcopy
 import pytest
 
 from kvstore.core.ids import NodeId
-from kvstore.node.requests import Found, ReadRequest, Written
+from kvstore.node.requests.messages import Found, ReadRequest, Written
 from kvstore.node.status import problems_of
 from kvstore.node.storage.rollback import accept
 from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk, WipeDisk

@@ -10,8 +10,16 @@ from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
 from kvstore.node.effects import REPLACED, DiskSeen, NodeHeartbeat, Stopping
-from kvstore.node.liveness import Identity, Liveness, Peer, PhiAccrualDetector
-from kvstore.node.requests import AdminResult, Answer, CreateKeyspaceRequest, Found, ReadRequest, WriteRequest, Written
+from kvstore.node.members.liveness import Identity, Liveness, Peer, PhiAccrualDetector
+from kvstore.node.requests.messages import (
+    AdminResult,
+    Answer,
+    CreateKeyspaceRequest,
+    Found,
+    ReadRequest,
+    WriteRequest,
+    Written,
+)
 from kvstore.node.status import recovers_from_older_disk
 from kvstore.node.storage.rollback import SAVE_INTERVAL_MS, PeerDisks
 from kvstore.placement.keyspaces import Settings

@@ -6,8 +6,8 @@ import pytest
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import Persisted
-from kvstore.node.leader.partition import LeaderPartition
-from kvstore.node.requests import AdminResult, DropKeyspaceRequest, Failure, Scrubbed, ScrubRequest
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.requests.messages import AdminResult, DropKeyspaceRequest, Failure, Scrubbed, ScrubRequest
 from kvstore.node.storage import scrubber
 from kvstore.node.storage.scrubber import ScrubStatus
 from kvstore.storage.engine import DiskBatch

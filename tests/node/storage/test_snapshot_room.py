@@ -5,8 +5,8 @@ import pytest
 
 from kvstore.core.ids import GroupId
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.disaster_recovery import inventory_of
-from kvstore.node.requests import OutcomeRequest, ReadLevel, ReadRequest, Written
+from kvstore.node.members.disaster_recovery import inventory_of
+from kvstore.node.requests.messages import OutcomeRequest, ReadLevel, ReadRequest, Written
 from kvstore.node.status import problems_of
 from kvstore.placement.recovery_plan import Loss, plan_recovery
 from kvstore.replication.raft.messages import SnapshotChunk

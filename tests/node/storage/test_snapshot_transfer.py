@@ -10,9 +10,9 @@ from kvstore.core.commands import Command, CommandBatch, EntryPayload, Kind, enc
 from kvstore.core.errors import Corruption, MalformedFrame
 from kvstore.core.ids import GroupId, Index, NodeId, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
-from kvstore.node.leader.memtable import NEVER
-from kvstore.node.leader.mvcc_store import History
-from kvstore.node.leader.state_machine import PartitionState
+from kvstore.node.leader.state.memtable import NEVER
+from kvstore.node.leader.state.mvcc_store import History
+from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.storage import snapshot_transfer
 from kvstore.node.storage.snapshot_transfer import Part, SnapshotStore, decode_part
 from kvstore.replication.raft.effects import SnapshotChunkRequest

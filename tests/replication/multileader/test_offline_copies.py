@@ -8,7 +8,7 @@ from kvstore.core.errors import Corruption
 from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import decode_commit
 from kvstore.replication.multileader.messages import Commits
-from kvstore.server.home_cluster import SyncBarrier
+from kvstore.server.offline.home_cluster import SyncBarrier
 from tests.replication.multileader.cluster import MultileaderCluster
 from tests.replication.multileader.test_offline_leaders import N1, N2, N3, SOME, all_have
 from tests.replication.multileader.test_random_runs import check_once

@@ -7,13 +7,13 @@ from kvstore.core.access.actions import AddRole, AddUser, AlterRole, SetRoot
 from kvstore.core.access.state import PasswordHash
 from kvstore.core.errors import KvError
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.node.cluster_requests import AccessRequest
 from kvstore.node.config import AuthConfig
-from kvstore.node.requests import AdminResult, Failure, ReadRequest
+from kvstore.node.requests.cluster_requests import AccessRequest
+from kvstore.node.requests.messages import AdminResult, Failure, ReadRequest
 from kvstore.server.access.authentication import Credentials
 from kvstore.server.access.gate import Gate
-from kvstore.server.grpc_api.admin import AdminApi
-from kvstore.server.metrics import Metrics
+from kvstore.server.admin.api import AdminApi
+from kvstore.server.monitoring.metrics import Metrics
 from kvstore.testing import SimCluster
 from kvstore.testing.sim_transport import SimHost
 

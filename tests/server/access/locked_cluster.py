@@ -13,7 +13,7 @@ from kvstore.core.access.state import UserLimits
 from kvstore.core.commands import encode
 from kvstore.core.errors import PermissionDenied
 from kvstore.core.rights import Grant, Right
-from kvstore.node.cluster_requests import AccessRequest
+from kvstore.node.requests.cluster_requests import AccessRequest
 from kvstore.server.access.authentication import Credentials
 from kvstore.server.access.passwords import hash_password
 from kvstore.server.grpc_api.retry import commit_change

@@ -23,14 +23,14 @@ from kvstore.core.errors import (
     Unauthenticated,
 )
 from kvstore.core.hybrid_clock import STAMP_MAX, stamp_at, wall_of
-from kvstore.node.client_records import checked_commit
+from kvstore.node.causal.client_records import checked_commit
 from kvstore.node.status import NodeStatus
 from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import Change, Commit, encode_commit
 from kvstore.server.access import admin_rules, views
 from kvstore.server.access.operation_ids import client_id_of
+from kvstore.server.admin.api import AdminApi
 from kvstore.server.grpc_api import admission
-from kvstore.server.grpc_api.admin import AdminApi
 from kvstore.server.main import _SERVICES
 from kvstore.v1 import access_pb2, coordination_pb2, kv_pb2, peer_pb2, sync_pb2, testing_pb2
 from kvstore.v1 import admin_pb2 as pb

@@ -31,7 +31,7 @@ from kvstore.core.transaction_messages import (
 )
 from kvstore.node.feeds import change_search
 from kvstore.node.feeds.expiry_feed import Mark
-from kvstore.node.requests import DataRequest, StatusRequest
+from kvstore.node.requests.messages import DataRequest, StatusRequest
 from kvstore.server.access import data_rules
 from kvstore.server.access.operation_ids import client_id_of
 from kvstore.v1 import coordination_pb2 as coordination

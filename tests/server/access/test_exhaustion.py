@@ -11,8 +11,9 @@ import pytest
 
 from kvstore.core.errors import Overloaded
 from kvstore.node.config import LimitsConfig
-from kvstore.server import http_connection, http_server
 from kvstore.server.access import limits
+from kvstore.server.http import connection as http_connection
+from kvstore.server.http import server as http_server
 from kvstore.v1 import kv_pb2 as pb
 from tests.gateway.http.api_client import api_of
 from tests.server.access.locked_cluster import add_user, locked_cluster, may

@@ -6,7 +6,7 @@ import kvstore
 from kvstore.core.access.actions import AddRole, AlterRole
 from kvstore.core.errors import ConfigError, NotReady, PermissionDenied, Unavailable
 from kvstore.node.config import AuthConfig
-from kvstore.node.requests import FeedRequest
+from kvstore.node.requests.messages import FeedRequest
 from kvstore.sim.faults import NetworkFaults, Weather
 from kvstore.v1 import admin_pb2 as pb
 from tests.server.access.gated_simulation import GatedCluster

@@ -9,7 +9,7 @@ from prometheus_client import CollectorRegistry
 from kvstore.core.commands import PutBatch, encode
 from kvstore.core.errors import Overloaded, StorageFull
 from kvstore.core.transaction_messages import CommitBatch, CommitRequest, PrepareRequest, Release
-from kvstore.node.requests import FeedRequest, Found, ReadRequest, WriteRequest
+from kvstore.node.requests.messages import FeedRequest, Found, ReadRequest, WriteRequest
 from kvstore.server.access import fairness, limits
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.access.locked_cluster import User, add_user, error_of, may, shares_the_loop

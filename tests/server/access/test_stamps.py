@@ -8,7 +8,7 @@ from kvstore.core.commands import Command, Kind, encode
 from kvstore.core.errors import ClockTooFarAhead, NotReady
 from kvstore.core.hybrid_clock import stamp_at, wall_of
 from kvstore.core.transaction_messages import CommitBatch, CommitRequest, PrepareRequest
-from kvstore.node.requests import PageRequest, ReadLevel, ReadRequest, WriteRequest
+from kvstore.node.requests.messages import PageRequest, ReadLevel, ReadRequest, WriteRequest
 from kvstore.sim.faults import ClockJump
 from kvstore.v1 import admin_pb2
 from tests.server.access.gated_simulation import GatedCluster

@@ -6,7 +6,7 @@ from kvstore.core import watch_groups
 from kvstore.core.commands import PutBatch, encode
 from kvstore.core.errors import StorageFull
 from kvstore.core.watch_groups import WATCH_GROUPS
-from kvstore.node.requests import WriteRequest
+from kvstore.node.requests.messages import WriteRequest
 from kvstore.server.access.admin_rules import CREATE_WATCH_GROUPS
 from tests.server.access.gated_simulation import GatedCluster
 from tests.server.access.locked_cluster import may

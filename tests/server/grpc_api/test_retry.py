@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from kvstore.core.errors import InvalidRequest, KvError, NoLeader, NotLeader, NotReady, OutcomeUnknown, Overloaded
-from kvstore.node.requests import AdminResult, Answer, Failure
+from kvstore.node.requests.messages import AdminResult, Answer, Failure
 from kvstore.server.grpc_api import retry as module
 from kvstore.server.grpc_api.retry import retry
 

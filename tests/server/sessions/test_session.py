@@ -10,7 +10,7 @@ import pytest
 from kvstore.core.errors import KvError, MalformedFrame, RequestTooLarge, WrongCluster, WrongTimeline
 from kvstore.node.effects import Effects
 from kvstore.node.environment import execute_effects
-from kvstore.node.requests import AdminResult
+from kvstore.node.requests.messages import AdminResult
 from kvstore.server.sessions import session
 from kvstore.storage.engine import DiskBatch
 from kvstore.v1 import kv_pb2 as pb

@@ -12,7 +12,7 @@ import kvstore
 from kvstore.client.rpc import grpc_transport
 from kvstore.core.errors import ConfigError, InvalidRequest, NotConnected, TlsError
 from kvstore.server.grpc_api.errors import METADATA_KEY
-from kvstore.server.joining import error_of
+from kvstore.server.peers.joining import error_of
 from kvstore.tls.certificates import TlsFiles
 from kvstore.tls.channels import open_channel
 from kvstore.v1 import admin_pb2, admin_pb2_grpc

@@ -9,15 +9,15 @@ import pytest
 
 from kvstore.core.errors import ConfigError
 from kvstore.node.config import AuthConfig, TlsConfig
-from kvstore.node.config_schema import split_address
-from kvstore.server.joining import join_cluster
+from kvstore.node.config.schema import split_address
 from kvstore.server.main import open_runtime
+from kvstore.server.peers.joining import join_cluster
 from kvstore.server.tls import listener
 from kvstore.tls import authority as making
 from kvstore.tls.certificates import TlsFiles
 from kvstore.wire.frames import encode_greeting
+from tests.server.peers.test_joining import joined, new_node
 from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster, until
-from tests.server.test_joining import joined, new_node
 from tests.tls.certificate_files import Authority
 
 

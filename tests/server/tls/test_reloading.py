@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.node.config_schema import split_address
+from kvstore.node.config.schema import split_address
 from kvstore.server.tls import node_tls
 from kvstore.tls.certificates import TlsFiles, subject_values
 from tests.server.real_nodes import InProcessCluster, until

@@ -11,7 +11,7 @@ from kvstore.gateway.redis.patterns import compile_pattern
 from kvstore.gateway.redis.replies import RedisError, Reply
 from kvstore.gateway.redis.requests import LIMITS
 from kvstore.gateway.redis.table import COMMANDS, CONTAINERS, NO_KEYS, Call, Command, Flag, command, find_command
-from kvstore.node.config_schema import split_address
+from kvstore.node.config.schema import split_address
 
 SETTINGS: Final = {
     b"appendonly": b"yes",

@@ -1,0 +1,1 @@
+"""What the leaderless and the multileader mode share."""

@@ -1,0 +1,43 @@
+"""Finds what the contradicted entries of a group have written (`replication/raft/contradiction.py`).
+
+The entries name the keys, and the state has their values. So edits and transactions count with their results, and
+writes whose conditions failed do not count.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+
+from kvstore.core.commands import Kind
+from kvstore.core.ids import GroupId
+from kvstore.core.log_entries import Entry, has_commands, shares_of
+from kvstore.core.transaction_messages import PLAIN_BATCHES, Decision, PrepareRequest, decode_logged
+from kvstore.node.effects import LostKey
+from kvstore.node.leader.state.state_machine import PartitionState
+
+
+def written_keys(
+    group: GroupId, entries: Iterable[Entry], states: Mapping[GroupId, PartitionState]
+) -> dict[GroupId, Iterable[LostKey]]:
+    """Return the keys that the last entries of a log have changed, by partition. Raises Corruption."""
+    found: defaultdict[GroupId, dict[bytes, LostKey]] = defaultdict(dict)
+    for payload in filter(has_commands, (entry.payload for entry in entries)):
+        first_stamp, shares = shares_of(payload, group, states.__contains__)
+        for share in shares:
+            for key in _changed_keys(share.batches, first_stamp, states[share.partition]):
+                found[share.partition][key.key] = key
+    return {partition: keys.values() for partition, keys in found.items()}
+
+
+def _changed_keys(batches: Iterable[bytes], since: int, state: PartitionState) -> Iterator[LostKey]:
+    for batch in map(decode_logged, batches):
+        for command in batch.commands if isinstance(batch, (*PLAIN_BATCHES, PrepareRequest, Decision)) else ():
+            stamp, value, expires = next(state.iter_versions(command.key), (0, None, 0))
+            if stamp >= since or (not stamp and command.kind == Kind.DELETE):  # a tombstone may be gone
+                yield LostKey(command.key, value, expires)
+
+
+def all_keys(state: PartitionState) -> Iterator[LostKey]:
+    """Yield every key that has a value. Raises Corruption."""
+    for key, (_, value, expires) in state.newest_versions(b"", b""):
+        if value is not None:
+            yield LostKey(key, value, expires)

@@ -1,0 +1,65 @@
+"""Sends the recent writes of each partition after the state of a snapshot (`storage/snapshot_parts.py`)."""
+
+from typing import TYPE_CHECKING, NamedTuple
+
+from kvstore.core.ids import NodeId
+from kvstore.core.log_entries import LogPosition
+from kvstore.node.storage.snapshot_parts import GROUP_BYTES_MAX, HISTORY_CURSOR, STATE_PER_HISTORY, HistoryReader
+from kvstore.node.storage.snapshot_transfer import Part
+from kvstore.replication.raft.effects import SnapshotChunkRequest
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
+
+
+class _History(NamedTuple):
+    mark: LogPosition
+    prefix: bytes
+    """Begins its cursors, so that parts of two readers are never mixed."""
+    reader: HistoryReader
+
+
+class HistorySender:
+    """The histories that the leader of a group is sending, to learners and to voters."""
+
+    def __init__(self, group: "PartitionGroup", context: "GroupContext") -> None:
+        self._group, self._oldest_cursors = group, context.oldest_cursors
+        self._part_bytes = context.move_throttle.chunk_bytes(context.snapshots.chunk_bytes)
+        self._histories: dict[NodeId, _History] = {}
+        self._readers = 0
+
+    def follow(self, peer: NodeId, part: Part, state_bytes: int | None) -> Part:
+        """Let the history follow the last part of the state; without `state_bytes`, as much as the limits allow."""
+        group, log, history = self._group, self._group.raft.log, self._histories.get(peer)
+        if not part.done or part.mark.index < log.start.index:
+            return part
+        if history is None or history.mark != part.mark or history.reader.has_begun:
+            reader = HistoryReader(
+                group.group,
+                log,
+                part.mark.index,
+                group.history_spans(),
+                group.archive,
+                self._part_bytes,
+                state_bytes=STATE_PER_HISTORY * GROUP_BYTES_MAX if state_bytes is None else state_bytes,
+                cursors=self._oldest_cursors(group.group),
+            )
+            self._readers += 1
+            history = self._histories[peer] = _History(part.mark, b"%b%d" % (HISTORY_CURSOR, self._readers), reader)
+        return part._replace(next_cursor=history.prefix + b":0", done=False)
+
+    def read(self, wanted: SnapshotChunkRequest) -> Part | None:
+        """Return the requested part of the history; None if the request is for a part of the state.
+
+        If the cursor is of an earlier transfer, the part ends the snapshot without a history.
+        """
+        if not wanted.cursor.startswith(HISTORY_CURSOR):
+            return None
+        assert wanted.mark is not None, "a transfer that has a cursor has a mark"
+        history, (prefix, _, number) = self._histories.get(wanted.peer), wanted.cursor.rpartition(b":")
+        found = history.reader.part(int(number)) if history is not None and history.prefix == prefix else None
+        data, is_last = found or (b"", True)
+        return Part(wanted.mark, wanted.cursor, data, b"%b:%d" % (prefix, int(number) + 1), is_last)
+
+    def close(self, peer: NodeId) -> None:
+        self._histories.pop(peer, None)

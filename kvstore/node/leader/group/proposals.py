@@ -1,0 +1,423 @@
+"""The log entries of a group's leader: proposes the collected writes of its partitions, and answers them.
+
+Values expire by the log's time (`state_machine.py`), which stands still without writes. So a leader proposes an entry
+without commands when a value expires by its clock: one for all within `TIME_ENTRY_INTERVAL_MS`, and at once if a
+linearizable or snapshot read finds such a value. The read waits for that entry. So no client gets a value that has
+expired by the leader's clock, and none gets the answer that it has expired before all replicas agree.
+
+*Closed timestamps* decide when a leader may serve a snapshot read, so that repeated reads return the same result.
+
+A snapshot at stamp S is final when every write at or before S is applied, and none will come. A leader can ensure both
+for its own writes: it first sets its clock beyond S, and it waits for writes in progress. But the next leader's clock
+may be behind. So the log has the closed timestamp, up to which leaders may serve snapshots
+(`EntryPayload.closed_timestamp`), and a new leader waits until its clock is beyond that before it writes anything. It
+must not set the clock forward instead: a write that another node accepts a moment later would get an earlier stamp, and
+a snapshot between the two would have the later write without the earlier one.
+
+The closed timestamp is advanced when a client requests a later snapshot, and a little further, so that the next
+requests need not wait. While snapshots are in use, every entry that is written anyway advances it, too. Without
+snapshot reads there is no cost. (The term is CockroachDB's.)
+"""
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+from msgspec.msgpack import encode
+
+from kvstore.core.commands import EntryPayload, StampRun
+from kvstore.core.errors import KvError, OutcomeUnknown, Overloaded
+from kvstore.core.hybrid_clock import AHEAD_MS_MAX, HybridClock, Stamp, stamp_at, wall_of
+from kvstore.core.ids import GroupId, Index, Instant, Millis, Term
+from kvstore.core.log_entries import (
+    Entry,
+    GroupEntry,
+    LogPosition,
+    PartitionChange,
+    Share,
+    encode_entry,
+)
+from kvstore.core.ranges import KeyRange, KeySet
+from kvstore.core.transaction_messages import (
+    Decision,
+    DecisionForgotten,
+    DecisionQuery,
+    PrepareRequest,
+    keys_written,
+)
+from kvstore.node.leader.group.apply_budget import ApplyBudget
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.leader.serving.queued_writes import QueuedWrite, refuse
+from kvstore.node.leader.state.memtable import NEVER
+from kvstore.node.requests.messages import Acks, Failure, Receipt, Written
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.client_table import Answers
+from kvstore.replication.raft.effects import ProposalRequested
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.group.partition_group import PartitionGroup
+
+
+PAYLOAD_BYTES_MAX = 4 << 20
+TIME_ENTRY_INTERVAL_MS = 200
+PARTLY_APPLIED = "a transaction has locked one of the keys, and others may be written: retry for each partition"
+_LEADER, _ALL = Acks.LEADER, Acks.ALL  # members of an enum are slow to look up
+
+
+def _arrival(write: QueuedWrite) -> int:
+    """Order the writes of a client: handles count up, and those of forwarded requests down from 0."""
+    return abs(write.handle)
+
+
+class ProposedEntry:
+    """The writes of one log entry that is not applied yet."""
+
+    __slots__ = ("_keys", "_partition_keys", "answers_early", "first_stamp", "term", "writes")
+
+    def __init__(self, term: Term, writes: list[QueuedWrite], first_stamp: int) -> None:
+        self.term, self.writes, self.first_stamp = term, writes, first_stamp
+        self.answers_early = _LEADER in [write.acks for write in writes]
+        """Whether a write is answered as soon as this disk has it."""
+        self._keys: dict[int, frozenset[bytes]] = {}
+        self._partition_keys: dict[GroupId, list[bytes]] = {}
+
+    def fail(self, out: StepOutput, error: KvError) -> None:
+        _fail(out, self.writes, error)
+
+    def changes(self, partition: LeaderPartition, keys: KeySet | None) -> bool:
+        """Return whether it writes any key of a partition (None), one of a range in that partition, or one of these
+        keys of the partition's keyspace.
+        """
+        if keys is None:
+            return any(write.concerns(partition) for write in self.writes)
+        if isinstance(keys, KeyRange):
+            return not keys.isdisjoint(self._keys_in(partition.group))
+        return not keys.isdisjoint(self._keys_of(partition.settings.keyspace))
+
+    def _keys_in(self, partition: GroupId) -> list[bytes]:
+        """Return the keys that it writes in a partition."""
+        if not self._partition_keys:
+            for write in self.writes:
+                keys = iter(keys_written(write.batch))
+                for each, count in write.runs or [(write.partition.group, None)]:
+                    self._partition_keys.setdefault(each, []).extend(islice(keys, count))
+        return self._partition_keys.get(partition, [])
+
+    def _keys_of(self, keyspace: int) -> frozenset[bytes]:
+        """Return the keys that it writes. They are computed when needed, which is only with transactions."""
+        keys = self._keys.get(keyspace)
+        if keys is None:
+            batches = (write.batch for write in self.writes if write.partition.settings.keyspace == keyspace)
+            keys = self._keys[keyspace] = frozenset(key for batch in batches for key in keys_written(batch))
+        return keys
+
+
+class Proposals:
+    """The entries that this leader has proposed, until their writes are answered."""
+
+    def __init__(self, group: "PartitionGroup", clock: HybridClock) -> None:
+        self._group, self._raft, self._clock = group, group.raft, clock
+        self._encode = _encode_shares if group.carries_partitions else _encode_batches
+        self.entries: dict[Index, ProposedEntry] = {}
+        """Those that are not applied yet."""
+        self.awaiting_all_replicas: deque[tuple[Index, QueuedWrite, Answers]] = deque()
+        self.time = Millis(0)
+        """The log's time after this leader's latest entry."""
+        self._clock_offset: int | None = None
+        self._budget = ApplyBudget(self.entries)
+
+    def is_writing(self, partition: LeaderPartition, keys: KeySet | None, until: int) -> bool:
+        """Return whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
+        for proposed in self.entries.values():
+            if proposed.first_stamp > until:
+                return False
+            if proposed.changes(partition, keys):
+                return True
+        return False
+
+    @property
+    def is_preparing(self) -> bool:
+        """Whether an entry in progress prepares a share of a two-phase commit."""
+        return any(
+            write.joint is None and isinstance(write.batch, PrepareRequest) and not write.batch.is_single_partition
+            for proposed in self.entries.values()
+            for write in proposed.writes
+        )
+
+    def propose_collected(self, out: StepOutput) -> None:
+        """Propose the collected writes, and then the transactions, with as many in each entry as fit."""
+        group = self._group
+        partitions, group.writing = group.writing, {}
+        writes = [write for partition in partitions.values() for write in partition.take_writes(out)]
+        if len(partitions) > 1 and any(write.runs for write in writes):
+            writes.sort(key=_arrival)  # writes of one key may have waited in the queues of different partitions
+        if late := self._budget.defer(writes, group.joints.turns()):
+            for write in writes:
+                if write.handle in late:
+                    write.partition.block(write)
+            writes = [write for write in writes if write.handle not in late]
+        while writes:
+            size = taken = 0
+            while taken < len(writes) and (not taken or size + len(writes[taken].data) <= PAYLOAD_BYTES_MAX):
+                size += len(writes[taken].data)
+                taken += 1
+            self.propose_entry(out, writes[:taken])
+            writes = writes[taken:]
+        if group.joints.ready:
+            for joints in group.joints.take_entries(out, PAYLOAD_BYTES_MAX, late):
+                self.propose_entry(out, joints)
+        self._budget.on_proposed(self._raft.last.index)
+
+    def propose_entry(
+        self, out: StepOutput, writes: list[QueuedWrite], changes: Sequence[PartitionChange] = ()
+    ) -> bool:
+        """Propose an entry. Return whether it is in the log; if not, its writes are answered."""
+        group, count = self._group, sum([write.stamps for write in writes])
+        if (state := group.state) is not None:
+            self._clock.observe(Stamp(state.stamp))
+            group.closed_timestamps.begin_term(self._raft.term, state.closed_timestamp)
+        first = self._clock.reserve(out.now.wall, max(1, count))
+        payload = self._encode(first, writes, group.closed_timestamps.next_to_close(out.now.wall), changes)
+        may_defer = not changes and _ALL not in [write.acks for write in writes]
+        effects = group.step_replica(out, ProposalRequested((payload,), may_defer))
+        if effects.accepted is not None:
+            term, index = effects.accepted
+            self.entries[index] = ProposedEntry(term, writes, first)
+            self.time, self._clock_offset = wall_of(first), out.now.wall - out.now.monotonic
+            return True
+        group.closed_timestamps.on_entry_refused()
+        if effects.overloaded:
+            error = Overloaded("the partition's log is full of uncommitted writes", retry_after_ms=50)
+            _fail(out, writes, error)
+        else:
+            refuse(out, writes)
+        return False
+
+    def is_clock_steady(self, now: Instant) -> bool:
+        """Return whether this process has stamped an entry, and the wall clock has not jumped ahead since."""
+        return self._clock_offset is not None and now.wall - now.monotonic <= self._clock_offset + AHEAD_MS_MAX
+
+    def propose_time(self, out: StepOutput, due: Millis) -> Millis | None:
+        """Propose an entry without writes if the next value, which expires at `due`, needs it now. Return when to check
+        again.
+        """
+        wall = out.now.wall
+        if due == NEVER or due <= self.time or self._group.writing:  # an entry with that time is on its way
+            return None
+        if not any(partition.has_blocked_reads for partition in self._group.blocked.values()):
+            due = max(due, Millis(self.time + TIME_ENTRY_INTERVAL_MS))
+        if due <= wall:
+            self.propose_entry(out, [])
+            due = Millis(wall + TIME_ENTRY_INTERVAL_MS)
+        return Millis(out.now.monotonic + due - wall)
+
+    # ── answers ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def pop_committed(self, out: StepOutput, entry: Entry) -> ProposedEntry | None:
+        """Return the writes of a committed entry, if this leader has proposed it."""
+        proposed = self.entries.pop(entry.index, None)
+        self._budget.on_resumed()
+        if proposed is not None and proposed.term != entry.term:
+            # The entry of another leader has this index, so this leader's entry can never be committed.
+            refuse(out, proposed.writes)
+            return None
+        return proposed
+
+    def answer(self, out: StepOutput, index: Index, proposed: ProposedEntry, answers: list[Answers | None]) -> None:
+        """Answer the writes of an entry that was applied."""
+        partition: LeaderPartition | None = None
+        receipt: Receipt | None = None
+        replicas = self._raft.replicas_with(index)
+        for write, results in zip(proposed.writes, answers, strict=True):
+            if write.joint is not None:
+                if not write.joint.on_applied(out, index, results):
+                    self._group.joints.blocked.append(write.joint)
+                continue
+            if results is None and write.runs:
+                _fail(out, [write], OutcomeUnknown(PARTLY_APPLIED))
+                continue
+            if results is None:
+                write.partition.block(write)
+                continue
+            if isinstance(write.batch, PrepareRequest):
+                write.partition.on_validated(out, write.batch, results)
+            if write.acks == _ALL and self._raft.stored_on_all < index:
+                self.awaiting_all_replicas.append((index, write, results))
+            elif write.acks != _LEADER or write.handle:
+                if receipt is None or write.partition is not partition:
+                    partition, receipt = write.partition, write.partition.receipt(index, replicas)
+                out.reply(write.handle, Written(encode(results), receipt))
+
+    def answer_fully_replicated(self, out: StepOutput) -> None:
+        """Answer the writes that waited for every replica."""
+        while self.awaiting_all_replicas and self.awaiting_all_replicas[0][0] <= self._raft.stored_on_all:
+            index, write, results = self.awaiting_all_replicas.popleft()
+            out.reply(write.handle, Written(encode(results), write.partition.receipt(index)))
+
+    def drop_closed(self, is_open: Callable[[int], bool]) -> None:
+        """Drop the writes that wait for every replica although their clients have given up."""
+        if self.awaiting_all_replicas:
+            self.awaiting_all_replicas = deque(each for each in self.awaiting_all_replicas if is_open(each[1].handle))
+
+    def on_persisted(self, out: StepOutput, end: LogPosition) -> None:
+        """Handle that this disk has the log up to `end`."""
+        early: list[tuple[Index, ProposedEntry]] = []
+        for index, proposed in self.entries.items():
+            if index > end.index or proposed.term != end.term:
+                break
+            early.append((index, proposed))
+        if any(proposed.answers_early for _, proposed in early):
+            self._answer_early(out, early)
+
+    def _answer_early(self, out: StepOutput, entries: list[tuple[Index, ProposedEntry]]) -> None:
+        """Answer writes with `acks=leader`, since they are on this disk. The receipt counts one replica.
+
+        A write that may be a retry waits until it is applied, because its answer is that of the first attempt. That one
+        was applied, or is in an earlier entry: a leader proposes only when it has applied everything that it found in
+        its log. A write also waits if the state is damaged, or if it has transactions that an earlier leader prepared.
+        """
+        seen: dict[tuple[GroupId, int], int] = {}
+        """The largest operation number of each client in a partition's entries that are not applied yet."""
+        for index, proposed in entries:
+            stamp = proposed.first_stamp
+            for position, write in enumerate(proposed.writes):
+                batch, state = write.batch, write.partition.state
+                if isinstance(batch, Decision | DecisionQuery | DecisionForgotten):
+                    stamp += len(batch)
+                    continue
+                is_new = batch.first > seen.get((write.partition.group, batch.client), 0)
+                is_new = is_new and state is not None and state.takes_at_once(batch)
+                if is_new and write.acks == Acks.LEADER and write.handle:
+                    receipt = write.partition.receipt(index)
+                    out.reply(write.handle, Written(encode(StampRun(stamp, len(batch))), receipt))
+                    proposed.writes[position] = write._replace(handle=0)
+                for partition, _ in write.runs or [(write.partition.group, 0)]:
+                    seen[partition, batch.client] = max(seen.get((partition, batch.client), 0), batch.last)
+                stamp += len(batch)
+
+    def on_leadership_lost(self, out: StepOutput) -> None:
+        """Answer all writes in progress: the next leader may commit them or not."""
+        lost = OutcomeUnknown("leadership moved while the write was in progress")
+        _fail(out, self._unanswered(), lost)
+        self.entries.clear()
+        self.awaiting_all_replicas.clear()
+        self.time = Millis(0)
+
+    def fail_writes_of(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
+        """Answer the writes in progress of a dropped partition."""
+        _fail(out, [write for write in self._unanswered() if write.partition is partition], OutcomeUnknown(str(error)))
+
+    def _unanswered(self) -> list[QueuedWrite]:
+        proposed = [write for entry in self.entries.values() for write in entry.writes]
+        return proposed + [write for _, write, _ in self.awaiting_all_replicas]
+
+
+def _fail(out: StepOutput, writes: list[QueuedWrite], error: KvError) -> None:
+    """Answer writes that still wait for their answer with an error."""
+    failure = Failure.of(error)
+    for write in writes:
+        if write.handle:
+            out.reply(write.handle, failure)
+
+
+def _encode_batches(
+    first_stamp: Stamp, writes: list[QueuedWrite], closed_timestamp: int, changes: Sequence[PartitionChange]
+) -> bytes:
+    """Return the entry of a group with a single partition."""
+    if changes:
+        return encode_entry(GroupEntry(first_stamp, first_stamp, closed_timestamp, [], list(changes)))
+    return encode(EntryPayload(first_stamp, [write.data for write in writes], closed_timestamp))
+
+
+def _encode_shares(
+    first_stamp: Stamp, writes: list[QueuedWrite], closed_timestamp: int, changes: Sequence[PartitionChange]
+) -> bytes:
+    """Return the entry of a group that carries many partitions."""
+    shares: list[Share] = []
+    stamp: int = first_stamp
+    joints = 0
+    for write in writes:
+        if write.joint is not None:
+            joints += bool(write.handle)
+            shares.append(Share(write.partition.group, stamp, [write.data], joints))
+        elif write.runs:
+            shares.append(Share(write.partition.group, stamp, [write.data], 0, write.runs))
+        elif shares and shares[-1].partition == write.partition.group and not shares[-1].runs:
+            shares[-1].batches.append(write.data)
+        else:
+            shares.append(Share(write.partition.group, stamp, [write.data]))
+        stamp += write.stamps
+    return encode_entry(GroupEntry(first_stamp, stamp, closed_timestamp, shares, list(changes)))
+
+
+AHEAD_MS: Final = 200
+"""How far beyond the present an entry closes. After an election, the first write waits for this long at most."""
+WAIT_MS_MAX: Final = 2 * AHEAD_MS
+"""If the previous leader's clock was further ahead, the new one sets its clock forward: writes cannot wait for long."""
+IN_USE_MS: Final = 2_000
+
+
+class ClosedTimestamps:
+    """The leader's part of this, for one partition."""
+
+    def __init__(self, clock: HybridClock) -> None:
+        self._clock = clock
+        self._in_use_until = Millis(0)
+        self._proposed = 0
+        """The closed timestamp once the entries in progress are applied."""
+        self._term = Term(0)
+        self.needs_entry = False
+        """Whether a read waits for an entry that closes a later timestamp, or outdated rows for a later time."""
+
+    def now(self, wall: Millis, applied: int) -> int:
+        """Return a stamp that is not before any answered write, and before everything that is written later.
+
+        `applied` is the latest stamp in the state. It may be that of an earlier leader whose clock was ahead of this
+        one.
+        """
+        stamp = Stamp(max(self._clock.latest, stamp_at(wall), applied))
+        self._clock.observe(stamp)
+        return stamp
+
+    def can_serve(self, as_of: int, closed_timestamp: int, wall: Millis) -> bool:
+        """Return whether the log, closed up to `closed_timestamp`, allows this snapshot; if not, an entry is needed.
+
+        Raises ClockTooFarAhead.
+        """
+        self._clock.check(wall, Stamp(as_of))
+        self._clock.observe(Stamp(as_of))
+        self._in_use_until = Millis(wall + IN_USE_MS)
+        if as_of <= closed_timestamp:
+            return True
+        self.needs_entry = self.needs_entry or as_of > self._proposed
+        return False
+
+    def wait_ms(self, term: Term, closed_timestamp: int, wall: Millis) -> int:
+        """Return how long the leader of this term has to wait before its first entry."""
+        return 0 if term == self._term else self.ms_until(closed_timestamp, wall)
+
+    def ms_until(self, closed_timestamp: int, wall: Millis) -> int:
+        """Return how long to wait until the clock has passed a timestamp that another leader has closed."""
+        if closed_timestamp <= self._clock.latest:
+            return 0
+        ahead_ms = wall_of(Stamp(closed_timestamp)) + 1 - wall
+        return ahead_ms if 0 < ahead_ms <= WAIT_MS_MAX else 0
+
+    def begin_term(self, term: Term, closed_timestamp: int) -> None:
+        """Set the clock beyond the snapshots that earlier leaders may have served, before the first write as leader."""
+        if term != self._term:
+            self._term, self._proposed, self.needs_entry = term, 0, False
+            self._clock.observe(Stamp(closed_timestamp))
+
+    def on_entry_refused(self) -> None:
+        """Handle that an entry was refused: its timestamp has to be closed by another one."""
+        self._proposed = 0
+
+    def next_to_close(self, wall: Millis) -> int:
+        """Return the timestamp that the next entry closes; 0: no later one, because snapshots are not in use."""
+        self.needs_entry = False
+        if wall >= self._in_use_until:
+            return 0
+        self._proposed = max(self._proposed, self._clock.latest, stamp_at(Millis(wall + AHEAD_MS)))
+        return self._proposed

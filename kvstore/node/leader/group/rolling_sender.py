@@ -1,0 +1,145 @@
+"""The rolling snapshots that the leader of a group sends (`storage/snapshot_parts.py`), and the progress of moves."""
+
+from typing import TYPE_CHECKING, Final
+
+from kvstore.core.ids import Index, Millis, NodeId
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.rolling_snapshot import DUE_ROWS_MAX, RollingSnapshot
+from kvstore.node.storage.snapshot_transfer import Part
+from kvstore.placement.replica_change import ReplicaChange
+from kvstore.replication.raft.effects import SnapshotChunkRequest
+from kvstore.replication.raft.messages import ROLLING_CURSOR
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
+
+REPLAYED_BYTES_MAX: Final = 1 << 20
+"""A new replica gets a log up to this size from its first entry on. Otherwise it gets a snapshot."""
+
+
+class RollingSender:
+    """Reads the snapshots for learners as fast as the throttle allows, and those for voters at once."""
+
+    def __init__(self, group: "PartitionGroup", context: "GroupContext") -> None:
+        self._group, self._raft, self._throttle = group, group.raft, context.move_throttle
+        self._store = context.snapshots
+        self._next_chunk_at: dict[NodeId, float] = {}
+        self.delayed: dict[NodeId, SnapshotChunkRequest] = {}
+        self._readers = 0
+        self._restarts: dict[NodeId, str] = {}
+        """Why the snapshot for each learner last began again."""
+        self._installed: dict[NodeId, Index] = {}
+        """The mark of each learner's snapshot if its last part was sent, otherwise 0."""
+        self._change = 0
+        self._copied_bytes = 0
+        """What this replica has sent to the learners of that change."""
+        self._copied_upto: dict[NodeId, Index] = {}
+        """Up to which entry that includes the log of each."""
+
+    def prepare(self, out: StepOutput, change: ReplicaChange) -> bool:
+        """Before the learners are logged: cut the first entry off a long log, because entries are not throttled.
+
+        The same holds if the group has adopted a partition, whose rows are not in the log and need a snapshot anyway.
+        Return False while that has to wait for a flush.
+        """
+        if self._change != change.number:
+            self._change, self._copied_bytes, self._copied_upto = change.number, 0, {}
+            self._restarts, self._installed = {}, {}
+        log, state = self._raft.log, self._group.state
+        if log.start.index or change.is_last_step or not change.arriving:
+            return True
+        has_adopted = any(span.after for span in self._group.log_spans().values())
+        if not has_adopted and sum(log.sizes(log.start.index, log.last.index)) <= REPLAYED_BYTES_MAX:
+            return True
+        if state is not None and state.flushed.index:
+            self._group.compaction.cut(out, Index(1))
+        return bool(log.start.index)
+
+    def is_rolling(self, wanted: SnapshotChunkRequest) -> bool:
+        """Voters of a group with a single partition may be at format level 1, which has no rolling snapshots."""
+        is_begun = wanted.cursor.startswith(ROLLING_CURSOR)
+        return is_begun or self._group.carries_partitions or self._is_learner(wanted.peer)
+
+    def _is_learner(self, peer: NodeId) -> bool:
+        return peer in self._raft.configuration.learners
+
+    def read(self, now: Millis, wanted: SnapshotChunkRequest) -> Part | None:
+        """Return the requested part; None if it has to wait. Raises Corruption."""
+        peer, free_bytes, is_learner = wanted.peer, 0, self._is_learner(wanted.peer)
+        self.delayed.pop(peer, None)
+        if is_learner and now < self._next_chunk_at.get(peer, 0):
+            self.delayed[peer] = wanted
+            return None
+        part = self._group.history.read(wanted)
+        if part is None:
+            rolling, cursor = self._snapshot_for(wanted)
+            rolling.on_reply(cursor, wanted.delay_ms, self._new_bytes_max(wanted))
+            found = rolling.read(now, cursor, max(wanted.mark_min, self._oldest_mark))
+            if found is None:
+                return None
+            # The copy would never end if the throttle were slower than the writes of clients.
+            free_bytes = rolling.changed_bytes
+            part = self._group.history.follow(peer, found, rolling.copied_bytes if is_learner else None)
+        if not is_learner:
+            return part
+        self._next_chunk_at[peer] = self._throttle.charge(now, len(part.data), free_bytes)
+        self._copied_bytes += len(part.data)
+        self._copied_upto[peer], self._installed[peer] = part.mark.index, Index(part.mark.index * part.done)
+        return part
+
+    def _new_bytes_max(self, wanted: SnapshotChunkRequest) -> int:
+        """Return how many bytes of rows that were not sent before a part may have."""
+        limit = self._store.chunk_bytes
+        return self._throttle.chunk_bytes(limit, wanted.round_trip_ms) if self._is_learner(wanted.peer) else limit
+
+    @property
+    def _oldest_mark(self) -> Index:
+        """The mark of a snapshot stays within the entries that the log keeps anyway."""
+        state, entries_max = self._group.state, self._group.compaction.limits.entries_max
+        assert state is not None, "only an open state is read"
+        return Index(max(1, self._raft.log_start.index, state.flushed.index - entries_max))
+
+    def _snapshot_for(self, wanted: SnapshotChunkRequest) -> tuple[RollingSnapshot, bytes]:
+        """Return the snapshot to read, and the cursor in it. It is a new one unless the request continues the last."""
+        group, peer = self._group, wanted.peer
+        rolling = self._store.rolling.get((group.group, peer))
+        if rolling is not None and rolling.has_cursor(wanted.cursor):
+            if rolling.due_rows <= DUE_ROWS_MAX:
+                return rolling, wanted.cursor
+            self._restarts[peer] = "clients write faster than the changed rows can be sent"
+        elif 0 < self._installed.get(peer, 0) < self._raft.log_start.index:
+            self._restarts[peer] = "the log was cut before it had caught up: raise raft.log_bytes_max"
+        elif peer in self._copied_upto and (rolling is None or rolling.copied_bytes):
+            self._restarts[peer] = "it did not answer for a minute, or has lost the earlier parts"
+        self._store.close(group.group, peer)
+        self._readers += 1
+        rolling = self._store.rolling[group.group, peer] = RollingSnapshot(
+            self._store,
+            group.group,
+            group.group_metadata.data,
+            prefix=b"%b%d.%d" % (ROLLING_CURSOR, self._raft.term, self._readers),
+            with_partitions=group.carries_partitions,
+            part_bytes=self._store.chunk_bytes,
+        )
+        return rolling, b""
+
+    def obstacles(self) -> list[str]:
+        """Describe what delays the snapshots, apart from the throttle."""
+        reasons = [f"the snapshot for {peer} began again, because {why}" for peer, why in self._restarts.items()]
+        for (group, peer), rolling in self._store.rolling.items():
+            if group == self._group.group and rolling.due_rows:
+                reasons.append(f"{rolling.due_rows:,} rows have changed since they were sent to {peer}")
+        return reasons
+
+    def close(self, peer: NodeId) -> None:
+        self.delayed.pop(peer, None)
+
+    def copied_bytes(self, change: ReplicaChange) -> int:
+        """Return the size of the snapshots and entries that this replica has sent until the learners caught up."""
+        log = self._raft.log
+        for each in self._raft.followers() if not change.is_last_step else ():
+            after = max(log.start.index, self._copied_upto.get(each.peer, log.start.index))
+            if each.peer in change.arriving and each.match > after:
+                self._copied_bytes += sum(log.sizes(after, each.match))
+                self._copied_upto[each.peer] = each.match
+        return self._copied_bytes

@@ -1,0 +1,193 @@
+"""A Raft group that carries many partitions, also of different keyspaces. One log entry has the writes of all of them.
+
+It replaces three components of `PartitionGroup` with their variants for many partitions, and stores the rows that say
+which partitions its log has.
+
+A snapshot is stored beside the old rows. If the disk has no room for both, the replica *discards* these, and from then
+on behaves like a damaged one: it votes and appends entries, but applies none until the snapshot is complete. It does so
+only if a quorum of other replicas has a state, and has reached a position beyond its log. The first condition keeps the
+group safe from the loss of a node. The second one makes a late chunk harmless: two replicas never rely on each other.
+"""
+
+from typing import TYPE_CHECKING
+
+from kvstore.core.errors import Corruption
+from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.log_entries import (
+    Entry,
+    Seal,
+)
+from kvstore.node.leader.group.log_retention import SharedLogCompaction
+from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
+from kvstore.node.leader.state.partition_changes import SharedPartitionChanges
+from kvstore.node.leader.state.shared_state import SharedState
+from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.snapshot_parts import LogSpan
+from kvstore.node.storage.snapshot_transfer import SharedSnapshotReceiver
+from kvstore.replication.raft.effects import Damaged
+from kvstore.replication.raft.messages import SnapshotChunk
+from kvstore.replication.raft.replica import RaftReplica
+from kvstore.storage.engine import Engine
+from kvstore.storage.group_metadata import GroupMetadata, PartitionRow, put_metadata, put_partition
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.group.hand_over import SealedRows
+
+CUT_INTERVAL_MS = 10
+"""Pause between two steps that archive entries, while no other events arrive."""
+
+
+class SharedGroup(PartitionGroup):
+    """One replica of such a group."""
+
+    carries_partitions = True
+    _state: SharedState | None
+    changes: SharedPartitionChanges
+    compaction: SharedLogCompaction
+
+    def __init__(
+        self,
+        group: GroupId,
+        raft: RaftReplica,
+        group_metadata: GroupMetadata,
+        context: GroupContext,
+        *,
+        engine: Engine,
+        rows: dict[GroupId, PartitionRow],
+        sealed_rows: "SealedRows",
+    ) -> None:
+        """`rows` are those of the group's partitions on disk."""
+        self.rows, self._sealed_rows = rows, sealed_rows
+        self.size = 0
+        """The number of partitions that the metadata assigns to the group."""
+
+        def open_state(data: int) -> SharedState:
+            alone = raft.is_only_voter
+            return SharedState(group, engine, data, rows, context.snapshots, alone=alone, sealed_rows=sealed_rows.find)
+
+        super().__init__(group, raft, group_metadata, context, open_state)
+        self.changes = SharedPartitionChanges(self, context.clock)
+        applied = raft.log_start if self._state is None else self._state.applied
+        self.compaction = SharedLogCompaction(self, context.limits, applied.index)
+        self.receiver = SharedSnapshotReceiver(group, context.snapshots, rows, self.archive)
+
+    # ── partitions ───────────────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def state(self) -> SharedState | None:
+        return self._state
+
+    @property
+    def waits_for_first_partition(self) -> bool:
+        """Whether the metadata assigns partitions to the group, and its log has not opened any yet."""
+        return bool(self.size) and not self.rows and self.changes.metadata.hand_over is None
+
+    def state_of(self, partition: GroupId) -> PartitionState | None:
+        state = None if self._state is None else self._state.partition(partition)
+        return None if state is None or state.seal is not None else state
+
+    def _may_have_transactions(self) -> list[GroupId]:
+        return [] if self._state is None else self._state.partitions.with_open_transactions()
+
+    def seals(self) -> dict[GroupId, Seal]:
+        return {} if self._state is None else self._state.partitions.seals()
+
+    def flushed_seal(self, partition: GroupId) -> Seal | None:
+        return None if self._state is None else self._state.partitions.flushed_seal(partition)
+
+    def has_row(self, partition: GroupId) -> bool:
+        return partition in self.rows
+
+    def offset_of(self, partition: GroupId) -> int:
+        row = self.rows.get(partition)
+        return 0 if row is None else row.offset
+
+    def log_start_of(self, partition: GroupId) -> Index:
+        return Index(max(self.raft.log_start.index, self.rows[partition].adopted_at - 1))
+
+    def history_spans(self) -> dict[GroupId, LogSpan]:
+        """Only retained feeds have cursors. If there are any, they get all the room for the history."""
+        assert self._state is not None, "a snapshot was just read from it"
+        spans, retained = self.log_spans(), self._state.partitions.retained
+        return {each: span for each, span in spans.items() if each in retained} or spans
+
+    def _stored_partitions(self) -> list[GroupId]:
+        return [each for each, row in self.rows.items() if row.data]
+
+    def data_of(self, partition: GroupId) -> int | None:
+        row = self.rows.get(partition)
+        return None if row is None or self._state is None else row.data or None
+
+    def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
+        state = self._state
+        if state is not None and state.damage is not None:
+            error, state.damage = state.damage, None
+            self.on_damage(out, error)
+        changes, compaction = self.changes, self.compaction
+        if changes.adopt_at is not None and changes.adopt_at <= out.now.monotonic:
+            changes.adopt_at, changes.is_outdated = None, True
+        if compaction.cut_wanted:
+            compaction.cut(out, compaction.cut_wanted)
+        proposes = super().finish(out, may_propose=may_propose)
+        soon = Millis(out.now.monotonic + CUT_INTERVAL_MS) if compaction.cut_wanted else changes.adopt_at
+        if soon is not None and (self._alarm is None or soon < self._alarm):
+            self._set_alarm(soon)
+        return proposes
+
+    # ── rows of partitions ───────────────────────────────────────────────────────────────────────────────────────
+
+    def _on_committed(self, out: StepOutput, entries: list[Entry]) -> None:
+        state = self._state  # damage in a later entry drops it, but the earlier ones count
+        super()._on_committed(out, entries)
+        if state is None or not state.partitions.changed_rows:
+            return
+        for adoption, adopted in state.partitions.adoptions:
+            self._sealed_rows.take(out, adoption)
+            adopted.put_adopted(out.batch)
+            self.archive.take_over(out.batch, adoption.partition, adoption.source, adoption.seal.position)
+        for partition, row in state.partitions.changed_rows.items():
+            put_partition(out.batch, partition, row)
+            if not row.dropped_at and not row.adopted_at:
+                self.archive.add(out.batch, partition, 0, 0)
+        self.changes.on_rows_changed(state.partitions.changed_rows)
+        state.partitions.adoptions, state.partitions.changed_rows = [], {}
+        out.effects.ring_changed = True  # clients learn that the partitions have a leader
+
+    def on_slice_done(self, out: StepOutput) -> None:
+        super().on_slice_done(out)
+        for partition, row in (self._state.partitions.pop_removable() if self._state is not None else {}).items():
+            self._snapshots.delete_partition(out.batch, partition, row, self.archive)
+            self.archive.drop_cached(partition)
+
+    # ── lack of room for a snapshot ──────────────────────────────────────────────────────────────────────────────
+
+    def _open_state(self) -> None:
+        if not self.has_discarded_rows:
+            super()._open_state()
+
+    def make_room_for_snapshot(self, out: StepOutput, chunk: SnapshotChunk) -> bool:
+        """Discard the rows, unless they may be needed, or pending deletions make room. Return whether it did."""
+        if not chunk.is_on_quorum or chunk.mark.index <= self.raft.last.index or chunk.term < self.raft.term:
+            return False
+        if not self.rows or self._snapshots.has_deletions:
+            return False
+        self._snapshots.close_all(self.group)
+        for partition, row in self.rows.items():
+            self._snapshots.delete_partition(out.batch, partition, row, self.archive)
+        self.rows.clear()
+        self._snapshots.schedule_deletion(out.batch, self.group_metadata.data)
+        self.group_metadata = self.group_metadata.without_data()
+        put_metadata(out.batch, self.group, self.group_metadata)
+        self._drop_state()
+        self.step_replica(out, Damaged())
+        return True
+
+    # ── damage ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def on_damaged_read(self, out: StepOutput, error: Corruption) -> None:
+        """Keep the last state of the group, because all its other partitions depend on it. Reads of the row fail."""
+        if self.raft.is_only_snapshot_source:
+            out.damaged.append((self.group, str(error)))
+        else:
+            self.on_damage(out, error)

@@ -1,0 +1,1 @@
+"""Serves the requests for a partition in leader mode."""

@@ -1,0 +1,375 @@
+"""One partition in leader mode on this node: admits its writes and transactions, and serves its reads.
+
+The partition's Raft group (`partition_group.py`) collects the writes of all its partitions for the next log entry, and
+returns their results.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING
+
+from msgspec.msgpack import encode
+from msgspec.structs import replace
+
+from kvstore.core.commands import Command, Kind
+from kvstore.core.errors import Corruption, KvError, NotReady, OperationExpired, TransactionConflict, WrongPartition
+from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, stamp_at, wall_of
+from kvstore.core.ids import GroupId, Index, Millis, NodeId
+from kvstore.core.ranges import KeySet
+from kvstore.core.transaction_messages import (
+    PLAIN_BATCHES,
+    Decision,
+    DecisionQuery,
+    LockRequest,
+    LogBatch,
+    PrepareRequest,
+    TransactionBatch,
+    keys_written,
+    latest_earlier_stamp,
+)
+from kvstore.node.leader.serving.queued_writes import BlockedWrites, QueuedWrite
+from kvstore.node.leader.serving.read_results import AnyRead
+from kvstore.node.leader.serving.reads import LeaderPartitionReads
+from kvstore.node.leader.serving.spanning import check_spanning_write, refusal_of_locked, runs_of
+from kvstore.node.leader.state.mvcc_store import History
+from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.state.write_batches import check_rows
+from kvstore.node.leader.txn.drop_fence import check_drop_fence
+from kvstore.node.leader.txn.transactions import NO_PREPARED_LOCKS
+from kvstore.node.requests.messages import Acks, ReadRequest, Receipt, WriteRequest
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.client_table import CLIENT_WINDOW_STAMPS, Answers, expired
+from kvstore.placement.hand_over import partition_settings
+from kvstore.placement.keyspace_table import Place
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.txn.locks import TransactionId
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.group.partition_group import PartitionGroup
+
+
+def _is_unconditional_write(batch: LogBatch) -> bool:
+    """Return whether the batch is written whatever the state is."""
+    return isinstance(batch, PLAIN_BATCHES) and batch.is_unconditional_write
+
+
+def _aged(command: Command, age_ms: int) -> Command:
+    """Shorten the ttl of a put that is written later than it was committed: the ttl counts from the commit."""
+    if command.kind != Kind.PUT or not command.ttl_ms or age_ms <= 0:
+        return command
+    return replace(command, ttl_ms=max(1, command.ttl_ms - age_ms))
+
+
+def _with_writes(write: QueuedWrite, state: PartitionState, wall: Millis) -> QueuedWrite:
+    """Add its writes to a decision, because the log must contain them."""
+    decision = write.batch
+    if not isinstance(decision, Decision) or not decision.committed:
+        return write
+    prepared = state.open.locks.prepared.get(TransactionId(decision.client, decision.sequence))
+    if prepared is None:
+        return write
+    age_ms = wall - wall_of(Stamp(decision.committed))
+    commands = [replace(_aged(command, age_ms), sequence=place) for place, command in enumerate(prepared.writes)]
+    decision = replace(decision, commands=commands)
+    return write._replace(data=encode(decision), batch=decision, stamps=len(decision))
+
+
+class LeaderPartition(LeaderPartitionReads):
+    """A partition with a replica on this node, which leads or follows."""
+
+    def __init__(
+        self,
+        group: GroupId,
+        carrier: "PartitionGroup",
+        *,
+        me: NodeId,
+        where: Place,
+        clock: HybridClock,
+        forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
+    ) -> None:
+        super().__init__(group, carrier, me=me, where=where, clock=clock, forward=forward)
+        self.settings = partition_settings(where.keyspace)
+        self.history = History(self.settings.history_versions, self.settings.history_seconds)
+        self.follow_settings(where)
+        self._collected_writes: list[QueuedWrite] = []
+        self._blocked_writes = BlockedWrites(self.admission)
+        self._is_dropped = False
+        self._reads: list[tuple[int, AnyRead]] = []
+        self._blocked_reads: list[tuple[int, AnyRead]] = []
+
+    def follow_settings(self, where: Place) -> None:
+        """Use the keyspace's defaults for requests. The settings of the state machine change only by the log."""
+        self._partition_place, self._default_acks = where, Acks[where.keyspace.settings.acks.upper()]
+
+    # ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def write(self, out: StepOutput, handle: int, request: WriteRequest, batch: LogBatch) -> None:
+        """Queue a checked write for the next log entry of the group.
+
+        Raises ClockTooFarAhead, OperationExpired, TransactionConflict or WrongPartition.
+        """
+        data, acks = request.commands, request.acks or self._default_acks
+        if request.spans:  # its result is known only when it is applied
+            assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses others"
+            runs, acks = runs_of(self._partition_place.keyspace, batch.keys), max(acks, Acks.MAJORITY)
+            self._collected_writes.append(QueuedWrite(self, handle, data, batch, len(batch), acks, None, runs))
+            self.carrier.writing[self.group] = self.carrier.active[self.group] = self
+            return
+        state = self.carrier.state_of(self.group)
+        if self.carrier.is_single_replica and state is not None:
+            try:
+                check_rows(state, batch)
+            except Corruption as error:
+                self.fail(out, [handle], error)
+                self.carrier.on_damage(out, error)
+                return
+        if not isinstance(batch, PLAIN_BATCHES):
+            try:
+                self.admit_transaction(out, batch)
+            except TransactionConflict:
+                if not (isinstance(batch, PrepareRequest) and batch.is_single_partition):
+                    raise  # its coordinator aborts it
+                self.abort(out, handle, batch, acks)
+                return
+        if acks == Acks.LEADER and (self.admission.is_transactional or not _is_unconditional_write(batch)):
+            acks = Acks.MAJORITY  # its result is known only when it is applied: stronger than requested, never weaker
+        write = QueuedWrite(self, handle, data, batch, len(batch), acks)
+        if self.admission.must_wait(batch, NO_PREPARED_LOCKS if state is None else state.open.locks):
+            if request.divisible and isinstance(batch, PLAIN_BATCHES) and not batch.atomic:
+                are_locked = self.are_locked(batch.keys)
+                if not all(are_locked):
+                    raise refusal_of_locked(are_locked)
+                write = write._replace(is_divisible=len(set(batch.keys)) > 1)
+            self.block(write)
+            self._blocked_writes.replace_earlier_copy(out, write)
+        else:
+            self._collected_writes.append(write)
+            self.carrier.writing[self.group] = self.carrier.active[self.group] = self
+
+    @property
+    def keyspace(self) -> Keyspace:
+        """Its keyspace, as this node's ring has it."""
+        return self._partition_place.keyspace
+
+    def take_writes(self, out: StepOutput) -> list[QueuedWrite]:
+        """Return the collected writes for a log entry, and refuse those that it must not have: retries that are older
+        than all kept answers, spanning writes that not all their partitions accept, and commits during a drop.
+
+        Called when everything in the log is applied.
+        """
+        writes, self._collected_writes = self._collected_writes, []
+        state = self.carrier.state_of(self.group)
+        if not self.carrier.changes.accepts_writes(self.group, state):
+            self.fail(out, [write.handle for write in writes], self.not_leader())
+            return []
+        if state is not None and state.open.locks and any(isinstance(write.batch, Decision) for write in writes):
+            writes = list(self._without_repeated_decisions(writes))
+        taken = []
+        for write in writes:
+            batch = write.batch
+            try:
+                if not isinstance(batch, PLAIN_BATCHES):
+                    check_drop_fence(batch, self.keyspace, 0 if state is None else state.revision)
+                    write = write if state is None else _with_writes(write, state, out.now.wall)
+                elif write.runs:
+                    check_spanning_write(self.carrier, batch, write.runs, stamp_at(out.now.wall))
+                elif state is None:
+                    pass  # the entry that opens it is not applied yet
+                elif batch.first <= state.client_table.new_after(batch.client):
+                    state.client_table.check_retry(batch.client, batch.first, max(stamp_at(out.now.wall), state.stamp))
+            except (NotReady, OperationExpired, TransactionConflict, WrongPartition) as error:
+                self.fail(out, [write.handle], error)
+            else:
+                taken.append(write)
+        return taken
+
+    def _without_repeated_decisions(self, writes: list[QueuedWrite]) -> Iterator[QueuedWrite]:
+        """Let a decision wait while another one for its transaction is not applied yet.
+
+        Both would get the writes, and a change feed cannot always tell that the second one had no effect.
+        """
+        proposed = (each for entry in self.carrier.proposals.entries.values() for each in entry.writes)
+        decided = {
+            (each.batch.client, each.batch.sequence)
+            for each in proposed
+            if each.partition is self and isinstance(each.batch, Decision)
+        }
+        for write in writes:
+            if isinstance(batch := write.batch, Decision):
+                if (batch.client, batch.sequence) in decided:
+                    self.block(write)
+                    continue
+                decided.add((batch.client, batch.sequence))
+            yield write
+
+    def block(self, write: QueuedWrite) -> None:
+        """Let a write wait until a transaction releases its keys."""
+        if self._is_dropped:
+            return  # it was answered then
+        self._blocked_writes.add(write)
+        self.carrier.blocked[self.group] = self.carrier.active[self.group] = self
+
+    @property
+    def waits_for_all_replicas(self) -> bool:
+        """Whether writes are answered only after all replicas have them, unless they set `acks`."""
+        return self._default_acks == Acks.ALL
+
+    # ── transactions ─────────────────────────────────────────────────────────────────────────────────────────────
+
+    def admit_transaction(self, out: StepOutput, batch: TransactionBatch) -> None:
+        """Check a transaction before it waits for its entry.
+
+        Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
+        """
+        before = Stamp(latest_earlier_stamp(batch))
+        if isinstance(batch, PrepareRequest):
+            if (state := self.state) is not None:
+                now = max(stamp_at(out.now.wall), state.stamp)
+                state.client_table.check_retry(batch.client, batch.first, now)
+                if 0 < batch.prepared_at < now - CLIENT_WINDOW_STAMPS // 2:  # the record of its abort may be gone
+                    raise expired(batch.client, batch.sequence)
+            self._clock.check(out.now.wall, before)
+            self.admission.admit(batch)
+        self._clock.observe(before)
+
+    def abort(self, out: StepOutput, handle: int, share: PrepareRequest, acks: int = Acks.MAJORITY) -> None:
+        """Refuse a commit because of locks. This partition is its anchor.
+
+        The log answers, because another copy of the request may have committed, or may still arrive.
+        """
+        query = DecisionQuery(share.client, share.sequence)
+        self.write(out, handle, WriteRequest(self.group, encode(query), acks), query)
+
+    @property
+    def has_locks(self) -> bool:
+        """Whether running transactions have locked keys."""
+        return bool(self.admission.locks.owners)
+
+    def are_locked(self, keys: Iterable[bytes]) -> list[bool]:
+        """Return for each key whether a running or prepared transaction has locked it against writes."""
+        state, running = self.state, self.admission.locks
+        prepared = state.open.locks if state is not None else NO_PREPARED_LOCKS
+        return [prepared.blocks_write(key) or running.blocks_write((key,)) for key in keys]
+
+    def must_wait(self, batch: LogBatch) -> bool:
+        """Return whether a batch has to wait until a transaction releases its keys."""
+        state = self.state
+        return self.admission.must_wait(batch, state.open.locks if state is not None else NO_PREPARED_LOCKS)
+
+    # ── reads ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def queue_read(self, handle: int, request: AnyRead) -> None:
+        self._reads.append((handle, request))
+        self.carrier.reading[self.group] = self.carrier.active[self.group] = self
+
+    def take_reads(self) -> list[tuple[int, AnyRead]]:
+        """Return the queued reads, which the caller serves."""
+        reads, self._reads = self._reads, []
+        return reads
+
+    def _block_read(self, handle: int, request: AnyRead) -> None:
+        self._blocked_reads.append((handle, request))
+        self.carrier.blocked[self.group] = self.carrier.active[self.group] = self
+
+    def _wait_for_lock(self, handle: int, lock: LockRequest, request: ReadRequest) -> None:
+        self._lock_queue.add(handle, lock, request.keys, request)
+        self.carrier.blocked[self.group] = self.carrier.active[self.group] = self
+
+    @property
+    def has_blocked_reads(self) -> bool:
+        return bool(self._blocked_reads)
+
+    # ── requests that wait ───────────────────────────────────────────────────────────────────────────────────────
+
+    def resume_blocked(self, now: Millis) -> None:
+        """Resume writes and reads whose keys may have been released."""
+        if free := self._blocked_writes.take_free():
+            self._collected_writes = free + self._collected_writes
+            self.carrier.writing[self.group] = self
+        self._blocked_reads += self._lock_queue.grant(self.admission.locks, now)
+        if self._blocked_reads:
+            self._reads += self._blocked_reads
+            self._blocked_reads = []
+            self.carrier.reading[self.group] = self
+        if not (self._blocked_writes or self._lock_queue):
+            self.carrier.blocked.pop(self.group, None)
+
+    def release(self, out: StepOutput, transaction: TransactionId) -> None:
+        """Release the locks of a transaction that was given up."""
+        if self.admission.locks.end(transaction, out.now.monotonic):
+            self.resume_blocked(out.now.monotonic)
+            self.carrier.joints.resume_blocked()
+
+    def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> bool:
+        """At every heartbeat: drop locks and waiting requests whose clients have given up.
+
+        Return whether other requests can continue.
+        """
+        self._blocked_writes.on_heartbeat(out, is_open)
+        self._reads = [(handle, request) for handle, request in self._reads if is_open(handle)]
+        self._blocked_reads = [(handle, request) for handle, request in self._blocked_reads if is_open(handle)]
+        self._lock_queue.drop_closed(is_open)
+        self._arrival_stamps = {handle: stamp for handle, stamp in self._arrival_stamps.items() if is_open(handle)}
+        were_reserved = self._blocked_writes.end_reservations()
+        if not (self.admission.locks.expire(out.now.monotonic) or were_reserved):
+            return False
+        self._blocked_reads += self._lock_queue.take_refused(self.admission.locks)
+        self.resume_blocked(out.now.monotonic)
+        return True
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no request waits here, and nothing has to be remembered of transactions that run."""
+        waiting = self._collected_writes or self._reads or self._blocked_reads or self._lock_queue
+        remembered = self._arrival_stamps or self.admission.locks.may_expire
+        return self._blocked_writes.is_idle and not (waiting or remembered)
+
+    def is_writing(self, keys: KeySet | None, until: int) -> bool:
+        return self.carrier.proposals.is_writing(self, keys, until)
+
+    def will_write(self, keys: KeySet) -> bool:
+        if self.is_writing(keys, STAMP_MAX):
+            return True
+        passed = (write.batch for write in self._collected_writes if not write.runs)  # spanning ones are checked later
+        return bool(self._collected_writes) and any(not keys.isdisjoint(keys_written(batch)) for batch in passed)
+
+    def on_validated(self, out: StepOutput, share: PrepareRequest, answers: Answers) -> None:
+        """Handle that the log has validated a share of a transaction."""
+        self.admission.on_validated(share, answers, out.now.monotonic)
+
+    # ── answers ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def receipt(self, index: Index = Index(0), replicas: int = 0) -> Receipt:  # noqa: B008
+        """Return the receipt for the entry at this index (0: a request that is not logged), and the number of
+        `replicas` that have it, if the caller knows that.
+        """
+        carrier = self.carrier
+        raft, position = carrier.raft, index and index + carrier.offset_of(self.group)
+        count, number = replicas or raft.replicas_with(index), self._partition_place.number
+        return Receipt("leader", self.group, number, raft.term, self._me, count, count, position, self._clock.latest)
+
+    def on_leadership_lost(self, out: StepOutput) -> None:
+        """Refuse what waits here, and drop all locks."""
+        self.fail_waiting(out, self.not_leader())
+        self.admission.drop_locks()
+        self._arrival_stamps.clear()
+
+    def fail_waiting(self, out: StepOutput, error: KvError) -> None:
+        """Answer the requests that wait here and are in no log entry."""
+        self.fail(out, [write.handle for write in self._collected_writes + self._blocked_writes.take_all()], error)
+        self.fail(out, [handle for handle, _ in self._reads + self._blocked_reads], error)
+        self.fail(out, self._lock_queue.take_handles(), error)
+        self._collected_writes, self._reads, self._blocked_reads = [], [], []
+
+    def fail_open_requests(self, out: StepOutput, error: KvError) -> None:
+        """Answer all open requests, because the partition was dropped or has left its group."""
+        self._is_dropped = True
+        self.fail_waiting(out, error)
+        self.carrier.fail_requests_of(out, self, error)
+
+    # ── damage ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def on_damaged_row(self, out: StepOutput, table: bytes, row: bytes, error: Corruption) -> bool:
+        """Handle a damaged row found by a scrub. Return False if it cannot be repaired."""
+        if self.carrier.state is not None:
+            self.carrier.on_damaged_read(out, error)
+        return not self.carrier.is_single_replica

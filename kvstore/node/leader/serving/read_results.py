@@ -1,0 +1,183 @@
+"""Builds the answers to reads from a partition's state, and checks whether a read has to wait.
+
+The effort of each read is added to the step's (`reads.STEP_EFFORT_MAX`).
+"""
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from itertools import repeat
+
+from msgspec.msgpack import encode
+
+from kvstore.core.errors import Corruption, RequestTooLarge
+from kvstore.core.hybrid_clock import STAMP_MAX
+from kvstore.core.ids import Millis
+from kvstore.core.limits import REQUEST_BYTES_MAX
+from kvstore.core.ranges import is_within
+from kvstore.node.leader.state.mvcc_store import ROW_EFFORT, Row
+from kvstore.node.leader.state.row_format import Version
+from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.requests.messages import (
+    Found,
+    HistoryRequest,
+    OutcomeFound,
+    OutcomeRequest,
+    PageFound,
+    PageRequest,
+    ReadRequest,
+    Receipt,
+)
+from kvstore.node.step_output import StepOutput
+from kvstore.txn.locks import TransactionId
+
+PAGE_BYTES_DEFAULT = 1 << 20
+PAGE_BYTES_MAX = 8 << 20
+NO_CLOCK = Millis(0)
+"""The time for reads whose values expire only by the log's time."""
+HISTORY_ROWS_MAX = 1_000
+"""Each version takes two lookups in the engine."""
+
+PlainRead = ReadRequest | PageRequest | OutcomeRequest
+"""Reads that replicas of every mode answer."""
+AnyRead = PlainRead | HistoryRequest
+
+
+def has_expired(expires: int, wall: Millis) -> bool:
+    """Return whether a value that exists by the log's time has expired by this node's clock."""
+    return expires <= wall
+
+
+def finds_unlogged_expiry(state: PartitionState, keys: Iterable[bytes] | None, time: Millis) -> bool:
+    """Return whether one of the keys (None: any) has a value that has expired at `time`, but not by the log's time."""
+    if not state.is_expiring or state.next_expiry() > time:
+        return False
+    if keys is None:
+        return True
+    with suppress(Corruption):  # the read itself reports it
+        return any(row is not None and len(row) > 2 and has_expired(row[2], time) for row in map(state.read, keys))
+    return False
+
+
+def finds_undecided(
+    state: PartitionState, request: ReadRequest | PageRequest | HistoryRequest, as_of: int = STAMP_MAX
+) -> bool:
+    """Return whether a prepared transaction may have changed what the request reads, at a stamp up to `as_of`, or
+    depends on one of its values that has expired.
+    """
+    holds = state.open.locks
+    if not holds.prepared:
+        return False
+    if isinstance(request, PageRequest):
+        return holds.writes_in(request.start, request.end, as_of) or any(
+            is_within(key, request.start, request.end) for key in state.expired_reads()
+        )
+    keys = [request.key] if isinstance(request, HistoryRequest) else request.keys
+    return any(are_undecided(state, keys, as_of))
+
+
+def are_undecided(state: PartitionState, keys: list[bytes], as_of: int) -> list[bool]:
+    """Return `finds_undecided` for each key."""
+    holds = state.open.locks
+    expired = state.expired_reads() if state.is_expiring and any(map(holds.is_read, keys)) else ()
+    return [key in expired or ((writer := holds.writer_of(key)) is not None and writer.stamp <= as_of) for key in keys]
+
+
+def read_page(
+    out: StepOutput, states: Sequence[PartitionState], request: PageRequest, receipt: Receipt, wall: Millis
+) -> PageFound | None:
+    """Return a page with the merged rows of the states. `wall`, None and the errors are as in `build_answer`."""
+    size, unused_before = min(request.bytes_max or PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX), _unused_bytes(states)
+    try:
+        rows, upto = states[0].page(
+            request.start,
+            request.end,
+            request.limit,
+            size,
+            request.keys_only,
+            request.as_of,
+            may_be_empty=request.may_be_empty,
+            beside=states[1:],
+        )
+    finally:
+        out.read_effort += _unused_bytes(states) - unused_before
+    page = PageFound(encode_rows(out, rows), bool(upto), receipt, b"" if rows else upto)
+    is_due = any(state.is_expiring and state.next_expiry() <= wall for state in states)
+    return None if is_due and any(has_expired(row[3], wall) for row in rows if len(row) > 3) else page
+
+
+def _unused_bytes(states: Sequence[PartitionState]) -> int:
+    return sum([state.unused_bytes for state in states])
+
+
+def _read_past(out: StepOutput, as_of: int, state: PartitionState, key: bytes) -> Row | None:
+    unused_before = state.unused_bytes
+    try:
+        return state.read_at(key, as_of)
+    finally:
+        out.read_effort += state.unused_bytes - unused_before
+
+
+def _history(state: PartitionState, request: HistoryRequest) -> tuple[list[Version], bool]:
+    """Return the next versions of a key, at least one and at most a page, and whether there are older ones."""
+    found: list[Version] = []
+    size = 0
+    for version in state.iter_versions(request.key, request.before):
+        size += len(version[1] or b"")
+        if found and (size > PAGE_BYTES_MAX or len(found) in (request.limit, HISTORY_ROWS_MAX)):
+            return found, True
+        found.append(version)
+    return found, False
+
+
+def encode_values(
+    out: StepOutput, states: Iterable[PartitionState], request: ReadRequest, wall: Millis
+) -> bytes | None:
+    """Read each key in its state, and encode the values. `wall` and None are as in `build_answer`.
+
+    Raises RequestTooLarge as soon as they exceed the size of a message, or what reading them raises.
+    """
+    read = partial(_read_past, out, request.as_of) if request.as_of else PartitionState.read
+    found, size, is_late = [], 0, False
+    for row in map(read, states, request.keys):
+        found.append(row)
+        if row is not None:
+            size, is_late = size + len(row[1]), len(row) > 2 and has_expired(row[2], wall)
+            if is_late or size > REQUEST_BYTES_MAX:
+                break
+    out.read_effort += size + ROW_EFFORT * len(found)
+    if is_late:
+        return None
+    if size > REQUEST_BYTES_MAX or len(encoded := encode(found)) > REQUEST_BYTES_MAX:
+        message = f"the {len(request.keys)} values have more than 16 MiB: ask for fewer keys at once"
+        raise RequestTooLarge(message, value_bytes=size // len(found))
+    return encoded
+
+
+def encode_rows(out: StepOutput, rows: Sequence[object]) -> bytes:
+    """Encode the rows of a page in any mode, and count their effort."""
+    encoded = encode(rows)
+    out.read_effort += len(encoded) + ROW_EFFORT * len(rows)
+    return encoded
+
+
+def build_answer(
+    out: StepOutput, state: PartitionState, request: AnyRead, receipt: Receipt, wall: Millis
+) -> Found | PageFound | OutcomeFound | None:
+    """Return the answer to a read; None if it would contain a value that has expired by `wall`.
+
+    Raises HistoryGone, OperationExpired, Corruption or RequestTooLarge.
+    """
+    match request:
+        case ReadRequest():
+            values = encode_values(out, repeat(state), request, wall)
+            return None if values is None else Found(values, receipt)
+        case PageRequest():
+            return read_page(out, [state], request, receipt, wall)
+        case HistoryRequest():
+            versions, has_older = _history(state, request)
+            return PageFound(encode_rows(out, versions), has_older, receipt)
+        case OutcomeRequest(client=client, sequence=sequence):
+            if TransactionId(client, sequence) in state.open.locks.prepared:
+                return OutcomeFound(encode(None), receipt)  # accepted here, and decided elsewhere
+            return OutcomeFound(encode(state.client_table.known_outcome(client, sequence, state.stamp)), receipt)

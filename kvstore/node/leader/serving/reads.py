@@ -1,0 +1,497 @@
+"""Reads of a partition in leader mode.
+
+    level         answered by                           result
+    linearizable  the leader, by its lease or a round   everything that was answered before the read was sent
+    snapshot      the same                              everything that took effect up to a stamp
+    leader        a node that considers itself leader   the state that it has applied
+    follower      any replica that is fresh enough      the state that it has applied
+
+A leader may have to wait before it can answer: for the log's time, if a value has expired by its clock (see
+`proposals.py`); for a prepared transaction that may have taken effect already (`txn/locks.py`); for writes in
+progress, if the read is a snapshot read (`proposals.py`). Such reads are tried again after every entry.
+
+A leader serves reads in one step only up to `STEP_EFFORT_MAX`, and the others in the next steps. So many large reads
+delay neither its heartbeats nor its other clients for long. The pages of other replicas wait in `requests/backlog.py`.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, NamedTuple
+
+from msgspec.msgpack import encode
+from msgspec.structs import replace
+
+from kvstore.core.errors import Corruption, InvalidRequest, KvError, NoLeader, NotLeader, TransactionConflict
+from kvstore.core.hybrid_clock import STAMP_MAX, HybridClock, Stamp, wall_of
+from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.core.ranges import KeySet
+from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
+from kvstore.core.transaction_messages import LockRequest, decode_lock_request
+from kvstore.node.leader.serving.read_results import (
+    NO_CLOCK,
+    AnyRead,
+    are_undecided,
+    build_answer,
+    finds_undecided,
+    finds_unlogged_expiry,
+)
+from kvstore.node.leader.serving.spanning import (
+    SpanningRead,
+    covers_keyspace,
+    covers_partition,
+    merged_page,
+    read_with_free_locks,
+    refusal_of_locked,
+)
+from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.txn.transactions import Admission
+from kvstore.node.requests.messages import (
+    Failure,
+    Found,
+    HistoryRequest,
+    OutcomeRequest,
+    PageRequest,
+    ReadLevel,
+    ReadRequest,
+    Receipt,
+)
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspace_table import Place
+from kvstore.replication.raft.effects import Effects, ReadRequested
+from kvstore.replication.raft.replica import RaftReplica
+from kvstore.storage.group_metadata import GroupMetadata
+from kvstore.txn.lock_queue import LockQueue
+from kvstore.txn.locks import LockResult as LockAnswer
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.group.partition_group import PartitionGroup
+    from kvstore.node.leader.serving.partition import LeaderPartition
+
+STEP_EFFORT_MAX = 16 << 20
+"""In bytes, as `mvcc_store.ROW_EFFORT`: 8,000 small values. It applies to new reads, and to those queued in a group."""
+UNPROVEN_MS = 0xFFFF_FFFF
+"""The largest value that fits into a receipt."""
+_LEADER, _FOLLOWER, _SNAPSHOT = ReadLevel.LEADER, ReadLevel.FOLLOWER, ReadLevel.SNAPSHOT  # quicker to look up
+_WEAK_LEVELS = (_LEADER, _FOLLOWER)
+
+
+class LeaderPartitionReads:
+    """The part of a partition that serves reads."""
+
+    def __init__(
+        self,
+        group: GroupId,
+        carrier: "PartitionGroup",
+        *,
+        me: NodeId,
+        where: Place,
+        clock: HybridClock,
+        forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
+    ) -> None:
+        self.group, self.carrier = group, carrier
+        """The number by which clients address the partition, and the Raft group that replicates it."""
+        self._me, self._partition_place, self._clock, self._forward = me, where, clock, forward
+        self._lock_queue: LockQueue[ReadRequest] = LockQueue()
+        self._arrival_stamps: dict[int, int] = {}
+        """The latest applied stamp at the arrival of each read that needs a snapshot of the present and has to wait
+        for one.
+        """
+        self.admission = Admission()
+
+    @property
+    def state(self) -> PartitionState | None:
+        """The applied state of the partition; None while a snapshot is being installed."""
+        return self.carrier.state_of(self.group)
+
+    @property
+    def raft(self) -> RaftReplica:
+        return self.carrier.raft
+
+    @property
+    def group_metadata(self) -> GroupMetadata:
+        return self.carrier.group_metadata
+
+    @property
+    def data(self) -> int | None:
+        """The data id of the partition's rows; None while its state is not open."""
+        return self.carrier.data_of(self.group)
+
+    def is_writing(self, keys: KeySet | None, until: int) -> bool:
+        """Return whether a write to one of the keys (None: to any) is in progress, at a stamp up to `until`."""
+        raise NotImplementedError
+
+    def will_write(self, keys: KeySet) -> bool:
+        """Return whether a write to one of the keys is in progress, or has passed the locks and waits for its entry."""
+        raise NotImplementedError
+
+    def queue_read(self, handle: int, request: AnyRead) -> None:
+        """Queue a read until the end of the step, when the group confirms that it leads."""
+        raise NotImplementedError
+
+    def _block_read(self, handle: int, request: AnyRead) -> None:
+        """Let a read wait, as described in the module docstring."""
+        raise NotImplementedError
+
+    def _wait_for_lock(self, handle: int, lock: LockRequest, request: ReadRequest) -> None:
+        """Let a read wait until an older transaction releases its keys."""
+        raise NotImplementedError
+
+    def not_leader(self) -> KvError:
+        """Return the error for requests that need the leader."""
+        leader = self.raft.leader
+        if leader is None or leader == self._me:
+            return NoLeader(
+                f"partition {self._partition_place.number} of {self._partition_place.keyspace.name} has no leader "
+                f"right now"
+            )
+        return NotLeader(f"{leader} is the leader", leader=leader)
+
+    def fail(self, out: StepOutput, handles: list[int], error: KvError) -> None:
+        """Answer requests with an error."""
+        failure = Failure.of(error)
+        for handle in handles:
+            out.reply(handle, failure)
+
+    def read(self, out: StepOutput, handle: int, request: AnyRead, *, forwarded: bool) -> None:
+        """Serve a read at its level, or forward it to the leader."""
+        level = ReadLevel.LINEARIZABLE if isinstance(request, OutcomeRequest) else request.level
+        state, raft = self.state, self.carrier.raft
+        if out.read_effort >= STEP_EFFORT_MAX and raft.is_leader and state is not None:
+            self.queue_read(handle, request)
+            return
+        if level in _WEAK_LEVELS and self.serve_unconfirmed(out, handle, request):
+            return
+        if raft.is_leader and state is not None:
+            is_plain = isinstance(request, ReadRequest) and level != _SNAPSHOT and not request.lock
+            if is_plain and self.carrier.lease_reads and raft.has_lease(out.now.monotonic):
+                self.serve_latest(out, handle, state, request, by_lease=True)
+            else:
+                self.queue_read(handle, request)
+            return
+        leader = self.raft.leader
+        if forwarded or leader is None or leader == self._me:
+            self.fail(out, [handle], self.not_leader())
+        else:
+            self._forward(out, handle, request, leader)
+
+    def serve_unconfirmed(self, out: StepOutput, handle: int, request: AnyRead) -> bool:
+        """Serve a read whose level needs no confirmed leader, if this replica may. Return whether it was served."""
+        state, raft, staleness = self.state, self.carrier.raft, 0
+        if state is None or isinstance(request, OutcomeRequest):
+            return False
+        if request.level == _FOLLOWER:
+            staleness = self._staleness_ms(out)
+            is_new = raft.recovery is not None and self.carrier.group_metadata.joined  # it may still be empty
+            may_serve = not is_new and (not request.max_staleness_ms or staleness <= request.max_staleness_ms)
+        else:
+            may_serve = request.level == _LEADER and raft.is_leader
+        if not (may_serve and state.is_consistent and self._has_applied(request)):
+            return False
+        self._serve(out, handle, state, request, staleness_ms=staleness, by_lease=False)
+        return True
+
+    def _has_applied(self, request: AnyRead) -> bool:
+        """Return whether everything that the client has seen (`core/session_token.py`) is applied here. If not, the
+        leader has it.
+        """
+        if isinstance(request, OutcomeRequest) or not request.after:
+            return True
+        state = self.state
+        return state is None or decode_position(request.after).get(LOG, 0) <= state.applied.index
+
+    def _staleness_ms(self, out: StepOutput) -> int:
+        """Return an upper bound, by this node's clock; very large if nothing is proven, or clocks are not trusted."""
+        if not self.carrier.lease_reads:
+            return UNPROVEN_MS
+        now = out.now.monotonic
+        if self.raft.is_leader and self.raft.has_lease(now):
+            return 0
+        fresh, state = self.raft.fresh, self.state
+        if fresh is None or state is None or not state.has_applied(fresh[1]):
+            return UNPROVEN_MS
+        return min(now - fresh[0], UNPROVEN_MS)
+
+    def serve_confirmed(self, out: StepOutput, handle: int, request: AnyRead, age_ms: int) -> None:
+        """Serve a read after a round that confirmed the leader as of its begin, `age_ms` ago.
+
+        This is fresh enough for reads that need the state as of their request. A limit of staleness counts back from
+        the answer (the process may have been stopped for a while): a read that exceeds it needs another round.
+        """
+        if isinstance(request, OutcomeRequest) or request.level != ReadLevel.FOLLOWER:
+            self.serve_latest(out, handle, self.state, request, by_lease=False)
+        elif request.max_staleness_ms and age_ms > request.max_staleness_ms:
+            self.queue_read(handle, request)
+        else:
+            self._serve(out, handle, self.state, request, staleness_ms=age_ms, by_lease=False)
+
+    def serve_latest(
+        self, out: StepOutput, handle: int, state: PartitionState | None, request: AnyRead, *, by_lease: bool
+    ) -> None:
+        """Serve a read that needs the leader, unless it has to wait (see the module docstring)."""
+        wall = NO_CLOCK
+        try:
+            if state is not None and isinstance(request, (ReadRequest, PageRequest)) and request.spans:
+                self._serve_spanning(out, handle, state, request, by_lease=by_lease)
+                return
+            if state is None or isinstance(request, OutcomeRequest):
+                is_late = False
+            elif isinstance(request, HistoryRequest):
+                is_late = finds_undecided(state, request)
+            elif request.level == _SNAPSHOT:
+                request = self._with_stamp(out, handle, state, request)
+                is_late = not request.as_of or self._is_snapshot_open(out, state, request)
+            elif isinstance(request, ReadRequest) and request.lock:
+                request = self._with_start(out, state, request)
+                lock = decode_lock_request(request.lock)
+                if not self._take_lock(out, handle, lock, request):
+                    return
+                is_late = self.will_write(lock.range or frozenset(request.keys)) or finds_undecided(state, request)
+            else:
+                is_late, wall = finds_undecided(state, request), NO_CLOCK if request.as_of else out.now.wall
+            if is_late:
+                _refuse_partly_free(state, request)
+        except KvError as error:
+            self.fail(out, [handle], error)
+            return
+        if is_late:
+            self._block_read(handle, request)
+        else:
+            self._serve(out, handle, state, request, staleness_ms=0, by_lease=by_lease, wall=wall)
+
+    def _serve_spanning(
+        self, out: StepOutput, handle: int, state: PartitionState, request: ReadRequest | PageRequest, *, by_lease: bool
+    ) -> None:
+        """Serve a read of several partitions, or let it wait for the next entry. Raises KvError."""
+        keyspace = self._partition_place.keyspace
+        if isinstance(request, PageRequest):
+            receipt = self._read_receipt(state, request, 0, by_lease)
+            out.reply(handle, merged_page(out, self.carrier, keyspace, request, receipt))
+            return
+        if request.lock:
+            grants = read_with_free_locks(out, self.carrier, keyspace, request)
+            out.reply(handle, Found(grants, self._read_receipt(state, request, 0, by_lease)))
+            return
+        read = SpanningRead(self.carrier, keyspace, request)
+        if request.level == _SNAPSHOT:
+            if not request.as_of:
+                request = self._with_new_stamp(out, state, request)
+            is_open = self._is_snapshot_open(out, state, request, read)
+            values = None if is_open else read.values(out, request, NO_CLOCK)
+        else:
+            values = read.values(out, request, out.now.wall)
+        if values is None:
+            self._block_read(handle, request)
+        else:
+            out.reply(handle, Found(values, self._read_receipt(state, request, 0, by_lease)))
+
+    def _with_stamp(
+        self, out: StepOutput, handle: int, state: PartitionState, request: ReadRequest | PageRequest
+    ) -> ReadRequest | PageRequest:
+        """Choose the stamp of a read that needs a snapshot of the present; it stays 0 if the read has to wait first.
+
+        Transactions that were prepared when the read came may have taken effect already, at a stamp that is ahead of
+        this clock. That includes those on other keys, because the client may read these next, at the same stamp.
+        """
+        if request.as_of:
+            return request
+        arrival_stamp = self._arrival_stamps.setdefault(handle, state.stamp)
+        if any(prepared.stamp <= arrival_stamp for prepared in state.open.locks.prepared.values()):
+            return request
+        del self._arrival_stamps[handle]
+        if isinstance(request, ReadRequest):
+            return self._with_new_stamp(out, state, request)
+        return replace(request, as_of=self.carrier.closed_timestamps.now(out.now.wall, state.stamp))
+
+    def _with_new_stamp(self, out: StepOutput, state: PartitionState, request: ReadRequest) -> ReadRequest:
+        as_of = self.carrier.closed_timestamps.now(out.now.wall, state.stamp)
+        covers_all = covers_keyspace(self.carrier, self._partition_place.keyspace)
+        covers_own = covers_all or covers_partition(self.carrier, state)
+        return replace(request, as_of=as_of, covers_keyspace=covers_all, covers_partition=covers_own)
+
+    def _is_snapshot_open(
+        self,
+        out: StepOutput,
+        state: PartitionState,
+        request: ReadRequest | PageRequest,
+        spanning: SpanningRead | None = None,
+    ) -> bool:
+        """Return whether the snapshot is not final yet. Raises ClockTooFarAhead."""
+        as_of = request.as_of
+        closed_timestamp = max(state.closed_timestamp, state.stamp)
+        if not self.carrier.closed_timestamps.can_serve(as_of, closed_timestamp, out.now.wall):
+            return True
+        keys = frozenset(request.keys) if isinstance(request, ReadRequest) else None
+        time = wall_of(Stamp(as_of))
+        if finds_unlogged_expiry(state, keys, time) if spanning is None else spanning.finds_unlogged_expiry(time):
+            if self.carrier.proposals.time < time:  # a leader with a slower clock could still return the value
+                self.carrier.closed_timestamps.needs_entry = True
+            return True
+        return self.is_writing(keys, as_of) or finds_undecided(state, request, as_of)
+
+    def _with_start(self, out: StepOutput, state: PartitionState, request: ReadRequest) -> ReadRequest:
+        """Set the first stamp of the transaction, if this is its first request here. Raises MalformedFrame."""
+        lock_request = decode_lock_request(request.lock)
+        if lock_request.started:
+            return request
+        return replace(request, lock=encode(replace(lock_request, started=self._start_of(out, state, lock_request))))
+
+    def _start_of(self, out: StepOutput, state: PartitionState, lock: LockRequest) -> int:
+        """Choose the first stamp of a transaction that has none.
+
+        A repeated request gets that of its first copy, whose answer the client no longer waits for. With two ages, a
+        transaction could be both older and younger than another one, and each would wait for the other.
+        """
+        known = self.admission.locks.age_of(lock) or self._lock_queue.age_of(lock)
+        return known or self.carrier.closed_timestamps.now(out.now.wall, state.stamp)
+
+    def can_lock_at_once(self, state: PartitionState, key: bytes, lock: LockRequest) -> bool:
+        """Return whether a read with this lock would neither wait, nor fail, nor wound another transaction."""
+        is_changing = state.open.locks.writer_of(key) is not None or self.will_write(frozenset((key,)))
+        may_have_expired = state.is_expiring and state.open.locks.is_read(key)
+        return not (is_changing or may_have_expired) and self.admission.locks.is_free(lock, key)
+
+    def take_free_lock(self, out: StepOutput, state: PartitionState, key: bytes, lock: LockRequest) -> int:
+        """Take a lock after `can_lock_at_once`. Return the first stamp of its transaction."""
+        started = lock.started or self._start_of(out, state, lock)
+        self.admission.locks.grant(lock, started, [key], out.now.monotonic)
+        return started
+
+    def _take_lock(self, out: StepOutput, handle: int, lock: LockRequest, request: ReadRequest) -> bool:
+        """Return whether the read has its lock; if not, it waits. Raises TransactionConflict if it must restart."""
+        answer = self.admission.locks.acquire(lock, request.keys, out.now.monotonic)
+        if answer is LockAnswer.WOUNDED:
+            raise TransactionConflict("an older transaction took a lock of this one: run it again")
+        if answer is LockAnswer.WAIT:
+            self._wait_for_lock(handle, lock, request)
+        return answer is LockAnswer.GRANTED
+
+    def _serve(
+        self,
+        out: StepOutput,
+        handle: int,
+        state: PartitionState | None,
+        request: AnyRead,
+        *,
+        staleness_ms: int,
+        by_lease: bool,
+        wall: Millis = NO_CLOCK,
+    ) -> None:
+        """Answer a read, or let it wait if one of its values has expired by `wall`."""
+        if state is None:
+            self.fail(out, [handle], self.not_leader())
+            return
+        receipt = self._read_receipt(state, request, staleness_ms, by_lease)
+        try:
+            if not self._has_applied(request):  # the leader is confirmed, so no replica has more
+                raise InvalidRequest(UNKNOWN_WRITES)
+            if (answer := build_answer(out, state, request, receipt, wall)) is None:
+                self._block_read(handle, request)
+            else:
+                out.reply(handle, answer)
+        except Corruption as error:
+            self.fail(out, [handle], error)
+            self.carrier.on_damaged_read(out, error)
+        except KvError as error:
+            self.fail(out, [handle], error)
+
+    def _read_receipt(self, state: PartitionState, request: AnyRead, staleness_ms: int, by_lease: bool) -> Receipt:
+        return Receipt(
+            mode="leader",
+            group=self.group,
+            partition=self._partition_place.number,
+            term=self.carrier.raft.term,
+            node=self._me,
+            index=state.applied.index,
+            stamp=_stamp_of(request) or state.stamp,
+            staleness_ms=staleness_ms,
+            by_lease=by_lease,
+            covers_keyspace=type(request) is ReadRequest and request.covers_keyspace,
+            covers_partition=type(request) is ReadRequest and request.covers_partition,
+        )
+
+
+def _refuse_partly_free(state: PartitionState | None, request: AnyRead) -> None:
+    """Raise WrongPartition if only some keys of a divisible read wait for prepared transactions."""
+    if state is None or not isinstance(request, ReadRequest) or not request.divisible or request.lock:
+        return
+    as_of = request.as_of if request.level == _SNAPSHOT else STAMP_MAX  # 0: all keys wait for a stamp
+    are_locked = are_undecided(state, request.keys, as_of)
+    if any(are_locked) and not all(are_locked):
+        raise refusal_of_locked(are_locked)
+
+
+QueuedRead = tuple["LeaderPartition", int, AnyRead]
+
+
+def _within_effort(out: StepOutput, reads: list[QueuedRead], effort_max: int) -> Iterator[QueuedRead]:
+    """Yield reads to serve until the step has reached this effort, and queue the others again."""
+    for read in reads:
+        if out.read_effort < effort_max:
+            yield read
+        else:
+            read[0].queue_read(read[1], read[2])
+    if reads and (first := reads[0][0]).group in first.carrier.reading:  # the partitions take turns
+        first.carrier.reading[first.group] = first.carrier.reading.pop(first.group)
+
+
+class ReadIndexRound(NamedTuple):
+    """Reads that wait for a majority to confirm the leader, and when the round began."""
+
+    begun: Millis
+    reads: list[QueuedRead]
+
+
+NO_ROUND = ReadIndexRound(Millis(0), [])
+
+
+class ReadConfirmation:
+    """Confirms for the reads of all partitions of a group that this replica leads: by its lease, or in a round."""
+
+    def __init__(self, group: "PartitionGroup") -> None:
+        self._group = group
+        self._rounds: dict[int, ReadIndexRound] = {}
+        self._last_round = 0
+
+    def start(self, out: StepOutput) -> None:
+        """Serve the queued reads under the lease, or begin a round for them."""
+        group = self._group
+        reading, group.reading = group.reading, {}
+        reads = [(each, *read) for each in reading.values() for read in each.take_reads()]
+        has_lease, unconfirmed = group.lease_reads and group.raft.has_lease(out.now.monotonic), []
+        for partition, handle, request in _within_effort(out, reads, out.read_effort + STEP_EFFORT_MAX):
+            if partition.serve_unconfirmed(out, handle, request):
+                continue
+            if has_lease:
+                partition.serve_latest(out, handle, partition.state, request, by_lease=True)
+            else:
+                unconfirmed.append((partition, handle, request))
+        if unconfirmed:
+            self._last_round += 1
+            self._rounds[self._last_round] = ReadIndexRound(out.now.monotonic, unconfirmed)
+            group.step_replica(out, ReadRequested(self._last_round))
+
+    def on_rounds_ended(self, out: StepOutput, effects: Effects) -> None:
+        """Serve or refuse the reads of the rounds that the Raft replica has completed."""
+        for context in effects.reads_failed:
+            for partition, handle, _ in self._rounds.pop(context, NO_ROUND).reads:
+                partition.fail(out, [handle], partition.not_leader())
+        effort_max = out.read_effort + STEP_EFFORT_MAX
+        for context, index in effects.reads_ready:
+            begun, reads = self._rounds.pop(context, NO_ROUND)
+            age_ms = min(out.now.monotonic - begun, UNPROVEN_MS)
+            for partition, handle, request in _within_effort(out, reads, effort_max):
+                if (state := self._group.state) is None or state.applied.index < index:
+                    partition.fail(out, [handle], partition.not_leader())
+                else:
+                    partition.serve_confirmed(out, handle, request, age_ms)
+
+    def fail_reads_of(self, out: StepOutput, partition: "LeaderPartition", error: KvError) -> None:
+        """Answer the reads of a dropped partition."""
+        for confirming in self._rounds.values():
+            partition.fail(out, [handle for each, handle, _ in confirming.reads if each is partition], error)
+
+
+def _stamp_of(request: AnyRead) -> int:
+    """Return the stamp for the receipt: that of the snapshot, or the start of the transaction that locks."""
+    if isinstance(request, ReadRequest) and request.lock and not request.spans:
+        return decode_lock_request(request.lock).started
+    return 0 if isinstance(request, HistoryRequest | OutcomeRequest) else request.as_of

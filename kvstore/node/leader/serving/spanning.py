@@ -1,0 +1,210 @@
+"""Spanning requests: one request for keys of several partitions of a keyspace, all carried by the same group.
+
+Such a request means the same as one request for each partition, and costs as much as a single one. It is addressed to
+one partition of the group, and waits in the queues of that one.
+
+It is an optimization for the usual case. If a partition is elsewhere or closed, the leader refuses the whole request
+with WrongPartition, and the client sends one request for each partition. If transactions have locked keys of a write,
+the refusal marks these, and the client sends them apart from the others. So a free key waits for no lock.
+
+A spanning read with locks has one for each key, and these belong to any transactions. It never waits, because each key
+would delay all. A key whose lock is taken, or whose value is about to change, gets no result and no lock, and its
+client sends it again alone.
+
+A spanning page has the merged rows of all partitions of the keyspace. It never waits either: if it cannot be served at
+once, the answer says so, and the client scans each partition.
+"""
+
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from itertools import groupby
+from typing import TYPE_CHECKING
+
+from msgspec.msgpack import encode
+from msgspec.structs import replace
+
+from kvstore.core.commands import PutBatch, WriteBatch
+from kvstore.core.errors import Corruption, RequestTooLarge, WrongPartition
+from kvstore.core.ids import GroupId, Millis
+from kvstore.core.limits import MERGED_PARTITIONS_MAX
+from kvstore.core.log_entries import Run, parts_of
+from kvstore.core.transaction_messages import LOCK_BATCH_BYTES_MAX, decode_lock_batch
+from kvstore.node.leader.serving.read_results import (
+    encode_values,
+    finds_undecided,
+    finds_unlogged_expiry,
+    has_expired,
+    read_page,
+)
+from kvstore.node.leader.state.mvcc_store import ROW_EFFORT, Row
+from kvstore.node.leader.state.shared_state import SharedState
+from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.state.write_batches import check_rows
+from kvstore.node.requests.messages import PageFound, PageRequest, ReadLevel, ReadRequest, Receipt
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.hashing import partitions_of
+from kvstore.placement.keyspaces import Keyspace
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.group.partition_group import PartitionGroup
+
+
+def refusal(why: str) -> WrongPartition:
+    return WrongPartition(f"{why}; nothing was done: send one request for each partition")
+
+
+def refusal_of_locked(are_locked: list[bool]) -> WrongPartition:
+    return WrongPartition.of_waiting_keys("transactions have locked keys", are_locked)
+
+
+def _states_of(group: "PartitionGroup", partitions: Iterable[GroupId]) -> dict[GroupId, PartitionState]:
+    """Return the states of partitions that the group's log has open. Raises WrongPartition."""
+    states = {}
+    for partition in partitions:
+        state = group.state_of(partition) if group.carries_partitions else None
+        if state is None:
+            raise refusal("a partition of the keys is closed, or in another group")
+        states[partition] = state
+    return states
+
+
+def groups_of(keyspace: Keyspace, keys: list[bytes]) -> list[GroupId]:
+    """Return the number by which clients address the partition of each key."""
+    partitions = keyspace.partitions
+    return [partitions[number].group for number in partitions_of(keys, len(partitions))]
+
+
+def runs_of(keyspace: Keyspace, keys: list[bytes]) -> tuple[Run, ...]:
+    """Return the partitions of adjacent keys."""
+    return tuple([(partition, len([*same])) for partition, same in groupby(groups_of(keyspace, keys))])
+
+
+def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Sequence[Run], stamp: int) -> None:
+    """Check that a leader, which has applied its log, may propose the batch at about this stamp.
+
+    Raises WrongPartition or OperationExpired.
+    """
+    partitions, shared = dict(runs), group.state
+    locking = {each: group.active[each] for each in group.active.keys() & partitions if group.active[each].has_locks}
+    is_open = not locking and group.changes.being_sealed not in partitions
+    if is_open and type(batch) is PutBatch and isinstance(shared, SharedState) and shared.can_buffer(batch, runs):
+        return  # without a look at each state
+    states = _states_of(group, partitions)
+    if not all(map(group.changes.accepts_writes, states, states.values())):
+        raise refusal("a partition of the keys is being handed over")
+    reads_rows = group.is_single_replica and not batch.is_unconditional_write
+    if not (locking or reads_rows) and all(state.takes_at_once(batch) for state in states.values()):
+        return  # the usual case
+    are_locked: list[bool] = []
+    for partition, part in parts_of(batch, runs):
+        state = states[partition]
+        if partition in locking:
+            are_locked += locking[partition].are_locked(part.keys)
+        else:
+            are_locked += map(state.open.locks.blocks_write, part.keys)
+        state.client_table.check_retry(part.client, part.first, max(stamp, state.stamp))
+        try:
+            if group.is_single_replica:
+                check_rows(state, part)
+        except Corruption as error:
+            raise refusal("a row is damaged") from error
+    if any(are_locked):
+        raise refusal_of_locked(are_locked)
+
+
+def read_with_free_locks(out: StepOutput, group: "PartitionGroup", keyspace: Keyspace, request: ReadRequest) -> bytes:
+    """Lock and read the keys that need not wait. Return a `LockGrant` or None for each, encoded.
+
+    Only partitions that are `active` take locks, because the heartbeat expires those.
+    """
+    numbers, size = groups_of(keyspace, request.keys), 0
+    states = {each: group.state_of(each) for each in dict.fromkeys(numbers) if each in group.active}
+    grants: list[tuple[int, Row | None] | None] = [None] * len(numbers)
+    for place, (key, number, lock) in enumerate(
+        zip(request.keys, numbers, decode_lock_batch(request.lock), strict=True)
+    ):
+        state = states.get(number)
+        if state is None or not group.active[number].can_lock_at_once(state, key, lock):
+            continue
+        try:
+            row = state.read(key)
+        except Corruption:
+            continue
+        if row is None or len(row) == 2 or not has_expired(row[2], out.now.wall):
+            grants[place] = group.active[number].take_free_lock(out, state, key, lock), row
+        size += 0 if row is None else len(row[1])
+        if size >= LOCK_BATCH_BYTES_MAX:
+            break
+    out.read_effort += size + ROW_EFFORT * len(grants)
+    return encode(grants)
+
+
+def merged_page(
+    out: StepOutput, group: "PartitionGroup", keyspace: Keyspace, request: PageRequest, receipt: Receipt
+) -> PageFound:
+    """Return a page with the latest rows of all partitions; one that is empty and does not span if that fails."""
+    with suppress(WrongPartition, Corruption, RequestTooLarge):
+        if len(keyspace.partitions) <= MERGED_PARTITIONS_MAX:
+            states = list(_states_of(group, [each.group for each in keyspace.partitions]).values())
+            if not any(finds_undecided(state, request) for state in states):
+                page = read_page(out, states, request, receipt, out.now.wall)
+                if page is not None:
+                    return replace(page, spans=True)
+    return PageFound(encode([]), False, receipt)
+
+
+def covers_keyspace(group: "PartitionGroup", keyspace: Keyspace) -> bool:
+    """Return whether a new stamp of this leader is later than all finished writes of the keyspace, and earlier than
+    all that begin afterwards. A snapshot at it is then one instant in real time.
+
+    One log orders these writes, unless another clock takes part: that of a partition's next group, or that of the
+    anchor of a two-phase commit.
+    """
+    numbers = [each.group for each in keyspace.partitions[: MERGED_PARTITIONS_MAX + 1]]
+    if len(numbers) > MERGED_PARTITIONS_MAX or group.changes.being_sealed in numbers or group.proposals.is_preparing:
+        return False
+    with suppress(WrongPartition):
+        return not any(state.open.locks.prepared for state in _states_of(group, numbers).values())
+    return False
+
+
+def covers_partition(group: "PartitionGroup", state: PartitionState) -> bool:
+    """Return the same for one partition. The others of a `SpanningRead` have nothing prepared, or it is refused."""
+    return not (state.open.locks.prepared or group.changes.being_sealed is not None or group.proposals.is_preparing)
+
+
+class SpanningRead:
+    """The keys of a read, and the states that have them. Raises WrongPartition."""
+
+    def __init__(self, group: "PartitionGroup", keyspace: Keyspace, request: ReadRequest) -> None:
+        self._request, self._partitions = request, groups_of(keyspace, request.keys)
+        self._states = _states_of(group, dict.fromkeys(self._partitions))
+        is_new_snapshot = request.level == ReadLevel.SNAPSHOT and not request.as_of  # it depends on all keys
+        for state, part in self._parts_with_prepared():
+            if is_new_snapshot or finds_undecided(state, part):
+                raise refusal("a prepared transaction may have changed the keys")
+
+    def _parts_with_prepared(self) -> list[tuple[PartitionState, ReadRequest]]:
+        """Return the states that have prepared transactions, each with a request for its own keys."""
+        keys: dict[GroupId, list[bytes]] = {
+            each: [] for each, state in self._states.items() if state.open.locks.prepared
+        }
+        for partition, key in zip(self._partitions, self._request.keys, strict=True) if keys else ():
+            if partition in keys:
+                keys[partition].append(key)
+        return [(self._states[partition], replace(self._request, keys=own)) for partition, own in keys.items()]
+
+    def finds_unlogged_expiry(self, time: Millis) -> bool:
+        """Return `read_results.finds_unlogged_expiry` of all keys."""
+        due = {each for each, state in self._states.items() if finds_unlogged_expiry(state, None, time)}
+        return bool(due) and any(
+            partition in due and finds_unlogged_expiry(self._states[partition], (key,), time)
+            for partition, key in zip(self._partitions, self._request.keys, strict=True)
+        )
+
+    def values(self, out: StepOutput, request: ReadRequest, wall: Millis) -> bytes | None:
+        """Return `read_results.encode_values`. Raises HistoryGone, RequestTooLarge or WrongPartition."""
+        try:
+            return encode_values(out, map(self._states.__getitem__, self._partitions), request, wall)
+        except Corruption as error:
+            raise refusal("a row is damaged") from error

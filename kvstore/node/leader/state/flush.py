@@ -1,0 +1,452 @@
+"""A flush writes everything applied since the last one to the engine, in slices that keep each commit short.
+
+A slice touches few pages, because its rows are close together: first the answers (`client_table.py`), then the
+superseded versions in the order of their stamps, then the current values in the order of their keys. The price is that
+between the first and the last slice the rows are neither the old state nor the new one. After a crash in between, the
+applied index is still the old one, and the log still has all entries from there. What the slices wrote too early does
+no harm:
+
+* Answers: an answer that was decided at or after the stamp of the command that looks it up does not count
+  (`ClientTable.find`).
+* Superseded versions: no row refers to them, and they are written again with the same content.
+* Values: the first slice with values also writes `redo_until`, the last entry of the flush. Entries up to it are not
+  validated again but *redone*: each command's answer is on disk by then, and a command that was written is put where
+  the row is still older than it (ARIES calls this repeating history; the stamp in the row is its page LSN).
+
+The last slice writes the new applied index, and clears `redo_until`.
+
+New keys supersede nothing. So a flush that has each key once begins with the values, and continues until it meets a key
+that is on disk. A bulk load then looks its keys up in their order, just before it writes the same pages.
+
+History is limited by time, which removes many versions in one range, and by count, which would cost a look at every
+version of a key at each of its writes. So versions that exceed the count before they reach the disk are not written.
+Those on disk are examined only when `behind` in the current row shows that there may be `SLACK` times too many, which
+takes that many overwrites. So the disk has at most `SLACK` times the configured versions (up to
+`COUNTED_VERSIONS_MAX` of them; larger settings are limited by time alone). Versions that exceed the count cannot be
+read in any case.
+
+A deletion moves the old value into history, which takes space before it frees any. So when the disk is nearly full, a
+flush writes no older versions (and records that in `past_from`, like `PartitionRows.collect`), and slices are small.
+
+A value that expires has a row in table `e`, keyed by the time of expiry, so that it is found then. It is written with
+the value, and that of the replaced value is deleted: `e` is exact after every slice. Only partitions with such values
+have this cost.
+
+*A group that carries many partitions* (`GroupFlush`) flushes those that were changed, one after the other, and finally
+its own row:
+
+    row m(data of the group) := record(term, index, stamp, closed timestamp, last opened partition, last adoption)
+
+It records that all partitions are on disk up to this index. The log may be cut there, and a restart applies the entries
+from there on. A partition whose flush was complete before a crash is ahead of the group: it skips the entries that its
+rows contain. The stamp in the row is that of its index, not the latest one, because entries that are applied again must
+find the time as it was.
+
+A partition begins its own flush at its turn, or before it is used next. So no step works on all partitions.
+"""
+
+from collections import deque
+from itertools import compress, count
+from operator import eq
+from struct import Struct
+from typing import TYPE_CHECKING, NamedTuple
+
+from kvstore.core.checksummed import seal, unseal
+from kvstore.core.errors import Corruption
+from kvstore.core.ids import GroupId, Index
+from kvstore.core.log_entries import LOG_START, LogPosition
+from kvstore.node.leader.state.memtable import BufferedPuts, MemoryTable
+from kvstore.node.leader.state.row_format import (
+    BEHIND_MAX,
+    DROPPED,
+    behind_of,
+    expiry_of,
+    pack_all_superseded,
+    pack_current,
+    pack_currents,
+    pack_superseded,
+    read_current,
+    unpack_superseded,
+)
+from kvstore.storage.engine import DiskBatch, Engine, Reader
+from kvstore.storage.keys import expiry_key, history_key, history_keys, meta_key, value_prefix
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.state.state_machine import PartitionState
+
+SLACK = 4
+COUNTED_VERSIONS_MAX = BEHIND_MAX // SLACK
+
+NARROW_BYTES = 64 << 20
+NARROW_ROWS_MAX = 8
+"""While the disk has less than NARROW_BYTES left, this many rows are built at once: their values may be large."""
+SUPERSEDED_BYTES_MAX = 8 << 20
+"""A slice ends when it has copied this much to the history: small writes, such as deletes, may replace large values."""
+SUPERSEDED_ROWS_AT_ONCE = 32
+CACHED_ROWS = 256
+"""Rows are built in several passes. This many stay in the processor's cache from the first pass to the last."""
+LOW_SPACE_BYTES = 8 << 20
+"""While the disk has less than this left, older versions are not written."""
+
+NEW_KEYS_MIN = 256
+"""A smaller flush does not begin with its values: the attempt would cost more than it can save."""
+
+_APPLIED = Struct(">QQ")
+_META = Struct(">QQQQQQ")
+_ALTERED = Struct(">QQQQQ")
+
+
+class AlteredSettings(NamedTuple):
+    """The settings of a partition after an `AlterPartition`. They are part of its state, and need format level 2."""
+
+    revision: int
+    history_versions: int
+    history_seconds: int
+    value_bytes_max: int
+    history_from: int
+    """The stamp before which replicas may have deleted history, by earlier settings."""
+
+
+class PartitionMeta(NamedTuple):
+    """Metadata of a partition's rows."""
+
+    applied: LogPosition = LOG_START
+    stamp: int = 0
+    """The latest applied stamp."""
+    redo_until: Index = Index(0)
+    """Last entry that has to be redone after a crash."""
+    closed_timestamp: int = 0
+    """The closed timestamp: leaders may have served snapshots up to it (see `proposals.py`)."""
+    past_from: int = 0
+    """The stamp from which on the past is complete, if less was kept than the keyspace's settings require."""
+    altered: AlteredSettings | None = None
+
+    def put(self, batch: DiskBatch, data: int) -> None:
+        altered = b"" if self.altered is None else _ALTERED.pack(*self.altered)
+        batch.put(meta_key(data), seal(_META.pack(*self.applied, *self[1:5]) + altered))
+
+
+def load_meta(reader: Reader, data: int) -> PartitionMeta:
+    """Load the metadata of a partition. Raises Corruption."""
+    record = reader.get(meta_key(data))
+    if record is None:
+        return PartitionMeta()
+    body = unseal(record, "state meta").ljust(_META.size, b"\0")  # earlier releases wrote less
+    term, index, stamp, redo_until, closed_timestamp, past_from = _META.unpack_from(body)
+    altered = AlteredSettings(*_ALTERED.unpack(body[_META.size :])) if len(body) > _META.size else None
+    return PartitionMeta(LogPosition(term, index), stamp, redo_until, closed_timestamp, past_from, altered)
+
+
+def load_applied(reader: Reader, data: int) -> LogPosition:
+    """Return the log position up to which a state's rows are complete. It is first in the meta row of every kind of
+    state.
+
+    Raises Corruption.
+    """
+    record = reader.get(meta_key(data))
+    if record is None:
+        return LOG_START
+    term, index = _APPLIED.unpack_from(unseal(record, "state meta"))
+    return LogPosition(term, index)
+
+
+class Flush:
+    """One flush in progress: moves a frozen memory table into the rows of `data`.
+
+    Readers look into the table before the engine. `keys` are its keys, sorted; `before` and `after` the metadata of the
+    old and the new state. `versions` is how many of a key are kept, with the current one. `expiring`: the disk may have
+    values that expire.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        data: int,
+        table: MemoryTable,
+        keys: list[bytes],
+        before: PartitionMeta,
+        after: PartitionMeta,
+        versions: int,
+        *,
+        expiring: bool,
+    ) -> None:
+        self._engine, self._data, self._prefix = engine, data, value_prefix(data)
+        self.table, self._before, self.after = table, before, after
+        self._versions, self._with_history = versions, versions > 1
+        self._expiring = expiring or bool(table.expiries)
+        self._behind_max = SLACK * versions if versions <= COUNTED_VERSIONS_MAX else BEHIND_MAX
+        self._behind: list[int] = []
+        """For each write so far: how many versions may be on disk behind it."""
+        self.keys = keys
+        self._superseding = len(table) if self._with_history else 0
+        """Number of writes whose predecessors may have to be kept."""
+        self._may_exceed_count = max(table.numbers, default=0) >= versions
+        """Whether some keys have as many writes in the table as versions are kept."""
+        self._may_be_new = NEW_KEYS_MIN <= self._superseding == len(table.newest) and not table.deletes
+        """Whether no key was found yet that supersedes a version."""
+        self._keys_done = 0
+        self._writes_done = 0
+        self._drops_history = False
+        """Whether there is no space for older versions."""
+        self.is_done = False
+        """Whether the last slice was returned."""
+
+    def next_slice(self, batch: DiskBatch, rows_max: int, free_bytes: int) -> int:
+        """Put the next rows into a batch. Return their number. The slice before and all answers must be on disk."""
+        assert not self.is_done, "a complete flush has no further slice"
+        keys_before = self._keys_done
+        if free_bytes < NARROW_BYTES:
+            rows_max = min(rows_max, NARROW_ROWS_MAX)
+        if free_bytes < LOW_SPACE_BYTES and self._writes_done < self._superseding:
+            self._drops_history = True
+            self.after = self.after._replace(past_from=self.after.stamp)
+        rows = self._put_new_values(batch, rows_max) if self._may_be_new else 0
+        if not rows:
+            rows = self._put_history(batch, rows_max)
+            if self._writes_done < self._superseding:
+                rows = rows_max  # also if large rows have ended the slice
+            rows += self._put_values(batch, rows_max - rows)
+        if self._writes_done == self._superseding and self._keys_done == len(self.keys):
+            self.is_done = True
+            self.after.put(batch, self._data)
+        elif self._keys_done > keys_before == 0:
+            past_from = max(self._before.past_from, self.after.past_from)
+            self._before._replace(redo_until=self.after.applied.index, past_from=past_from).put(batch, self._data)
+        return rows
+
+    def _put_new_values(self, batch: DiskBatch, rows_max: int) -> int:
+        """Put the next values if none of their keys is on disk. Otherwise return 0: the history has to come first."""
+        keys = self.keys[self._keys_done : self._keys_done + rows_max]
+        row_keys = list(map(self._prefix.__add__, keys))
+        self._may_be_new = self._engine.get_many(row_keys).count(None) == len(keys)
+        if not self._may_be_new:
+            return 0
+        self._put_rows(batch, keys, row_keys, list(map(self.table.newest.__getitem__, keys)), [0] * len(keys))
+        self._keys_done += len(keys)
+        if self._keys_done == len(self.keys):
+            self._writes_done = self._superseding
+        return len(keys)
+
+    def _put_history(self, batch: DiskBatch, rows_max: int) -> int:
+        begin, size = self._writes_done, 0
+        last = min(self._superseding, begin + rows_max)
+        records: list[bytes | None] = []
+        while self._writes_done < last:
+            start = self._writes_done
+            self._writes_done = min(last, start + SUPERSEDED_ROWS_AT_ONCE)
+            found = self._superseded(start, self._writes_done)
+            records += found
+            size += sum(map(len, filter(None, found)))
+            if size >= SUPERSEDED_BYTES_MAX:
+                last = self._writes_done
+            if len(records) >= CACHED_ROWS or self._writes_done == last:
+                self._put_superseded(batch, records)
+                records = []
+        return last - begin
+
+    def _put_superseded(self, batch: DiskBatch, records: list[bytes | None]) -> None:
+        """Put the rows that the last of the writes so far have replaced into the history."""
+        table, begin, end = self.table, self._writes_done - len(records), self._writes_done
+        keys, stamps = table.keys[begin:end], table.stamps[begin:end]
+        if self._keys_done:  # these keys were new, and their rows may be on disk by now
+            last_key = self.keys[self._keys_done - 1]
+            records = [record if key > last_key else None for key, record in zip(keys, records, strict=True)]
+        if self._may_exceed_count:
+            for place, (key, number) in enumerate(zip(keys, table.numbers[begin:end], strict=True)):
+                if self._exceeds_count(key, number):
+                    records[place] = None
+        if table.deletes or self._drops_history:
+            deleted = [value is None for value in table.values[begin:end]]
+            if self._drops_history:  # the same that `PartitionRows.collect` leaves of them
+                records = [DROPPED if record and by else None for record, by in zip(records, deleted, strict=True)]
+            columns = zip(keys, records, deleted, strict=True)
+            rows = [pack_superseded(key, record, by) for key, record, by in columns if record]
+        else:
+            rows = pack_all_superseded(list(compress(keys, records)), list(filter(None, records)))
+        batch.put_all(history_keys(self._data, compress(stamps, records)), rows)
+
+    def _superseded(self, start: int, end: int) -> list[bytes | None]:
+        """Return the row of the version before each of these writes, and record how many versions are behind it."""
+        table, prefix, behind = self.table, self._prefix, self._behind
+        older = table.older[start:end].tolist()
+        first_here = compress(table.keys[start:end], map(eq, older, count(start)))
+        on_disk = iter(self._engine.get_many([prefix + key for key in first_here]))
+        records: list[bytes | None] = []
+        for place, before in enumerate(older, start):
+            if before == place:
+                record = next(on_disk)
+                behind.append(0 if record is None else behind_of(record) + 1)
+            else:
+                expires, committed = table.expiries.get(before, 0), table.committed.get(before, 0)
+                record = pack_current(table.stamps[before], table.values[before], 0, expires, committed)
+                behind.append(behind[before] + 1)
+            records.append(record)
+        return records
+
+    def _exceeds_count(self, key: bytes, number: int) -> bool:
+        """Return whether the version before this write exceeds the count, because of the newer ones that follow."""
+        return self.table.numbers[self.table.newest[key]] - number + 1 >= self._versions
+
+    def _put_values(self, batch: DiskBatch, rows_max: int) -> int:
+        if rows_max <= 0:
+            return 0
+        begin, end = self._keys_done, min(len(self.keys), self._keys_done + rows_max)
+        for start in range(begin, end, CACHED_ROWS):
+            keys = self.keys[start : min(end, start + CACHED_ROWS)]
+            places = list(map(self.table.newest.__getitem__, keys))
+            behind = self._behind_each(batch, keys, places)
+            self._put_rows(batch, keys, list(map(self._prefix.__add__, keys)), places, behind)
+        self._keys_done = end
+        return end - begin
+
+    def _put_rows(
+        self, batch: DiskBatch, keys: list[bytes], row_keys: list[bytes], places: list[int], behind: list[int]
+    ) -> None:
+        """Put the writes at these places of the table as the current rows of their keys."""
+        table = self.table
+        stamps, values = list(map(table.stamps.__getitem__, places)), list(map(table.values.__getitem__, places))
+        expiries = [table.expiries.get(place, 0) for place in places] if self._expiring else None
+        if expiries is not None:
+            self._put_expiries(batch, keys, row_keys, expiries)
+        committed = [table.committed.get(place, 0) for place in places] if table.committed else None
+        rows = pack_currents(stamps, values, behind, expiries, committed, with_tombstones=table.deletes > 0)
+        if table.deletes and not self._with_history:  # the time of the deletion is not needed
+            for row_key, value in zip(row_keys, values, strict=True):
+                if value is None:
+                    batch.delete(row_key)
+            row_keys = [row_key for row_key, value in zip(row_keys, values, strict=True) if value is not None]
+            rows = [row for row, value in zip(rows, values, strict=True) if value is not None]
+        batch.put_all(row_keys, rows)
+
+    def _put_expiries(self, batch: DiskBatch, keys: list[bytes], row_keys: list[bytes], expiries: list[int]) -> None:
+        """Update the rows of table `e`, as the module docstring describes."""
+        for key, record, expires in zip(keys, self._engine.get_many(row_keys), expiries, strict=True):
+            before = expiry_of(record) if record is not None else 0
+            if before and before != expires:
+                batch.delete(expiry_key(self._data, before, key))
+            if expires:
+                batch.put(expiry_key(self._data, expires, key), b"")
+
+    def _behind_each(self, batch: DiskBatch, keys: list[bytes], places: list[int]) -> list[int]:
+        """Return how many versions may be behind each new row. Where they are too many, some are deleted first."""
+        if not self._with_history:
+            return [0] * len(keys)
+        behind, numbers = list(map(self._behind.__getitem__, places)), self.table.numbers
+        if self._may_exceed_count or max(behind, default=0) > self._behind_max:
+            for at, (key, place) in enumerate(zip(keys, places, strict=True)):
+                if numbers[place] >= self._versions or behind[at] > self._behind_max:
+                    behind[at] = self._delete_surplus(batch, key, numbers[place], behind[at])
+        return behind
+
+    def _delete_surplus(self, batch: DiskBatch, key: bytes, written: int, behind: int) -> int:
+        """Delete the versions that exceed the count, if it is limited. Return how many are behind the newest one then.
+
+        Follows the chain from the row on disk, before which `written` newer versions come.
+        """
+        if self._behind_max == BEHIND_MAX:
+            return min(behind, BEHIND_MAX)
+        position = written
+        record = self._engine.get(self._prefix + key)
+        while record is not None and record != DROPPED:
+            try:
+                row_key = history_key(self._data, read_current(record)[0])
+                row = self._engine.get(row_key)
+                if row is None:
+                    break
+                superseded = unpack_superseded(row)
+            except Corruption:
+                break  # reported when it is read, and removed by its age
+            position += 1
+            if position >= self._versions:
+                batch.delete(row_key)
+            record = superseded.record
+        return self._versions - 1
+
+
+UNDIVIDED_ROWS = 100
+"""A slice may get this many rows too many, so that a partition with few writes is flushed in one call."""
+_GROUP_META = Struct(">QQQQQQ")
+
+
+class GroupMeta(NamedTuple):
+    """The group's own row. It begins like that of a partition, so `load_meta` reads its position and stamp."""
+
+    applied: LogPosition = LOG_START
+    stamp: int = 0
+    """The stamp after all writes up to there."""
+    closed_timestamp: int = 0
+    opened: int = 0
+    """The largest number of a partition that was opened or adopted up to there."""
+    adopted: int = 0
+    """The number of the last hand-over to this group."""
+
+    def put(self, batch: DiskBatch, data: int) -> None:
+        batch.put(meta_key(data), seal(_GROUP_META.pack(*self.applied, *self[1:])))
+
+
+def load_group_meta(reader: Reader, data: int) -> GroupMeta:
+    """Raises Corruption."""
+    record = reader.get(meta_key(data))
+    if record is None:
+        return GroupMeta()
+    term, index, *rest = _GROUP_META.unpack(unseal(record, "state meta of the group"))
+    return GroupMeta(LogPosition(term, index), *rest)
+
+
+class GroupFlush:
+    """One flush in progress, from the group's row `before` to `after`.
+
+    `states` have writes in between, some of them in `puts`. These take `size_bytes` together.
+    """
+
+    def __init__(
+        self,
+        data: int,
+        before: GroupMeta,
+        after: GroupMeta,
+        states: dict[GroupId, "PartitionState"],
+        puts: dict[GroupId, BufferedPuts],
+        size_bytes: int,
+    ) -> None:
+        self._data, self._before, self.after, self._puts = data, before, after, puts
+        self.waiting = states
+        """The partitions that have not begun their flush. They must not be used before `begin_partition`."""
+        self._unfinished = deque(sorted(states.items()))  # the rows of adjacent partitions share pages
+        self._in_slice: list[PartitionState] = []
+        self.size_bytes = size_bytes
+        """Approximate size of the writes of those partitions that are not on disk completely."""
+        self.is_done = False
+        """Whether the last slice was returned."""
+
+    def begin_partition(self, partition: GroupId) -> None:
+        state = self.waiting.pop(partition)
+        if partition in self._puts:
+            state.apply_buffered(self._puts.pop(partition))
+        state.advance(*self.after[:3])
+        state.advance_flushed(*self._before[:3])
+        state.begin_flush(self._before.stamp)
+
+    def next_slice(self, batch: DiskBatch, rows_max: int, free_bytes: int) -> int:
+        """Put the next rows into a batch. Return their number, at least 1."""
+        rows = 0
+        while self._unfinished and rows < rows_max:
+            partition, state = self._unfinished[0]
+            if partition in self.waiting:
+                self.begin_partition(partition)
+            rows += state.flush_slice(batch, max(rows_max - rows, min(rows_max, UNDIVIDED_ROWS)), free_bytes)
+            if not self._in_slice or self._in_slice[-1] is not state:
+                self._in_slice.append(state)
+            if not state.has_slices:
+                self._unfinished.popleft()
+        if not self._unfinished:
+            self.after.put(batch, self._data)
+            self.is_done = True
+        return max(1, rows)
+
+    def end_slice(self) -> None:
+        """Handle that everything put so far is on disk."""
+        for state in self._in_slice:
+            size_bytes = state.flushing_bytes
+            if state.end_slice():
+                self.size_bytes -= size_bytes
+        self._in_slice = []

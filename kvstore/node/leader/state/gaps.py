@@ -1,0 +1,135 @@
+"""Ranges of a partition in which all keys are deleted or expired, so that scans need not examine them again.
+
+Such rows stay as long as the keyspace's history. Without gaps, each scan for the head of a queue would pass all items
+that were taken during that time. Scans find the gaps, and a put in one cuts it in two. They are only a cache: a read
+has the same result without them, so each replica has its own, in memory.
+"""
+
+from bisect import bisect_left, bisect_right
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from kvstore.node.leader.state.memtable import MemoryTable
+
+GAP_KEYS_MIN: Final = 32
+"""Fewer keys are examined about as fast as a scan begins again behind them."""
+GAPS_MAX: Final = 128
+_START, _END = attrgetter("start"), attrgetter("end")
+
+
+class Gap(NamedTuple):
+    """No key from `start` to before `end` has had a value from the stamp `since` on."""
+
+    start: bytes
+    end: bytes
+    since: int
+    keys: int
+    """Approximate number of the rows in it."""
+
+
+class Gaps:
+    """The gaps of one partition. They do not overlap."""
+
+    __slots__ = ("_gaps", "_seen")
+
+    def __init__(self) -> None:
+        self._gaps: list[Gap] = []
+        self._seen = 0
+        """Number of the writes in the memory table that the gaps take into account."""
+
+    def __len__(self) -> int:
+        return len(self._gaps)
+
+    def follow(self, table: MemoryTable) -> None:
+        """Cut the keys of the table's new puts out of the gaps. Must be called before the other methods."""
+        seen, self._seen, gaps = self._seen, len(table.keys), self._gaps
+        if not gaps:
+            return
+        first, end = gaps[0].start, gaps[-1].end
+        for key, value in zip(table.keys[seen:], table.values[seen:], strict=True):
+            if value is not None and first <= key < end:
+                self._cut(key)
+
+    def leave(self, table: MemoryTable) -> None:
+        """Follow a table for the last time. The next one begins empty."""
+        self.follow(table)
+        self._seen = 0
+
+    def _cut(self, key: bytes) -> None:
+        gaps = self._gaps
+        place = bisect_right(gaps, key, key=_END)
+        if place == len(gaps) or key < gaps[place].start:
+            return
+        start, end, since, keys = gaps[place]
+        parts = (Gap(start, key, since, keys // 2), Gap(key + b"\0", end, since, keys // 2))
+        gaps[place : place + 1] = [part for part in parts if part.start < part.end]
+        self._limit()
+
+    def outside(self, start: bytes, end: bytes, stamp: int) -> list[tuple[bytes, bytes]]:
+        """Return the parts of a range (`end` b"": no end) in which keys may have had values at that stamp."""
+        parts = []
+        for gap in self._gaps[bisect_right(self._gaps, start, key=_END) :]:
+            if end and gap.start >= end:
+                break
+            if gap.since <= stamp:
+                if start < gap.start:
+                    parts.append((start, gap.start))
+                start = gap.end
+        return parts if end and start >= end else [*parts, (start, end)]
+
+    def add(self, gap: Gap) -> None:
+        """Add a gap, unless it overlaps another one, or has few keys and does not connect two others."""
+        gaps = self._gaps
+        place = bisect_left(gaps, gap.start, key=_START)
+        before = gaps[place - 1].end if place else b""
+        after = gaps[place].start if place < len(gaps) else None
+        if not before <= gap.start < gap.end or (after is not None and after < gap.end):
+            return
+        if gap.keys >= GAP_KEYS_MIN or (place and (before, after) == (gap.start, gap.end)):
+            gaps.insert(place, gap)
+            self._limit()
+
+    def _limit(self) -> None:
+        """If there are too many, join the older ones that touch, and then drop the smallest.
+
+        Recent ones stay apart, because the snapshot of a running transaction may be older than they are.
+        """
+        if len(self._gaps) <= GAPS_MAX:
+            return
+        recent = sorted(gap.since for gap in self._gaps)[GAPS_MAX * 3 // 4]
+        joined = self._gaps[:1]
+        for gap in self._gaps[1:]:
+            last = joined[-1]
+            if last.end == gap.start and (since := max(last.since, gap.since)) <= recent:
+                joined[-1] = Gap(last.start, gap.end, since, last.keys + gap.keys)
+            else:
+                joined.append(gap)
+        self._gaps[:] = sorted(sorted(joined, key=attrgetter("keys"), reverse=True)[: GAPS_MAX * 3 // 4])
+
+
+class GapFinder:
+    """Follows a scan from the key `start` on, and adds the gaps that it passes."""
+
+    __slots__ = ("_gaps", "_since", "keys", "start")
+
+    def __init__(self, gaps: Gaps, start: bytes) -> None:
+        self._gaps, self._since, self.keys = gaps, 0, 0
+        self.start: bytes | None = start
+        """Where the present gap begins; None after a key that has a value."""
+
+    def pass_deleted(self, key: bytes, since: int) -> None:
+        """Extend the present gap by a key that has had no value from that stamp on, or begin one."""
+        if self.start is None:
+            self.start = key
+        self.keys, self._since = self.keys + 1, max(self._since, since)
+
+    def end_at_value(self, key: bytes) -> None:
+        if self.keys:
+            self.cut(key)
+        self.start = None
+
+    def cut(self, end: bytes) -> None:
+        """Add the present gap, if any, up to before `end`. The next one begins there."""
+        if self.start is not None:
+            self._gaps.add(Gap(self.start, end, self._since, self.keys))
+            self.start, self.keys, self._since = end, 0, 0

@@ -1,0 +1,25 @@
+"""Keeps a keyspace that is being dropped from deciding transactions of others (`server/admin/drop_keyspace.py`).
+
+A leader finds the mark in its ring, which may be outdated. But every revision of a keyspace also passes through the
+logs of its partitions. So a drop waits until the log has the marked revision, and a later leader whose ring is older
+than its log assumes that the keyspace is marked.
+"""
+
+from kvstore.core.errors import NotReady, TransactionConflict
+from kvstore.core.transaction_messages import DecisionForgotten, PrepareRequest, TransactionBatch
+from kvstore.placement.keyspaces import Keyspace
+
+
+def check_drop_fence(batch: TransactionBatch, keyspace: Keyspace, applied_revision: int) -> None:
+    """Check a batch just before it is proposed. Raises NotReady or TransactionConflict."""
+    if isinstance(batch, DecisionForgotten) and applied_revision < batch.revision:
+        raise NotReady("the partition does not have the latest settings of its keyspace yet")
+    if isinstance(batch, PrepareRequest) and batch.participants and _has_other_keyspaces(batch, keyspace):
+        if keyspace.settings.is_dropping:
+            raise TransactionConflict(f"keyspace {keyspace.name!r} is being dropped; nothing was written")
+        if keyspace.revision < applied_revision:
+            raise NotReady("the leader does not have the latest settings of the keyspace yet")
+
+
+def _has_other_keyspaces(share: PrepareRequest, keyspace: Keyspace) -> bool:
+    return not all(keyspace.first_partition <= each <= keyspace.partitions[-1].group for each in share.participants)

@@ -1,0 +1,261 @@
+"""Transactions in the partitions that one group carries: a single log entry validates and writes all of each.
+
+A request has one transaction (`CommitRequest`), which waits for locked keys, or many (`CommitBatch`). These
+never wait, because each would delay the results of all. One that has to wait, or that cannot be admitted, gets no
+result, and its client sends it again alone. The log has the same shares in both cases.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from itertools import chain
+from typing import Self
+
+from kvstore.core.commands import Result, Status, encode
+from kvstore.core.errors import KvError, TransactionConflict
+from kvstore.core.ids import GroupId, Index
+from kvstore.core.transaction_messages import Shares
+from kvstore.node.leader.group.apply_budget import Turn, beyond_budget, range_rows
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.leader.serving.queued_writes import QueuedWrite, refuse
+from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.state.write_batches import check_rows
+from kvstore.node.leader.txn.transactions import KEY_IS_LOCKED
+from kvstore.node.requests.messages import Acks, Written
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.client_table import Answer, Answers
+from kvstore.txn.locks import TransactionId
+
+Partitions = Mapping[GroupId, LeaderPartition]
+_WRITTEN, _ABORTED, _MAJORITY = Status.WRITTEN.value, Status.ABORTED.value, Acks.MAJORITY
+
+
+class JointCommit:
+    """The transactions of one request, until it is answered. `host` is the partition that the client sent it to."""
+
+    def __init__(
+        self, handle: int, host: LeaderPartition, partitions: Partitions, admitted: list[Shares], *, may_wait: bool
+    ) -> None:
+        """`admitted` has the transactions in the order of the request; those without shares get no result."""
+        self.handle, self._host, self._by_number = handle, host, partitions
+        self._transactions, self._may_wait = admitted, may_wait
+        self.partitions = [partitions[number] for number in dict.fromkeys(chain.from_iterable(admitted))]
+        all_shares = [share for shares in admitted for share in shares.values()]
+        self._encoded = list(map(encode, all_shares))
+        self.size_bytes, self.stamps = sum(map(len, self._encoded)), sum(map(len, all_shares))
+        rows = range_rows(all_shares)
+        self.turn = Turn(all_shares[0].client, lambda: rows) if rows else None
+        self._answers: list[Answer | None] = []
+
+    @classmethod
+    def of_one(cls, out: StepOutput, handle: int, shares: Shares, partitions: Partitions) -> Self:
+        """Admit a checked transaction. If it is refused, it loses its locks. Raises the errors of `_admit`."""
+        try:
+            _admit(out, shares, partitions)
+        except KvError:
+            _release(out, shares, partitions)
+            raise
+        return cls(handle, partitions[next(iter(shares))], partitions, [shares], may_wait=True)
+
+    @classmethod
+    def of_many(
+        cls, out: StepOutput, handle: int, host: LeaderPartition, transactions: list[Shares], partitions: Partitions
+    ) -> Self:
+        """Admit those of the checked transactions that have only these partitions and need not wait."""
+        unlocked: dict[GroupId, PartitionState] = {}
+        for number, each in partitions.items():
+            each.admission.is_transactional = True
+            state, may_have_locks = each.state, each.admission.locks.affects_commits
+            if state is not None and not (may_have_locks or state.open.locks or each.carrier.is_single_replica):
+                unlocked[number] = state
+        if range_rows(chain.from_iterable(map(dict.values, transactions))):
+            late = beyond_budget([range_rows(shares.values()) for shares in transactions])
+            transactions = [{} if at in late else shares for at, shares in enumerate(transactions)]
+        admitted = [
+            shares if _is_usual(shares, unlocked) or _try_to_admit(out, shares, partitions) else {}
+            for shares in transactions
+        ]
+        return cls(handle, host, partitions, admitted, may_wait=False)
+
+    def writes(self) -> list[QueuedWrite]:
+        """Return a write for each share. The first of each transaction has the handle.
+
+        They refer to this object. If it kept them, their values would stay in memory until a garbage collection.
+        """
+        partitions, handle, encoded = self._by_number, self.handle, iter(self._encoded)
+        return [
+            QueuedWrite(partitions[number], 0 if place else handle, next(encoded), share, len(share), _MAJORITY, self)
+            for shares in self._transactions
+            for place, (number, share) in enumerate(shares.items())
+        ]
+
+    def must_wait(self) -> bool:
+        """Return whether it has to wait until another transaction releases a key."""
+        return self._may_wait and _must_wait(self._transactions[0], self._by_number)
+
+    def is_locked_by_others(self) -> bool:
+        """Return whether a running transaction has locked a key that it writes, since it was admitted alone."""
+        shares = self._transactions[0] if self._may_wait else {}
+        return any(self._by_number[number].admission.is_locked_by_others(share) for number, share in shares.items())
+
+    def refuse_as_locked(self, out: StepOutput) -> None:
+        """Refuse its one transaction as `_admit` would now."""
+        self._host.abort(out, self.handle, self._transactions[0][self._host.group])
+        _release(out, self._transactions[0], self._by_number)
+
+    def on_applied(self, out: StepOutput, index: Index, results: Answers | None) -> bool:
+        """Handle the answer to the next share. Return False after the last one if the commit must be repeated."""
+        self._answers.append(results[0] if isinstance(results, list) else None)
+        if len(self._answers) < len(self._encoded):
+            return True
+        if self._may_wait and None in self._answers:
+            self._answers = []
+            return False
+        self.reply(out, index)
+        return True
+
+    def reply(self, out: StepOutput, index: Index) -> None:
+        """Answer the request with the results of the entry at this index; 0: no transaction was admitted."""
+        results, end = [], 0
+        for shares in self._transactions:
+            start, end = end, end + len(shares)
+            results.append(self._finish(out, shares, self._answers[start:end]))
+        receipt = (self.partitions[0] if self.partitions else self._host).receipt(index)
+        out.reply(self.handle, Written(encode(results), receipt))
+
+    def _finish(self, out: StepOutput, shares: Shares, answers: list[Answer | None]) -> Result | None:
+        """Release the locks of a transaction that was decided, and return its result."""
+        result, is_first = None, True
+        for (number, share), answer in zip(shares.items(), answers, strict=True):
+            if answer is None:
+                return None
+            admission = self._by_number[number].admission
+            if is_first or admission.locks.owners:
+                admission.on_validated(share, [answer], out.now.monotonic, is_counted=is_first)
+            status = answer[0]
+            if status == _WRITTEN:
+                result = result or Result(status, answer[1])
+            elif result is None or result.status == _WRITTEN or result.status == _ABORTED != status:
+                # the partition that refused it names the key; the others only have that it was aborted
+                result = Result(status, answer[1], answer[-1], b"" if status == _ABORTED else share.key_at(answer[1]))
+            is_first = False
+        return result
+
+
+def _admit(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
+    """Check a transaction before it waits for its entry.
+
+    As with two-phase commit, it is refused if a running transaction has locked a key that it writes: that one may need
+    a lock of this one in another partition.
+
+    Raises ClockTooFarAhead, OperationExpired or TransactionConflict.
+    """
+    for number, share in shares.items():
+        partitions[number].admit_transaction(out, share)  # first: the log would abort a commit that it has forgotten
+        if partitions[number].admission.is_locked_by_others(share):
+            raise TransactionConflict(KEY_IS_LOCKED)
+
+
+def _release(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
+    for number, share in shares.items():
+        partitions[number].release(out, TransactionId(share.client, share.sequence))
+
+
+def _is_usual(shares: Shares, unlocked: Mapping[GroupId, PartitionState]) -> bool:
+    """Return whether a transaction is serializable and no retry, in partitions without locks: `_admit` has nothing to
+    do.
+    """
+    for number, share in shares.items():
+        if share.snapshot or number not in unlocked or not unlocked[number].takes_at_once(share):
+            return False
+    return True
+
+
+def _try_to_admit(out: StepOutput, shares: Shares, partitions: Partitions) -> bool:
+    """Admit a transaction of a batch, unless it would wait or get an error. Return whether it was admitted."""
+    if not shares.keys() <= partitions.keys() or _must_wait(shares, partitions):
+        return False
+    try:
+        for number, share in shares.items():
+            state = partitions[number].state
+            if state is None:
+                return False
+            if partitions[number].carrier.is_single_replica:
+                check_rows(state, share)
+        _admit(out, shares, partitions)
+    except KvError:
+        return False
+    return True
+
+
+def _must_wait(shares: Shares, partitions: Partitions) -> bool:
+    return any(partitions[number].must_wait(share) for number, share in shares.items())
+
+
+class JointCommitQueue:
+    """The commits that wait at the leader of a group."""
+
+    def __init__(self) -> None:
+        self.ready: list[JointCommit] = []
+        """Those for the next log entry."""
+        self.blocked: list[JointCommit] = []
+        """Those that wait until other transactions release their keys, or for the `ApplyBudget`."""
+
+    def add(self, joint: JointCommit) -> None:
+        """Queue a commit for the next log entry, or until others release its keys."""
+        (self.blocked if joint.must_wait() else self.ready).append(joint)
+
+    def turns(self) -> dict[int, Turn]:
+        """Return the ready commits that have ranges, by their handles."""
+        return {joint.handle: joint.turn for joint in self.ready if joint.turn is not None}
+
+    def take_entries(self, out: StepOutput, bytes_max: int, late: set[int]) -> Iterator[list[QueuedWrite]]:
+        """Yield the writes of each log entry. Refuse commits with a partition that accepts no writes.
+
+        Those with a handle in `late` wait.
+        """
+        collected, self.ready = self.ready, []
+        writes: list[QueuedWrite] = []
+        size = 0
+        for joint in collected:
+            if not all(each.carrier.changes.accepts_writes(each.group, each.state) for each in joint.partitions):
+                refuse(out, joint.writes()[:1])
+                continue
+            if joint.handle in late:
+                self.blocked.append(joint)
+                continue
+            if writes and size + joint.size_bytes > bytes_max:
+                yield writes
+                writes, size = [], 0
+            writes += joint.writes()
+            size += joint.size_bytes
+        if writes:
+            yield writes
+
+    def resume_blocked(self) -> None:
+        """Resume commits whose keys may have been released."""
+        held, self.blocked = self.blocked, []
+        for joint in held:
+            self.add(joint)
+
+    def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> bool:
+        """Drop blocked commits whose clients have given up. Refuse those that now wait for a running transaction:
+        they reserve no keys, so they could wait without end.
+
+        Return whether any was refused.
+        """
+        held = [joint for joint in self.blocked if is_open(joint.handle)]
+        refused = dict.fromkeys(joint for joint in held if joint.is_locked_by_others())
+        self.blocked = [joint for joint in held if joint not in refused]
+        for joint in refused:
+            joint.refuse_as_locked(out)
+        return bool(refused)
+
+    def on_leadership_lost(self, out: StepOutput) -> None:
+        refuse(out, [joint.writes()[0] for joint in (*self.ready, *self.blocked)])
+        self.ready, self.blocked = [], []
+
+    def fail_commits_of(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
+        """Answer the commits that concern a dropped partition."""
+        failed = [each for each in self.ready + self.blocked if partition in each.partitions]
+        partition.fail(out, [joint.handle for joint in failed], error)
+        self.ready = [joint for joint in self.ready if joint not in failed]
+        self.blocked = [joint for joint in self.blocked if joint not in failed]

@@ -1,0 +1,361 @@
+"""Runs transactions over several partitions to their end, as far as this node is responsible.
+
+The leader of the anchor's group coordinates (`txn/coordinator.py`). It sends its requests to the participants' logs
+like a client, but from inside this node. They reach the leader of their group, here or on another node, and are
+repeated if they fail with a retryable error.
+
+Coordinators are in memory, and are lost with their node. So at every heartbeat each leader checks its logs for
+transactions that should be finished by now: a participant queries the anchor and writes the decision to its own log;
+the anchor sends the decision to the participants again. So a transaction locks its keys for a second and an election,
+at most, as long as a majority of the anchor's replicas is up.
+
+A burst of commits waits before its first phase (`SHARES_AT_ONCE`). Otherwise all would be prepared first, none would be
+decided within that second, and the participants would abort them.
+
+If a keyspace is dropped, its partitions need no decisions any more, and transactions that they had to decide are
+aborted. A drop therefore waits for their earlier decisions (`server/admin/drop_keyspace.py`).
+"""
+
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from msgspec.msgpack import encode
+
+from kvstore.core.commands import Result, Status, decode_results
+from kvstore.core.errors import (
+    DeadlineExceeded,
+    KvError,
+    OutcomeUnknown,
+    TransactionConflict,
+    UnknownKeyspace,
+    reason_of,
+)
+from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.ids import GroupId, Millis
+from kvstore.core.transaction_messages import CommitRequest, Decision, DecisionForgotten, DecisionQuery
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
+from kvstore.node.requests.messages import Acks, Answer, Failure, Receipt, Request, WriteRequest, Written
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.alteration import altered
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
+from kvstore.txn.locks import Prepared, TransactionId
+
+DECISION_TIMEOUT_MS: Final = 1_000
+"""A participant without a decision for this time queries the anchor."""
+REQUEST_TIMEOUT_MS: Final = 5_000
+"""How long an internal request waits for its answer. Then it is repeated, or left to the check of open transactions."""
+RETRY_DELAY_MS: Final = 20
+FORGOTTEN_PER_ENTRY: Final = 64
+"""Number of finished transactions that one entry lets the anchor delete. At a heartbeat there may be fewer."""
+SHARES_AT_ONCE = 256
+"""Another transaction begins while the running ones have fewer shares."""
+COUNTED_MS: Final = 100
+"""How long they count at most: one that waits for a distant group, or for one without a leader, causes no work."""
+
+
+class RunningTransaction(NamedTuple):
+    """A coordinator, and the client request that it answers; 0: that was answered, or there is none."""
+
+    coordinator: Coordinator
+    handle: int
+    deadline: Millis
+    receipt: Receipt | None = None
+    """The receipt of the log that decided, as soon as it has."""
+    has_locks: bool = False
+    acks: int = Acks.DEFAULT
+
+
+class InternalRequest(NamedTuple):
+    """A request of this node to a group's log, and what to do with the answer."""
+
+    request: WriteRequest | AlterKeyspaceRequest
+    on_result: Callable[[StepOutput, Result, Receipt], None]
+    failed: Callable[[StepOutput, KvError], None]
+    until: Millis
+    on_altered: Callable[[StepOutput], None] | None = None
+
+
+class TransactionCoordinators:
+    """The coordinators of one node, and their requests."""
+
+    def __init__(self, run: Callable[[StepOutput, Request, Millis], int]) -> None:
+        """`run` starts an internal request, and returns the handle under which its answer will come."""
+        self._run = run
+        self._running: dict[TransactionId, RunningTransaction] = {}
+        self._queued: OrderedDict[TransactionId, RunningTransaction] = OrderedDict()
+        self._counted: OrderedDict[TransactionId, tuple[Millis, int]] = OrderedDict()
+        """Until when each transaction counts for `SHARES_AT_ONCE`, and its shares."""
+        self._counted_shares = 0
+        self._requests: dict[int, InternalRequest] = {}
+        self._retries: list[tuple[Millis, InternalRequest]] = []
+        self._answers: list[tuple[InternalRequest, Answer]] = []
+        self._forgettable: dict[GroupId, list[tuple[int, int]]] = {}
+        self._queried: set[TransactionId] = set()
+        """Transactions prepared here for which the anchor is being queried."""
+        self._first_seen: dict[tuple[GroupId, TransactionId], Millis] = {}
+        """When this node first saw each open transaction of the partitions that it leads."""
+        self.recovered = 0
+        """Transactions that a lost coordinator had left open, and that were finished here."""
+
+    # ── requests of clients ───────────────────────────────────────────────────────────────────────────────────────────
+
+    def begin(
+        self, out: StepOutput, handle: int, anchor: LeaderPartition, commit: CommitRequest, deadline: Millis, acks: int
+    ) -> None:
+        """Run a transaction, and answer when it is decided. Raises MalformedFrame, InvalidRequest or OutcomeUnknown."""
+        coordinator = Coordinator.of(anchor.group, commit)
+        known = self._running.get(coordinator.id)
+        if known is not None and known.coordinator.is_resumed and (acks == Acks.ALL or anchor.waits_for_all_replicas):
+            raise OutcomeUnknown("the transaction is committed, but not known to be on all replicas")
+        if anchor.state is not None and anchor.keyspace.revision < anchor.state.revision:
+            self._raise_revision(out, anchor.keyspace, anchor.state.revision)
+        has_locks = anchor.admission.locks.has(coordinator.id)
+        self._queued[coordinator.id] = RunningTransaction(coordinator, handle, deadline, has_locks=has_locks, acks=acks)
+        if coordinator.id in self._running:
+            self._start(out, self._queued.pop(coordinator.id))
+        self._start_queued(out)
+
+    def _raise_revision(self, out: StepOutput, keyspace: Keyspace, applied: int) -> None:
+        """Repeat a keyspace's settings until its revision exceeds the anchor's, which `drop_fence.py` waits for.
+
+        A recovery of group 0 may have lost revisions. If this node's ring is merely outdated, group 0 refuses.
+        """
+
+        def repeat(out: StepOutput) -> None:
+            self._raise_revision(out, altered(keyspace, keyspace.settings), applied)
+
+        if keyspace.revision <= applied:
+            request = AlterKeyspaceRequest(keyspace.id, keyspace.revision, keyspace.settings)
+            self._send(out, InternalRequest(request, _ignore, _ignore_error, out.now.monotonic, on_altered=repeat))
+
+    def _start_queued(self, out: StepOutput) -> None:
+        """Start transactions while there is room. Drop those that have expired, unless locks end with them."""
+        now = out.now.monotonic
+        while self._counted and next(iter(self._counted.values()))[0] <= now:
+            self._stop_counting(next(iter(self._counted)))
+        while self._queued and self._counted_shares < SHARES_AT_ONCE:
+            _, queued = self._queued.popitem(last=False)
+            if queued.deadline > now or queued.has_locks:
+                self._start(out, queued)
+
+    def _start(self, out: StepOutput, new: RunningTransaction) -> None:
+        coordinator = new.coordinator
+        if (known := self._running.get(coordinator.id)) is not None:  # of repeated requests, the last gets the answer
+            self._running[coordinator.id] = known._replace(handle=new.handle, deadline=new.deadline)
+            self._check_progress(out, coordinator.id)
+            return
+        self._running[coordinator.id], shares = new, len(coordinator.shares)
+        self._counted[coordinator.id] = Millis(out.now.monotonic + COUNTED_MS), shares
+        self._counted_shares += shares
+        self._send_requests(out, coordinator, coordinator.begin())
+
+    def _stop_counting(self, transaction: TransactionId) -> None:
+        self._counted_shares -= self._counted.pop(transaction, (0, 0))[1]
+
+    def _send_requests(self, out: StepOutput, coordinator: Coordinator, requests: list[LogRequest]) -> None:
+        phase, running = coordinator.phase, self._running.get(coordinator.id)
+        # No client waits for the notifications, and they must end while a replica is down.
+        acks = Acks.MAJORITY if running is None or coordinator.is_decided else running.acks
+        for group, batch in requests:
+
+            def on_result(out: StepOutput, result: Result, receipt: Receipt, group: int = group) -> None:
+                running = self._running.get(coordinator.id)
+                if running is not None and not coordinator.is_decided:
+                    self._running[coordinator.id] = running._replace(receipt=receipt)
+                self._send_requests(out, coordinator, coordinator.on_answer(group, result, phase))
+                self._check_progress(out, coordinator.id)
+
+            def failed(out: StepOutput, error: KvError, group: int = group) -> None:
+                if isinstance(error, UnknownKeyspace) and phase is Phase.NOTIFYING:  # no participant is left
+                    coordinator.on_answer(group, Result(Status.WRITTEN.value, 0), phase)
+                    self._check_progress(out, coordinator.id)
+                else:
+                    self._on_failure(out, coordinator, error, phase)
+
+            until = Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)
+            self._send(out, InternalRequest(WriteRequest(GroupId(group), batch, acks), on_result, failed, until))
+
+    def _on_failure(self, out: StepOutput, coordinator: Coordinator, error: KvError, request_phase: Phase) -> None:
+        """Handle that a log did not answer in spite of many attempts, or rejected the request."""
+        if coordinator.phase is not request_phase:
+            return
+        requests = coordinator.give_up(error)
+        if requests:
+            self._send_requests(out, coordinator, requests)
+            return
+        running = self._running.pop(coordinator.id, None)  # participants without the decision will query the anchor
+        self._stop_counting(coordinator.id)
+        if running is not None and running.handle:
+            unknown = OutcomeUnknown(f"the transaction may have happened: {reason_of(error)}")
+            out.reply(running.handle, Failure.of(unknown))
+
+    def _check_progress(self, out: StepOutput, transaction: TransactionId) -> None:
+        """Answer the client as soon as the transaction is decided, and drop it when it is finished."""
+        running = self._running.get(transaction)
+        if running is None or not running.coordinator.is_decided:
+            return
+        coordinator, result = running.coordinator, running.coordinator.result
+        if running.handle and result is not None and running.receipt is not None:
+            answer = Failure.of(result) if isinstance(result, KvError) else Written(encode([result]), running.receipt)
+            out.reply(running.handle, answer)
+            self._running[transaction] = running._replace(handle=0)
+        if coordinator.phase is Phase.DONE:
+            del self._running[transaction]
+            self._stop_counting(transaction)
+            if coordinator.committed:
+                self._forget_later(out, GroupId(coordinator.anchor), transaction)
+
+    def _forget_later(self, out: StepOutput, anchor: GroupId, transaction: TransactionId) -> None:
+        """Let the anchor delete the decision, together with others."""
+        waiting = self._forgettable.setdefault(anchor, [])
+        waiting.append(transaction)
+        if len(waiting) >= FORGOTTEN_PER_ENTRY:
+            self._send_forgotten(out, anchor)
+
+    def _send_forgotten(self, out: StepOutput, anchor: GroupId) -> None:
+        forgotten = DecisionForgotten(list(self._forgettable.pop(anchor)))
+        until = out.now.monotonic  # if it fails, participants get the decision again, and this is repeated
+        request = WriteRequest(anchor, encode(forgotten), Acks.MAJORITY)
+        self._send(out, InternalRequest(request, _ignore, _ignore_error, until))
+
+    # ── internal requests ─────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _send(self, out: StepOutput, request: InternalRequest) -> None:
+        deadline = Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)
+        self._requests[self._run(out, request.request, deadline)] = request
+
+    def accept_answer(self, handle: int, answer: Answer) -> bool:
+        """Accept the answer to an internal request for the next `step`. Return False if it is for another request."""
+        request = self._requests.pop(handle, None)
+        if request is None:
+            return False
+        self._answers.append((request, answer))
+        return True
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether there are no internal requests, no answers, and nothing to repeat or to start."""
+        return not (self._requests or self._retries or self._answers or self._queued)
+
+    def step(self, out: StepOutput) -> None:
+        """Handle all answers, also those that arrive during this call, and repeat requests that are due."""
+        now = out.now.monotonic
+        if self._retries and self._retries[0][0] <= now:
+            due = [request for when, request in self._retries if when <= now]
+            self._retries = [(when, request) for when, request in self._retries if when > now]
+            for request in due:
+                self._send(out, request)
+        while self._answers:
+            answers, self._answers = self._answers, []
+            for request, answer in answers:
+                self._on_answer(out, request, answer)
+        if self._queued:
+            self._start_queued(out)
+
+    def _on_answer(self, out: StepOutput, request: InternalRequest, answer: Answer) -> None:
+        if request.on_altered is not None and not isinstance(answer, Failure):
+            request.on_altered(out)
+            return
+        if isinstance(answer, Written):
+            request.on_result(out, decode_results(answer.results)[0], answer.receipt)
+            return
+        assert isinstance(answer, Failure), f"an answer to a write: {answer}"
+        error = answer.error()
+        is_final = isinstance(error, TransactionConflict)  # it lost a lock, and will not get it back
+        if error.retryable and not is_final and out.now.monotonic < request.until:
+            self._retries.append((Millis(out.now.monotonic + RETRY_DELAY_MS), request))
+        else:
+            request.failed(out, error)
+
+    def wake_at(self, now: Millis) -> Millis | None:
+        """Return when there is something to do; None: nothing until an answer comes."""
+        if self._answers:
+            return now
+        times = [when for when, _ in self._retries[:1]]
+        if self._queued:
+            times.append(next(iter(self._counted.values()))[0])
+        return min(times, default=None)
+
+    # ── transactions left open by others ──────────────────────────────────────────────────────────────────────────────
+
+    def on_heartbeat(self, out: StepOutput, leaders: list[LeaderPartition]) -> None:
+        """At every heartbeat, with the partitions that this node leads and that have open transactions."""
+        for anchor in list(self._forgettable):
+            self._send_forgotten(out, anchor)
+        for transaction, running in list(self._running.items()):
+            if running.deadline <= out.now.monotonic:
+                late = DeadlineExceeded("the transaction's deadline has passed")
+                self._send_requests(out, running.coordinator, running.coordinator.give_up(late))
+                self._running[transaction] = running._replace(deadline=Millis(out.now.monotonic + REQUEST_TIMEOUT_MS))
+        self._record_open(out, leaders)
+        for host in leaders:
+            self._finish_overdue(out, host)
+
+    def _record_open(self, out: StepOutput, leaders: list[LeaderPartition]) -> None:
+        """Record which transactions are open, and since when."""
+        seen, self._first_seen = self._first_seen, {}
+        for host in leaders:
+            assert host.state is not None, "only partitions with a state have open transactions"
+            for transaction in (*host.state.open.locks.prepared, *host.state.open.decided):
+                self._first_seen[host.group, transaction] = seen.get((host.group, transaction), out.now.monotonic)
+
+    def _is_overdue(self, out: StepOutput, group: GroupId, transaction: TransactionId, stamp: int) -> bool:
+        """Return whether a transaction is overdue: by its stamp, which may be ahead of this clock, or since it was
+        first seen.
+        """
+        is_old = wall_of(Stamp(stamp)) <= out.now.wall - DECISION_TIMEOUT_MS
+        return is_old or self._first_seen[group, transaction] <= out.now.monotonic - DECISION_TIMEOUT_MS
+
+    def _finish_overdue(self, out: StepOutput, host: LeaderPartition) -> None:
+        assert host.state is not None, "only partitions with a state have open transactions"
+        until = Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)
+        for prepared in list(host.state.open.locks.prepared.values()):
+            if prepared.id not in self._queried and self._is_overdue(out, host.group, prepared.id, prepared.stamp):
+                self._query_anchor(out, host.group, prepared)
+        for decided in list(host.state.open.decided.values()):
+            if decided.id not in self._running and self._is_overdue(out, host.group, decided.id, decided.committed):
+                coordinator = Coordinator.resume(decided.id, host.group, decided.committed, decided.participants)
+                self._running[decided.id] = RunningTransaction(coordinator, 0, until, host.receipt())
+                self._send_requests(out, coordinator, coordinator.notify(decided.committed))
+
+    def _query_anchor(self, out: StepOutput, group: GroupId, prepared: Prepared) -> None:
+        """Query the anchor for the decision, and write it to this partition's log.
+
+        A majority is enough, also where `acks` is `all`: the keys must not stay locked while a replica is down.
+        """
+        transaction = prepared.id
+        self._queried.add(transaction)
+
+        def done(out: StepOutput, result: Result, receipt: Receipt) -> None:
+            self._queried.discard(transaction)
+            self.recovered += 1
+
+        def failed(out: StepOutput, error: KvError) -> None:
+            self._queried.discard(transaction)
+
+        def send_decision(out: StepOutput, committed: int) -> None:
+            request = WriteRequest(group, encode(Decision(*transaction, committed)), Acks.MAJORITY)
+            self._send(out, InternalRequest(request, done, failed, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)))
+
+        def on_result(out: StepOutput, result: Result, receipt: Receipt) -> None:
+            send_decision(out, result.stamp if result.status == Status.WRITTEN else 0)
+
+        def on_error(out: StepOutput, error: KvError) -> None:
+            if isinstance(error, UnknownKeyspace):
+                send_decision(out, 0)
+            else:
+                failed(out, error)
+
+        query = WriteRequest(GroupId(prepared.anchor), encode(DecisionQuery(*transaction)), Acks.MAJORITY)
+        self._send(out, InternalRequest(query, on_result, on_error, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)))
+
+
+def _ignore(out: StepOutput, result: Result, receipt: Receipt) -> None:
+    """Ignore the result."""
+
+
+def _ignore_error(out: StepOutput, error: KvError) -> None:
+    """Ignore the error."""

@@ -1,0 +1,133 @@
+"""The parts of nodes in the recovery from a disaster (`placement/recovery_plan.py`).
+
+`server/admin/recovery.py` sends the requests in this order. An interrupted recovery can be repeated.
+
+1. `InventoryRequest` to every node.
+2. If group 0 has no quorum: `ForceVoterRequest` to its newest replica, which then leads it.
+3. `RecoverRequest` to the leader of group 0. It logs the replicas that continue; the nodes close all others.
+4. `ForceVoterRequest` to the one replica that each of these Raft groups has then, and to those that begin empty.
+5. Steps 1, 3 and 4 again, if a group had to wait for the end of a hand-over.
+
+No replica becomes a voter because of the metadata alone: a node that loses its disk later reads that metadata again.
+"""
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from kvstore.core.errors import InvalidRequest, NotReady, NotYetAvailable, Unavailable
+from kvstore.core.ids import METADATA_GROUP, NodeId, Term, timeline_after
+from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.leader.group.member_changes import configuration_version
+from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.metadata.recovery import Recover, recovered
+from kvstore.node.replicas.replica_factory import CausalHost, Host
+from kvstore.node.requests.cluster_requests import ForceVoterRequest, RecoverRequest
+from kvstore.node.requests.messages import AdminResult
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.hand_over import HandOver, Stage
+from kvstore.placement.recovery_plan import Inventory, Loss, RecoveryPlan, ReplicaState, plan_recovery
+from kvstore.replication.raft.effects import VoterForced
+
+if TYPE_CHECKING:
+    from kvstore.node.node import Node
+
+NEEDS_LEVEL = "a recovery needs format level 2: restore a copy of the lost data directories, or a backup"
+
+
+def inventory_of(node: "Node") -> Inventory:
+    return Inventory(node.groups.metadata.epoch, {host.group: _state_of(host) for host in node.groups.all()})
+
+
+def _state_of(host: Host) -> ReplicaState:
+    joined, is_complete = host.group_metadata.joined, not host.group_metadata.voter_status
+    if isinstance(host, CausalHost) or host.has_discarded_rows:  # its log is of no use without them
+        return ReplicaState(joined, is_complete)
+    raft, voters = host.raft, host.raft.configuration
+    majorities = tuple(each for each in (voters.voters, voters.outgoing) if each)
+    return ReplicaState(joined, is_complete, host.state is not None, raft.term, raft.last, raft.commit, majorities)
+
+
+def on_recover_request(out: StepOutput, handle: int, group: MetadataGroup, request: RecoverRequest) -> None:
+    """Leader of group 0: plan from the present metadata, and propose the result. The answer is the plan.
+
+    Raises InvalidRequest, NotYetAvailable or Unavailable.
+    """
+    metadata = group.metadata
+    if metadata.level < GROUPS_LEVEL:
+        raise NotYetAvailable(NEEDS_LEVEL)
+    if behind := [node for node, each in request.inventories.items() if each.epoch != metadata.epoch]:
+        raise Unavailable(f"the ring of {', '.join(behind)} is not that of the metadata group: try again")
+    plan = plan_recovery(metadata.ring(), request.lost_nodes, request.inventories)
+    if plan.refusals:
+        raise InvalidRequest("; ".join(plan.refusals))
+    plan = _without_source(plan, metadata.hand_over, request.inventories)
+    if not (plan.groups or plan.lost_nodes):
+        if plan.is_partial:
+            raise Unavailable(f"a hand-over has to end first ({metadata.hand_over}): try again")
+        out.reply(handle, AdminResult(msgspec.json.encode(plan)))
+        return
+    command = Recover(
+        plan.lost_nodes,
+        {each.group: each.after for each in plan.groups},
+        tuple(each.group for each in plan.groups if each.loss is Loss.EVERYTHING),
+        timeline_after(metadata.timeline) if plan.needs_timeline else metadata.timeline,
+    )
+    plan = msgspec.structs.replace(plan, change=recovered(metadata, command).next_change - 1)
+    group.propose(out, handle, command, msgspec.json.encode(plan))
+
+
+def _without_source(
+    plan: RecoveryPlan, hand_over: HandOver | None, inventories: Mapping[NodeId, Inventory]
+) -> RecoveryPlan:
+    """Leave the source of a decided hand-over for another round, if that would delete the rows that the target has to
+    adopt: they are in the replica of the source on the target's own node.
+    """
+    after = {each.group: each.after for each in plan.groups}
+    if hand_over is None or hand_over.stage != Stage.ADOPTING or hand_over.source not in after:
+        return plan
+    adopters = [node for node in after.get(hand_over.target, hand_over.replicas) if node in inventories]
+    sources = (inventories[node].replicas.get(hand_over.source) for node in adopters)
+    if after[hand_over.source][0] in adopters or not any(state and state.last.index for state in sources):
+        return plan
+    others = tuple(each for each in plan.groups if each.group != hand_over.source)
+    return msgspec.structs.replace(plan, groups=others, is_partial=True)
+
+
+def on_force_request(node: "Node", out: StepOutput, handle: int, request: ForceVoterRequest) -> None:
+    """Make this node's replica the only voter of its group. The answer waits until that is on disk.
+
+    Raises NotReady if the node has not seen the recovery yet, or Unavailable if the request is outdated.
+    """
+    if _is_superseded(node, request):
+        out.reply(handle, AdminResult())
+        return
+    host = node.groups.touch(request.target)
+    if host is None:
+        raise NotReady(f"{node.me} has not opened group {request.target} yet")
+    version = configuration_version(request.change, is_last_step=True)
+    if isinstance(host, MetadataGroup):
+        if host.raft.last != request.last and not host.raft.is_only_voter:
+            raise Unavailable("the log of the metadata group has grown since the inventory: try again")
+        version = host.raft.configurations.latest.version
+    elif host.replica_set.lineage.last_change < request.change:
+        raise NotReady(f"{node.me} does not have the metadata of the recovery yet")
+    elif host.replica_set.lineage.last_change > request.change:
+        raise Unavailable(f"group {request.target} has changed since the recovery: try again")
+    if isinstance(host, CausalHost):
+        node.lifecycle.open_as_complete(out, host)
+    elif host.state is None:
+        raise NotReady(f"the replica of group {request.target} on {node.me} is damaged, or receives a snapshot")
+    else:
+        host.step_replica(out, VoterForced(Term(request.term), version))
+    node.reply_when_persisted(out, handle, AdminResult())  # a repetition writes nothing, but waits for the first one
+
+
+def _is_superseded(node: "Node", request: ForceVoterRequest) -> bool:
+    """Return whether a group was removed since the recovery, or has got other replicas: the repair begins at once."""
+    metadata = node.groups.metadata
+    if request.target == METADATA_GROUP or metadata.next_change <= request.change:
+        return False
+    replicas = metadata.ring().replica_set(request.target)
+    return replicas is None or replicas.replicas != (node.me,)

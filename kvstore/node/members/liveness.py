@@ -1,0 +1,500 @@
+"""Liveness of nodes: heartbeats, which peers are up, whose clock is off, and whether this node's disk can be trusted.
+
+*Founding.* A node with an empty disk holds no replica until it knows why its disk is empty. Every heartbeat has a flag
+whether its sender has been founded, and the incarnation of the receiver that is recorded on the sender's disk:
+
+* No node has been founded, and heartbeats of all founders have arrived: this is the founding. The node records all
+  incarnations and takes part.
+* A founded peer has recorded this incarnation: the node was founded with it and lost only the manifest. It takes part.
+* A founded peer has recorded another incarnation: the node had a disk, acknowledged writes and votes on it, and lost
+  it. It is *wiped*: every replica starts as RECOVERING (see `replication/raft/recovery.py`), and votes only after that.
+* A founded peer has recorded no incarnation: it was founded because another node knew it, or was wiped itself. The
+  heartbeat of that other node decides. If all peers are founded and none has recorded an incarnation, the node is taken
+  for wiped, which is the safe assumption.
+
+So the first start of a cluster needs all its nodes; afterwards none of them is special. A founded node records a new
+incarnation of a peer only when that peer reports that it is founded with it: then its own disk has recorded that it was
+wiped. Once the members have changed, the member list decides instead (`member_tracker.py`).
+
+If all nodes start with empty disks, they found a second cluster with the same id. Its timeline has another origin, so
+its nodes and those with the first disks ignore each other.
+
+*Disks that were rolled back* (`storage/rollback.py`). A heartbeat also has the position of its sender's disk, and the
+last position of the receiver's disk that the sender knows. A node ignores a peer whose disk is behind the last known
+position.
+
+*Failure detection* follows Hayashibara, Défago, Yared, Katayama: "The φ Accrual Failure Detector", SRDS 2004. The
+intervals between past heartbeats give the probability that the next one arrives later than now; φ is its negative
+decimal logarithm. At φ = 1 one suspicion in ten is wrong, at 3 one in a thousand, at 8 one in a hundred million, as far
+as intervals are normally distributed. The caller chooses the threshold.
+
+Two things differ from the paper. Any message from a node ends its silence, but only heartbeats, which are sent at
+regular times, count as intervals. And the deviation has a floor, as in Akka and Cassandra: after a very regular period,
+the first small delay must not raise an alarm.
+"""
+
+from collections import deque
+from dataclasses import dataclass, field
+from enum import Enum
+from math import erfc, log, log10, pi, sqrt
+from typing import Final
+
+from kvstore.core import format_levels
+from kvstore.core.hybrid_clock import AHEAD_MS_MAX
+from kvstore.core.ids import Incarnation, Instant, Millis, NodeId, TimelineId
+from kvstore.core.remote_clock import RemoteClock
+from kvstore.node.effects import REPLACED, ClusterFormation, DiskCondition, DiskSeen, NodeHeartbeat
+from kvstore.node.members.peer_clocks import PeerClocks
+from kvstore.placement.member_list import MemberList
+from kvstore.replication.raft.replica import next_tick
+from kvstore.storage.disk_history import DiskHistory, refutes, writer_of
+
+SAMPLES_MAX: Final = 100
+"""Number of intervals in the window; 10 s at a heartbeat of 100 ms."""
+SLOW_PHI: Final = 3.0
+"""Replicas with this φ get requests only if no other replica can respond."""
+_ASYMPTOTIC_FROM = 20.0
+"""Deviations from the mean beyond which the tail is computed from its asymptotic series: `erfc` would return 0."""
+
+
+class PhiAccrualDetector:
+    """Failure detector for one node. Times are of the monotonic clock, in ms."""
+
+    __slots__ = ("_deviation_min", "_expected_ms", "_heartbeat_at", "_intervals", "_message_at", "_squares", "_sum")
+
+    def __init__(self, expected_ms: int, deviation_min_ms: float = 0.0) -> None:
+        """`expected_ms` is the configured heartbeat interval.
+
+        `deviation_min_ms` is the floor of the deviation; half of the expected interval if it is 0.
+        """
+        assert expected_ms > 0, "heartbeats take time"
+        self._expected_ms = expected_ms
+        self._deviation_min = deviation_min_ms or expected_ms / 2
+        self._intervals: deque[int] = deque()
+        self._sum = self._squares = 0
+        self._heartbeat_at: Millis | None = None
+        self._message_at: Millis | None = None
+
+    def on_heartbeat(self, now: Millis) -> None:
+        """Record a heartbeat."""
+        if self._heartbeat_at is not None:
+            self._add(max(0, now - self._heartbeat_at))
+        self._heartbeat_at = now
+        self.on_message(now)
+
+    def on_message(self, now: Millis) -> None:
+        """Record any other message: the node is alive, but the message is no sample of heartbeat intervals."""
+        self._message_at = now
+
+    def reset_interval(self) -> None:
+        """Discard the time of the last heartbeat, because the node failed or restarted: that gap must not count as an
+        interval.
+        """
+        self._heartbeat_at = None
+
+    def _add(self, interval: int) -> None:
+        self._intervals.append(interval)
+        self._sum += interval
+        self._squares += interval * interval
+        if len(self._intervals) > SAMPLES_MAX:
+            oldest = self._intervals.popleft()
+            self._sum -= oldest
+            self._squares -= oldest * oldest
+
+    @property
+    def mean(self) -> float:
+        """Mean interval in ms, at least the configured one; the configured one before there are any samples."""
+        count = len(self._intervals)
+        return max(float(self._expected_ms), self._sum / count) if count else float(self._expected_ms)
+
+    @property
+    def deviation(self) -> float:
+        """Standard deviation of the intervals in ms, at least the floor."""
+        count = len(self._intervals)
+        if not count:
+            return self._deviation_min
+        # Computed in integers, so that samples which leave the window leave no rounding error behind.
+        variance = (count * self._squares - self._sum * self._sum) / (count * count)
+        return max(self._deviation_min, sqrt(max(0.0, variance)))
+
+    def phi(self, now: Millis) -> float:
+        """Return the level of suspicion, from 0 upwards; 0 for a node from which no message was received yet."""
+        if self._message_at is None:
+            return 0.0
+        deviations = (max(0, now - self._message_at) - self.mean) / self.deviation
+        return _tail(deviations)
+
+
+def _tail(deviations: float) -> float:
+    """Return -log10 of the probability that a normal variable exceeds its mean by this many deviations."""
+    if deviations < _ASYMPTOTIC_FROM:
+        return max(0.0, -log10(0.5 * erfc(deviations / sqrt(2))))
+    square = deviations * deviations
+    return square / (2 * log(10)) + log10(deviations * sqrt(2 * pi)) - log10(1 - 1 / square)
+
+
+MISSED_HEARTBEATS = 4
+"""If this node is this many heartbeats late itself, the time between two heartbeats is no sample for their sender."""
+
+
+@dataclass(slots=True)
+class Peer:
+    """The state of another node, known from its heartbeats and frames."""
+
+    failure_detector: PhiAccrualDetector
+    last_frame_at: Millis | None = None
+    up: bool = False
+    boot: int = 0
+    incarnation: int = 0
+    last_incarnation: int = 0
+    """The incarnation in its last heartbeat, even if that was ignored as one of an earlier incarnation."""
+    foreign_incarnation: int | None = None
+    """An incarnation that belongs to another cluster with the same id."""
+    earlier_incarnations: set[int] = field(default_factory=set)
+    """Earlier incarnations: their disks are lost, with everything that they acknowledged."""
+    clock_ahead_ms: int = 0
+    """Milliseconds by which its wall clock is ahead of this node's, at its last heartbeat (network delay included)."""
+    monotonic_clock: RemoteClock = field(default_factory=RemoteClock)
+    disks: dict[int, DiskSeen] = field(default_factory=dict)
+    """The last known state of its disk, by incarnation."""
+    first_seen_at: dict[int, int] = field(default_factory=dict)
+    """For disks that were first seen since the start: the position of this node's own disk at that time."""
+    is_behind: bool = False
+    """Whether its last heartbeat came from a disk that is older than the last known state."""
+    has_checked_disk: bool = False
+    """Whether one of its heartbeats had what it knows of this node's present disk, rather than of another one."""
+    knows_this_start: bool = False
+    """Whether it has recorded a position of this node's disk that the present process wrote."""
+    newest_level: int = format_levels.FIRST_LEVEL
+    """The newest format level that it reads."""
+    holds_level: bool = False
+    members_epoch: int = 0
+    disk_condition: DiskCondition = DiskCondition.GOOD
+
+    def mark_down(self) -> None:
+        """Record that it is down. Its next process may be of another version."""
+        self.up = False
+        self.newest_level = format_levels.FIRST_LEVEL
+
+
+class PeerChange(Enum):
+    """A change of a peer's state."""
+
+    UP, RESTARTED, DOWN = range(3)
+
+
+class Identity:
+    """Identity of this node, and the members at the founding as recorded on its disk (empty: not founded yet)."""
+
+    __slots__ = ("boot", "founded", "incarnation", "me", "member_list", "members", "place")
+
+    def __init__(
+        self,
+        me: NodeId,
+        incarnation: Incarnation,
+        boot: int,
+        members: dict[str, int],
+        place: str = "",
+        member_list: MemberList | None = None,
+    ) -> None:
+        self.member_list = member_list
+        self.me, self.incarnation, self.boot = me, incarnation, boot
+        self.set_members(dict(members))
+        self.place = place
+        """Where the disk is; a copy of the disk is at another place."""
+
+    def set_members(self, members: dict[str, int]) -> None:
+        self.members, self.founded = members, bool(members)
+
+    @property
+    def members_epoch(self) -> int:
+        return 0 if self.member_list is None else self.member_list.epoch
+
+    @property
+    def wiped(self) -> bool:
+        """Whether the cluster was founded with another incarnation of this node: its disk was lost since."""
+        return self.founded and self.members[self.me] != self.incarnation
+
+
+class Liveness:
+    """The peers of one node."""
+
+    def __init__(
+        self,
+        identity: Identity,
+        peers: tuple[NodeId, ...],
+        heartbeat_ms: int,
+        timeout_ms: int,
+        *,
+        must_join: bool = False,
+        clock_ahead_ms_max: int = AHEAD_MS_MAX,
+    ) -> None:
+        self.identity, self.clocks = identity, PeerClocks(clock_ahead_ms_max)
+        self.history: DiskHistory | None = None
+        """History of this node's disk; None if none is kept."""
+        self.holds_level = False
+        """Whether the format level of the cluster is held back at this node."""
+        self.has_recovered, self.timeline = False, TimelineId(0)
+        """As in heartbeats."""
+        self.disk_condition = DiskCondition.GOOD
+        self.peers = {peer: Peer(PhiAccrualDetector(heartbeat_ms)) for peer in peers}
+        self._heartbeat_ms, self._timeout_ms = heartbeat_ms, timeout_ms
+        self._heartbeats: dict[NodeId, NodeHeartbeat] = {}
+        self._not_seen_yet = set(peers)
+        """Peers without a message since the start of this node. After a timeout they count as down."""
+        self._removed: frozenset[NodeId] = frozenset()
+        self._started_at: Millis | None = None
+        self.next_heartbeat_at = Millis(0)
+        if not peers and not identity.founded and not must_join:
+            identity.set_members({identity.me: identity.incarnation})
+
+    def follow(self, listed: MemberList) -> list[NodeId]:
+        """Make the members of a list the peers. Return the nodes that are no peers any more."""
+        members = listed.peers_of(self.identity.me)
+        former = [name for name in self.peers if name not in members]
+        for name in former:
+            del self.peers[name]
+            self._heartbeats.pop(name, None)
+        new = [name for name in members if name not in self.peers]
+        self.peers.update((name, Peer(PhiAccrualDetector(self._heartbeat_ms))) for name in new)
+        if new:
+            self._started_at = None
+        # replicas that are opened later find out by the timeout that the removed nodes are down
+        self._not_seen_yet |= {*new, *(listed.removed - self._removed)}
+        self._removed = listed.removed
+        return former
+
+    def heartbeat_for(self, peer: NodeId, now: Instant, *, extra: bool = False) -> NodeHeartbeat:
+        identity, history, known = self.identity, self.history, self.peers[peer]
+        recorded = Incarnation(identity.members.get(peer, 0))
+        return NodeHeartbeat(
+            identity.incarnation,
+            identity.boot,
+            Millis(now.wall + self.clocks.correction_ms),  # a corrected clock is no evidence for others
+            identity.founded,
+            recorded,
+            history.persisted if history else 0,
+            history.starts if history else [],
+            # the first heartbeat may precede the peer's
+            known.disks.get(known.last_incarnation) or known.disks.get(recorded) if history else None,
+            extra and history is not None,
+            format_levels.NEWEST_LEVEL,
+            self.holds_level,
+            identity.members_epoch,
+            has_recovered=self.has_recovered,
+            timeline=self.timeline,
+            disk_condition=self.disk_condition,
+            monotonic=now.monotonic,
+        )
+
+    def is_stale(self, sender: NodeId, incarnation: Incarnation) -> bool:
+        """Return whether a frame comes from an earlier or foreign incarnation, or from an unknown node."""
+        peer = self.peers.get(sender)
+        return peer is None or peer.incarnation not in (0, incarnation) or incarnation == peer.foreign_incarnation
+
+    def accepts(self, sender: NodeId, boot: int) -> bool:
+        """Return whether to accept messages for groups from this start of a peer.
+
+        They are ignored if the peer's disk is behind, and before its first heartbeat, which shows whether it is. `boot`
+        is 0 if the frame did not name it.
+        """
+        peer = self.peers[sender]
+        return not peer.is_behind and boot in (0, peer.boot)
+
+    def on_frame(self, sender: NodeId, now: Instant) -> PeerChange | None:
+        """Record that a frame arrived, which proves that the peer runs."""
+        peer = self.peers[sender]
+        peer.last_frame_at = now.monotonic
+        peer.failure_detector.on_message(now.monotonic)
+        if peer.up:
+            return None
+        peer.up = True
+        return PeerChange.UP
+
+    def on_heartbeat(self, sender: NodeId, heartbeat: NodeHeartbeat, now: Instant) -> PeerChange | None:
+        """Record the identity in a heartbeat. Return RESTARTED if it comes from another process than before.
+
+        A late heartbeat of an earlier incarnation is ignored. But which of two incarnations is the earlier one is only
+        an assumption: the heartbeat of the later one may have arrived first. So an incarnation that was taken for the
+        earlier one is accepted again when the other one has sent nothing for the timeout.
+        """
+        peer = self.peers[sender]
+        peer.last_incarnation = heartbeat.incarnation
+        if heartbeat.incarnation in peer.earlier_incarnations:
+            if peer.last_frame_at is not None and now.monotonic - peer.last_frame_at <= self._timeout_ms:
+                return None
+            peer.earlier_incarnations.remove(heartbeat.incarnation)
+        if peer.incarnation not in (0, heartbeat.incarnation):
+            peer.earlier_incarnations.add(peer.incarnation)
+        restarted = peer.boot not in (0, heartbeat.boot)
+        if restarted or not peer.up or now.monotonic - self.next_heartbeat_at > MISSED_HEARTBEATS * self._heartbeat_ms:
+            peer.failure_detector.reset_interval()
+        if not heartbeat.extra:
+            peer.failure_detector.on_heartbeat(now.monotonic)
+        peer.boot, peer.incarnation, peer.last_frame_at = heartbeat.boot, heartbeat.incarnation, now.monotonic
+        peer.clock_ahead_ms = heartbeat.wall - now.wall - self.clocks.correction_ms
+        if not heartbeat.extra:
+            self.clocks.on_heartbeat(sender, heartbeat.wall, now.monotonic)
+            self.clocks.choose_reference(self.peers, {sender, *self._peers_up()})
+        peer.newest_level, peer.holds_level = heartbeat.newest_level, heartbeat.holds_level
+        peer.members_epoch = heartbeat.members_epoch
+        peer.disk_condition = heartbeat.disk_condition
+        peer.monotonic_clock.observe(heartbeat.monotonic, now.monotonic)
+        self._heartbeats[sender] = heartbeat
+        peer.has_checked_disk |= heartbeat.seen is None or heartbeat.seen.incarnation == self.identity.incarnation
+        peer.knows_this_start = heartbeat.seen is not None and heartbeat.seen.boot == self.identity.boot
+        if self.history is not None and heartbeat.incarnation not in peer.disks:
+            peer.first_seen_at[heartbeat.incarnation] = self.history.persisted
+        _check_disk(peer, heartbeat)
+        if len(peer.disks) > 1 and heartbeat.has_recovered and not peer.is_behind:
+            self._mark_replaced_disks(peer, heartbeat.seen)
+        return PeerChange.RESTARTED if restarted else None
+
+    def _mark_replaced_disks(self, peer: Peer, echo: DiskSeen | None) -> None:
+        """Record that the peer's other disks lack what its present one acknowledges, however far they were written.
+
+        The heartbeat may be a late one of an earlier disk. So it counts against another disk only if it returns a
+        position that this node has reached after it first saw that disk.
+        """
+        if echo is None or self.history is None or echo.incarnation != self.identity.incarnation:
+            return
+        for incarnation, seen in peer.disks.items():
+            is_earlier = peer.first_seen_at.get(incarnation, self.history.opened_at) < echo.position
+            if incarnation != peer.incarnation and is_earlier and seen.position != REPLACED:
+                peer.disks[incarnation] = DiskSeen(seen.incarnation, seen.boot, REPLACED)
+
+    def founding(self) -> ClusterFormation | None:
+        """Return the new content of the manifest, if the last heartbeats changed it. The rules are at the top."""
+        identity = self.identity
+        if identity.founded:
+            return self._updated_members()
+        if any(heartbeat.members_epoch for heartbeat in self._heartbeats.values()):
+            return None  # `cluster.nodes` may not have the founders any more
+        known: dict[str, int] = {peer: heartbeat.incarnation for peer, heartbeat in self._heartbeats.items()}
+        founded = [heartbeat for heartbeat in self._heartbeats.values() if heartbeat.formed]
+        if any(heartbeat.recorded == identity.incarnation for heartbeat in founded):
+            return self._record({**known, identity.me: identity.incarnation})
+        if any(heartbeat.recorded for heartbeat in founded) or len(founded) == len(self.peers):
+            return self._record({**known, identity.me: 0})
+        if not founded and len(known) == len(self.peers):
+            return self._record({**known, identity.me: identity.incarnation})
+        return None
+
+    def _updated_members(self) -> ClusterFormation | None:
+        """Record peers that were founded with another incarnation than the recorded one."""
+        members = self.identity.members
+        new: dict[str, int] = {}
+        for peer, heartbeat in self._heartbeats.items():
+            if heartbeat.formed and members.get(peer) != heartbeat.incarnation:
+                new[peer] = heartbeat.incarnation
+        return self._record({**members, **new}) if new else None
+
+    def _record(self, members: dict[str, int]) -> ClusterFormation:
+        self.identity.set_members(members)
+        return ClusterFormation(members, self.identity.member_list)
+
+    def is_up(self, peer: NodeId) -> bool:
+        """Return whether a peer is up. False for this node itself."""
+        return peer in self.peers and self.peers[peer].up
+
+    def has_checked_disk(self, peer: NodeId) -> bool:
+        """Return whether a heartbeat of a peer, with this node's disk state as the peer knows it, arrived since the
+        start.
+        """
+        return peer not in self.peers or self.peers[peer].has_checked_disk
+
+    def awaits_heartbeat(self, peer: NodeId) -> bool:
+        """Return whether the first heartbeat of a peer may still arrive, and prove that this disk is an older copy."""
+        return not (self.has_checked_disk(peer) or self.is_down(peer))
+
+    def is_down(self, peer: NodeId) -> bool:
+        """Return whether a peer is down. False as long as it may still send its first message to this node."""
+        if peer not in self.peers:
+            return peer in self._removed
+        return not self.peers[peer].up and peer not in self._not_seen_yet
+
+    def suspicion(self, peer: NodeId, now: Millis) -> float:
+        """Return how likely a peer has failed (`PhiAccrualDetector`), whether it counts as down or not."""
+        return self.peers[peer].failure_detector.phi(now) if peer in self.peers else 0.0
+
+    def slowness(self, peer: NodeId, now: Millis) -> float:
+        """Return how likely a peer has failed if that is enough to prefer others, else 0."""
+        level = self.suspicion(peer, now)
+        return level if level >= SLOW_PHI else 0.0
+
+    def is_any_peer_away(self, now: Millis) -> bool:
+        """Return whether a peer is down, or likely to have failed."""
+        return any(not peer.up or self.slowness(name, now) for name, peer in self.peers.items())
+
+    def on_link_lost(self, peer: NodeId) -> bool:
+        """Mark a peer whose connection closed as down until its next frame. Return whether it was up."""
+        known = self.peers.get(peer)
+        if known is None or not known.up:
+            return False
+        known.mark_down()
+        return True
+
+    def check_timeouts(self, now: Instant) -> tuple[bool, list[NodeId]]:
+        """Return whether heartbeats are due, and the peers that have exceeded the timeout since the last call."""
+        if now.monotonic < self.next_heartbeat_at:
+            return False, []
+        self.next_heartbeat_at = next_tick(now.monotonic, self._heartbeat_ms)
+        silent = [
+            name
+            for name, peer in self.peers.items()
+            if peer.up and peer.last_frame_at is not None and now.monotonic - peer.last_frame_at > self._timeout_ms
+        ]
+        for name in silent:
+            self.peers[name].mark_down()
+        self.clocks.choose_reference(self.peers, self._peers_up())
+        return True, silent + self._never_seen(now.monotonic)
+
+    def _peers_up(self) -> list[NodeId]:
+        return [name for name, peer in self.peers.items() if peer.up]
+
+    def _never_seen(self, now: Millis) -> list[NodeId]:
+        """Return peers that sent nothing since this node's start, once, when the timeout is over."""
+        if not self._not_seen_yet:
+            return []
+        self._started_at = now if self._started_at is None else self._started_at
+        self._not_seen_yet = {name for name in self._not_seen_yet if not self.is_up(name)}
+        if now - self._started_at <= self._timeout_ms:
+            return []
+        never, self._not_seen_yet = sorted(self._not_seen_yet), set()
+        return never
+
+    def clock_ahead_ms(self) -> int:
+        """Return the milliseconds by which this node's clock is ahead of most peers; 0 if it is not.
+
+        Peers that are down count only in favour of this clock: the ones that are up may be behind.
+        """
+        up = [-peer.clock_ahead_ms for peer in self.peers.values() if peer.up]
+        known = [-peer.clock_ahead_ms for peer in self.peers.values() if peer.up or peer.boot]
+        return max(self.clocks.correction_ms, min(_exceeded_by_most(up), _exceeded_by_most(known)))
+
+    def clock_behind_ms(self) -> int:
+        """Return the milliseconds by which this node's clock is behind most peers that are up; 0 if it is not."""
+        return _exceeded_by_most([peer.clock_ahead_ms for peer in self.peers.values() if peer.up])
+
+
+def _exceeded_by_most(values: list[int]) -> int:
+    """Return the largest number that more than half of the values reach, and at least 0."""
+    return max(0, sorted(values)[(len(values) - 1) // 2]) if values else 0
+
+
+def _check_disk(peer: Peer, heartbeat: NodeHeartbeat) -> None:
+    """Compare a peer's disk with its last known state, which is kept as a proof for the peer if the disk is behind."""
+    seen = peer.disks.get(heartbeat.incarnation)
+    if seen is not None and seen.position == heartbeat.position and heartbeat.starts:
+        boot, first = heartbeat.starts[-1]
+        if boot == seen.boot and first <= seen.position:
+            peer.is_behind = False
+            return  # nothing was written since the last heartbeat
+    peer.is_behind = (
+        bool(heartbeat.starts)
+        and seen is not None
+        and refutes(heartbeat.starts, heartbeat.position, seen.boot, seen.position)
+    )
+    writer = writer_of(heartbeat.starts, heartbeat.position)
+    if writer is not None and not peer.is_behind:
+        peer.disks[heartbeat.incarnation] = DiskSeen(heartbeat.incarnation, writer, heartbeat.position)

@@ -1,0 +1,1 @@
+"""The replicas of a node: how they are opened, found and removed."""

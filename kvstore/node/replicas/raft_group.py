@@ -1,0 +1,348 @@
+"""A Raft replica inside a node, with its rows on disk and the state machine that it feeds.
+
+The replica's effects become rows in the batch and messages in the frames of the node's step. Committed entries are
+applied by the two subclasses: `partition_group.py` and `kvstore/node/metadata/group.py`.
+"""
+
+from typing import Protocol
+
+from kvstore.core.errors import Corruption
+from kvstore.core.ids import GroupId, Index, Millis, NodeId
+from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.node.leader.group.log_retention import LogCompaction, LogLimits
+from kvstore.node.leader.group.member_changes import MemberChanges, preference_of
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.snapshot_transfer import Part, SnapshotReceiver, SnapshotStore
+from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
+from kvstore.replication.raft.effects import (
+    ChunkRead,
+    Compact,
+    Effects,
+    Event,
+    PeerDown,
+    PeerUp,
+    Persisted,
+    SnapshotChunkRequest,
+    TimePassed,
+    VoterStatus,
+)
+from kvstore.replication.raft.messages import SnapshotChunk
+from kvstore.replication.raft.replica import RaftReplica
+from kvstore.replication.raft.snapshot import IncomingSnapshot, drop_if_abandoned
+from kvstore.storage import entry_log
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.group_metadata import NO_DATA, GroupMetadata, put_metadata
+
+
+class StateMachine(Protocol):
+    """Interface of both kinds of state machines."""
+
+    applied: LogPosition
+
+    @property
+    def flushed(self) -> LogPosition: ...
+    @property
+    def dirty_rows(self) -> int: ...
+    @property
+    def is_flushing(self) -> bool: ...
+    @property
+    def needs_flush(self) -> bool: ...
+    @property
+    def has_slices(self) -> bool: ...
+    @property
+    def flush_end(self) -> LogPosition: ...
+    def begin_flush(self) -> None: ...
+    def flush_slice(self, batch: DiskBatch, rows_max: int) -> int: ...
+    def end_slice(self) -> bool: ...
+
+
+class RaftGroup:
+    """Common part of both kinds of groups: executes the effects of the replica, and flushes the state."""
+
+    def __init__(
+        self,
+        group: GroupId,
+        raft: RaftReplica,
+        group_metadata: GroupMetadata,
+        snapshots: SnapshotStore,
+        limits: LogLimits,
+    ) -> None:
+        self.group, self.raft, self.group_metadata = group, raft, group_metadata
+        self._snapshots = snapshots
+        if group_metadata.staging:
+            mark, cursor = group_metadata.staging_mark, group_metadata.staging_cursor
+            raft.incoming_snapshot = IncomingSnapshot(mark, raft.term, cursor)
+        self.compaction, self.receiver = LogCompaction(self, limits), SnapshotReceiver(group, snapshots)
+        self.members = MemberChanges(self)
+        self.voters: tuple[NodeId, ...] = ()
+        self.unfit_to_lead: frozenset[NodeId] = frozenset()
+        """The nodes with bad disks (`storage/disk_health.py`)."""
+        self.wake_at: Millis | None = Millis(0)
+        self._replica_wake_at: Millis | None = Millis(0)
+        self._alarm: Millis | None = None
+        """When there is something to do that does not concern the Raft replica."""
+        self.dirty_since: Millis | None = None
+        self.leader_changes = 0
+        self.has_recovered = False
+        """Whether the replica has just recovered from the loss of its disk."""
+        self._pending_snapshots = 0
+        """Batches that install a snapshot and are not on disk yet."""
+
+    replica_set: ReplicaSet
+    carries_partitions = False
+    """Whether its state consists of those of many partitions."""
+
+    # ── implemented by subclasses ─────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def state(self) -> StateMachine | None:
+        """The state machine; None while a snapshot is being installed."""
+        raise NotImplementedError
+
+    def _open_state(self) -> None:
+        """Open the state with the rows of `self.group_metadata.data`."""
+        raise NotImplementedError
+
+    def _drop_state(self) -> None:
+        """Close the state, because a snapshot replaces it or it is damaged."""
+        raise NotImplementedError
+
+    def on_damage(self, out: StepOutput, error: Corruption) -> None:
+        """Handle a damaged row of the state."""
+        raise NotImplementedError
+
+    def on_damaged_read(self, out: StepOutput, error: Corruption) -> None:
+        """Handle a damaged row that was only read, so that the state in memory is still right."""
+        self.on_damage(out, error)
+
+    def _on_committed(self, out: StepOutput, entries: list[Entry]) -> None:
+        raise NotImplementedError
+
+    def _on_contradiction(self, out: StepOutput, lost: list[Entry] | None) -> None:
+        """Handle that the cluster has lost these committed entries (None: unknown ones). The state is closed next."""
+        raise NotImplementedError
+
+    def _on_role_changed(self, out: StepOutput) -> None:
+        raise NotImplementedError
+
+    def _on_reads(self, out: StepOutput, effects: Effects) -> None:
+        raise NotImplementedError
+
+    def _on_configuration_changed(self, out: StepOutput) -> None:
+        """Handle that the group has other members."""
+
+    # ── the replica's effects ────────────────────────────────────────────────────────────────────────────────────
+
+    def step_replica(self, out: StepOutput, event: Event) -> Effects:
+        """Step the replica and add its effects to the output of the node's step."""
+        effects = self.raft.step(out.now.monotonic, event)
+        self._persist(out, effects)
+        group = self.group
+        for peer, message in effects.send:
+            out.send(group, peer, message)
+        for peer, message in effects.send_after_fsync:
+            out.send_after_fsync(group, peer, message)
+        self._replica_wake_at = self.wake_at = effects.wake_at
+        if self._alarm is not None:
+            self._set_alarm(self._alarm)
+        if effects.configuration_changed:
+            self._on_configuration_changed(out)
+        if effects.committed and self.state is not None:
+            self._on_committed(out, effects.committed)
+        if effects.contradiction is not None:
+            first, log = effects.contradiction.first, self.raft.log
+            self._on_contradiction(out, None if first is None else log.between(Index(first - 1), log.last.index))
+            self._drop_state()
+        if effects.reads_ready or effects.reads_failed:
+            self._on_reads(out, effects)
+        if effects.role_changed:
+            self.leader_changes += 1
+            out.effects.ring_changed = True
+            self._on_role_changed(out)
+        for wanted in effects.chunks_wanted:
+            self._read_chunk(out, wanted)
+        for peer in effects.snapshots_done:
+            self._close_snapshot(peer)
+        return effects
+
+    def _set_alarm(self, alarm: Millis | None) -> None:
+        """Set the time for other work. `wake_at` is the earlier one of this and the replica's."""
+        self._alarm, self.wake_at = alarm, self._replica_wake_at
+        if alarm is not None and (self.wake_at is None or alarm < self.wake_at):
+            self.wake_at = alarm
+
+    def _persist(self, out: StepOutput, effects: Effects) -> None:
+        if effects.hard_state is not None:
+            entry_log.put_hard_state(out.batch, self.group, effects.hard_state)
+        if effects.voter_status is not None:
+            self.has_recovered = effects.voter_status == VoterStatus.VOTER
+            self.group_metadata = self.group_metadata.with_voter_status(effects.voter_status)
+            put_metadata(out.batch, self.group, self.group_metadata)
+        if effects.append or effects.truncate_from is not None:
+            entry_log.append(out.batch, self.group, effects.append, effects.truncate_from)
+            for entry in effects.append:
+                self.compaction.appended_bytes += len(entry.payload)
+            if effects.append:
+                last = effects.append[-1]
+                out.log_ends[self.group] = LogPosition(last.term, last.index)
+        if effects.store_chunk is not None:
+            self._store_chunk(out, effects.store_chunk)
+        if effects.install is not None:
+            self._install(out, effects.install)
+
+    def on_persisted(self, out: StepOutput, end: LogPosition) -> None:
+        """Handle that the log is on disk up to this entry (or snapshot)."""
+        self.step_replica(out, Persisted(end))
+
+    def on_peer_up(self, out: StepOutput, peer: NodeId, *, restarted: bool) -> None:
+        """Handle a peer that is up (again)."""
+        self.step_replica(out, PeerUp(peer, restarted=restarted))
+
+    def on_peer_down(self, out: StepOutput, peer: NodeId) -> None:
+        """Handle a peer that is down."""
+        self.step_replica(out, PeerDown(peer))
+
+    def on_time(self, out: StepOutput) -> None:
+        """Handle the time `wake_at`."""
+        self.step_replica(out, TimePassed())
+
+    def follow_replicas(self, out: StepOutput, replica_set: ReplicaSet) -> None:
+        """Handle that the metadata has other replicas for the group, or another step of their change."""
+        self.replica_set, self.voters = replica_set, replica_set.nodes
+        self.raft.down |= replica_set.dead - {self.raft.me}
+        self._follow_preference(out)
+
+    def avoid_as_leaders(self, out: StepOutput, unfit: frozenset[NodeId]) -> None:
+        """Let these nodes lead only if no other one can."""
+        self.unfit_to_lead = unfit
+        self._follow_preference(out)
+
+    def _follow_preference(self, out: StepOutput) -> None:
+        preference = preference_of(self.group, self.replica_set, self.unfit_to_lead)
+        if (preference.leader, preference.drained) != (self.raft.preferred_leader, self.raft.drained):
+            self.step_replica(out, preference)
+
+    def start_with_replicas(self, replica_set: ReplicaSet) -> None:
+        """Take over the replica set before the first step."""
+        preference = preference_of(self.group, replica_set, self.unfit_to_lead)
+        self.raft.preferred_leader, self.raft.drained = preference.leader, preference.drained
+        self.raft.down |= replica_set.dead - {self.raft.me}
+
+    def change_progress(self, out: StepOutput, change: ReplicaChange) -> Progress | None:
+        """Return how far this replica is with the present step of a change; None if it has nothing to report."""
+        return self.members.drive(out, change)
+
+    def announce_commit(self, out: StepOutput) -> None:
+        """Send heartbeats now and not at the next tick, so that followers apply at once what was just committed."""
+        if self.raft.is_leader:
+            self.raft.wake_at = out.now.monotonic
+            self.step_replica(out, TimePassed())
+
+    # ── flushes and compaction ────────────────────────────────────────────────────────────────────────────────────────
+
+    def flush_piece(self, out: StepOutput, rows: DiskBatch, rows_max: int) -> int:
+        """Add some more rows of this group's flush, and begin one if necessary. Return their number.
+
+        It is 0 if the flush has to wait: this node's log must be on disk as far as the rows are. (An entry may be
+        committed by other replicas before that.)
+        """
+        assert self.state is not None, "nothing to flush while a snapshot is being installed"
+        if not self.state.is_flushing:
+            self.state.begin_flush()
+            self.dirty_since = None
+        if self.raft.persisted < self.state.flush_end.index:
+            return 0
+        return self.state.flush_slice(rows, rows_max)
+
+    def on_snapshot_stored(self, out: StepOutput) -> None:
+        """Handle that an installed snapshot is on disk."""
+        self._pending_snapshots -= 1
+        if not self._pending_snapshots:  # no newer one is being installed
+            self._open_snapshot(out)
+
+    def on_slice_done(self, out: StepOutput) -> None:
+        """Handle that a slice of a flush is on disk."""
+        if self.state is not None and self.state.is_flushing and self.state.end_slice():
+            self.compaction.on_flushed(out, self.state.flushed.index)
+
+    def _open_snapshot(self, out: StepOutput) -> None:
+        """Open the snapshot as the state, and apply the entries that were committed while it was written."""
+        if self.has_discarded_rows or self.raft.contradiction is not None:
+            return
+        self._open_state()
+        self._apply_after_snapshot(out)
+
+    def _apply_after_snapshot(self, out: StepOutput) -> None:
+        state = self.state
+        assert state is not None, "the state was just opened"
+        self.compaction.restart(state.applied.index)
+        missing = self.raft.log.between(state.applied.index, self.raft.commit)
+        if missing:
+            self._on_committed(out, missing)
+
+    def cut_log(self, out: StepOutput, cut: Index) -> None:
+        """Drop the entries up to an index, as far as the replica allows it."""
+        if cut <= self.raft.log_start.index:
+            return
+        self.step_replica(out, Compact(cut))
+        if self.raft.log_start != self.group_metadata.log_start:
+            entry_log.compact(out.batch, self.group, self.raft.log_start.index)
+            self.group_metadata = self._with_configuration().with_log_start(self.raft.log_start)
+            put_metadata(out.batch, self.group, self.group_metadata)
+
+    def _with_configuration(self) -> GroupMetadata:
+        """Return the metadata with the members at the start of the replica's log."""
+        return self.group_metadata.with_configuration(self.raft.configurations.at(self.raft.log_start.index).payload)
+
+    def reclaim(self, out: StepOutput, *, full: bool) -> None:
+        """Free space: delete an abandoned snapshot, and on a full disk cut the log as far as possible. Subclasses also
+        delete outdated rows.
+        """
+        if drop_if_abandoned(self.raft):
+            self.group_metadata = self.receiver.discard(out.batch, self.group_metadata)
+            put_metadata(out.batch, self.group, self.group_metadata)
+        if (full or self.compaction.is_log_needed) and self.state is not None and not self.state.is_flushing:
+            self.compaction.compact(out, whole=full)
+        if self.state is not None:
+            self.compaction.evict(out)
+
+    # ── snapshots ─────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def snapshot_marks(self) -> list[LogPosition]:
+        """The log positions of the snapshots that are being sent."""
+        return self._snapshots.marks(self.group)
+
+    @property
+    def has_discarded_rows(self) -> bool:
+        """Whether the state was deleted to make room for a snapshot (`shared_group.py`)."""
+        return self.group_metadata.data == NO_DATA
+
+    def _read_chunk(self, out: StepOutput, wanted: SnapshotChunkRequest) -> None:
+        try:
+            part = None if self.state is None else self._read_part(out, wanted)  # a damaged state is not fit for others
+        except Corruption as error:
+            self._close_snapshot(wanted.peer)
+            self.on_damaged_read(out, error)
+            return
+        if part is not None:
+            self.step_replica(
+                out, ChunkRead(wanted.peer, part.mark, part.cursor, part.data, part.next_cursor, part.done)
+            )
+
+    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
+        """Raises Corruption."""
+        return self._snapshots.read(self.group, wanted, self.group_metadata.data)
+
+    def _close_snapshot(self, peer: NodeId) -> None:
+        self._snapshots.close(self.group, peer)
+
+    def _store_chunk(self, out: StepOutput, chunk: SnapshotChunk) -> None:
+        self.group_metadata = self.receiver.store(out.batch, self.group_metadata, chunk)
+
+    def _install(self, out: StepOutput, mark: LogPosition) -> None:
+        self.group_metadata = self.receiver.install(out.batch, self._with_configuration(), mark)
+        out.log_ends[self.group] = mark
+        out.snapshot_groups.append(self.group)
+        self._pending_snapshots += 1
+        self._drop_state()

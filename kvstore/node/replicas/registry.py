@@ -1,0 +1,453 @@
+"""All replicas of a node: finds them by their numbers, and passes them messages, time and news of peers.
+
+`replica_lifecycle.py` adds and removes them.
+
+The writes that the replicas have collected become log entries together. They are held back while earlier entries are
+undecided, or on too few disks, for `GATHER_MS` or `GATHER_COMMANDS` at most. So all partitions that a node leads or
+coordinates propose at the same time, and share the frames, commits and wake-ups of three nodes. A single writer never
+waits.
+
+They also wait for the disk writes that were pending when the first of them arrived, since an entry could not be written
+any sooner. They do not wait for later ones: the entries of other nodes may keep the disk busy all the time.
+"""
+
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from random import Random
+from typing import TYPE_CHECKING
+
+from kvstore.core.errors import KvError, NotReady, UnknownKeyspace
+from kvstore.core.hybrid_clock import HybridClock
+from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Millis, NodeId
+from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.node.config import NodeConfig
+from kvstore.node.effects import PeerMessage
+from kvstore.node.leader.group.partition_group import PartitionGroup
+from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.leader.serving.read_results import AnyRead
+from kvstore.node.leaderless.hint_stores import HintStoreHost, HintStores
+from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.members.liveness import Liveness
+from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.metadata.state import Metadata
+from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.replicas.replica_factory import (
+    AnyPartition,
+    CausalHost,
+    Host,
+    RaftHost,
+    ReplicaFactory,
+)
+from kvstore.node.step_output import PendingBatch, StepOutput
+from kvstore.node.storage.commit_record import CommitRecord
+from kvstore.node.storage.snapshot_transfer import SnapshotStore
+from kvstore.placement.hand_over import HandOver
+from kvstore.placement.keyspace_table import Place
+from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
+from kvstore.placement.replica_change import ReplicaSet, change_of
+from kvstore.placement.ring import Ring
+from kvstore.replication.leaderless.hint_store import HintBudget
+from kvstore.replication.multileader.effects import HomeRefused
+from kvstore.replication.multileader.messages import Message as MultileaderMessage
+from kvstore.replication.raft.effects import TransferLeadership
+from kvstore.replication.raft.messages import SnapshotChunk
+from kvstore.storage.engine import Engine
+from kvstore.storage.group_metadata import (
+    next_data_id,
+)
+
+AnyHost = Host | HintStoreHost
+
+GATHER_COMMANDS = 128
+GATHER_MS = 3
+"""Longest delay: above the commits of a few disks one after the other, and far below the latency between cities."""
+
+
+class WriteGathering:
+    """The replicas with collected writes, and those whose entries are undecided."""
+
+    def __init__(self) -> None:
+        self._gathering: dict[GroupId, AnyHost] = {}
+        self._proposed: deque[AnyHost] = deque()
+        self._proposed_at = Millis(0)
+        self._waits_for_batch = 0
+        """The number of the last batch that was pending when the first write was collected."""
+        self.commands = 0
+        """Commands that wait to become log entries."""
+        self.wake_at = NEVER
+        """When collected writes are proposed; NEVER if there are none, or if only the disk delays them."""
+
+    def finish(self, out: StepOutput, touched: dict[GroupId, AnyHost], pending: Sequence[PendingBatch]) -> None:
+        """Let the replicas with events in this step propose and answer. If collected writes are proposed now, their
+        replicas are added to `touched`.
+        """
+        now, proposed, gathering = out.now.monotonic, self._proposed, self._gathering
+        while proposed and not proposed[0].has_proposed:
+            proposed.popleft()
+        if pending and not (gathering and self._waits_for_batch):
+            self._waits_for_batch = pending[-1].number
+        disk_is_busy = pending and pending[0].number <= self._waits_for_batch
+        may_propose = not disk_is_busy and not (
+            proposed and self.commands < GATHER_COMMANDS and now - self._proposed_at < GATHER_MS
+        )
+        if may_propose:
+            self.commands = self._waits_for_batch = 0
+            if gathering:
+                touched.update(gathering)
+                gathering.clear()
+        for host in [*touched.values()]:
+            if host.finish(out, may_propose=may_propose):
+                proposed.append(host)
+                self._proposed_at = now
+            if host.has_collected_writes:
+                gathering[host.group] = host
+        is_delayed = gathering and self._proposed_at + GATHER_MS > now
+        self.wake_at = Millis(self._proposed_at + GATHER_MS) if is_delayed else NEVER
+
+    def remove(self, host: Host) -> None:
+        """Remove a replica that was closed."""
+        self._gathering.pop(host.group, None)
+        self._proposed = deque(each for each in self._proposed if each is not host)
+
+
+class Replicas:
+    """The node's replicas, by group."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        me: NodeId,
+        engine: Engine,
+        clock: HybridClock,
+        rng: Random,
+        forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
+        liveness: Liveness,
+        functions: MergeFunctionRegistry,
+    ) -> None:
+        self.snapshots = SnapshotStore(engine, config.raft.snapshot_chunk_bytes, next_data_id(engine))
+        self.factory = ReplicaFactory(config, me, engine, clock, rng, self.snapshots, forward, liveness, functions)
+        self.commit_record = CommitRecord(engine)
+        self.removed_count = 0
+        """The number of replicas that were removed since the start."""
+        budget = HintBudget(config.leaderless.guest_hints_max, config.leaderless.guest_bytes_max)
+        self.hint_stores = HintStores(
+            me, engine, budget, self.factory.throttle, rng, self.factory.leaderless_settings, liveness.is_up
+        )
+        self.hedging = self.factory.hedging
+        """Latencies of other nodes, measured by reads of leaderless partitions."""
+        self._hosts: dict[GroupId, Host] = {}
+        self._raft_groups: dict[GroupId, RaftHost] = {}
+        self._leader_partitions: dict[GroupId, LeaderPartition] = {}
+        """The partitions in leader mode, by the numbers that clients use. Those of shared groups come at first use."""
+        self.touched: dict[GroupId, AnyHost] = {}
+        """Replicas with events in this step."""
+        self.stepped: Collection[AnyHost] = ()
+        """Those of the latest step. Observers need to check only these."""
+        self.gathering = WriteGathering()
+        self.ring: Ring | None = None
+        self.hand_over: HandOver | None = None
+        """The hand-over in the metadata, if this node has a replica of its partition."""
+        self.discards = 0
+        """How often a replica has deleted its rows to make room for a snapshot."""
+        self.offline_leader_message_at: dict[NodeId, Millis] = {}
+        """Time of each offline leader's last message, by the wall clock."""
+
+    # ── changes by the lifecycle ─────────────────────────────────────────────────────────────────────────────────
+
+    def add(self, host: Host, replica_set: ReplicaSet, where: Place | None = None) -> None:
+        """Add a replica. `where` is its partition, if it has a single one."""
+        host.replica_set, host.voters = replica_set, replica_set.nodes
+        self._hosts[host.group] = self.touched[host.group] = host
+        if not isinstance(host, CausalHost):
+            self._raft_groups[host.group] = host
+            host.start_with_replicas(replica_set)
+            self.commit_record.restore(host)
+        if where is not None and isinstance(host, PartitionGroup):
+            self._leader_partitions[host.group] = self.factory.create_leader_partition(host.group, host, where)
+
+    def remove(self, out: StepOutput, host: Host, error: KvError) -> None:
+        """Remove a replica, and answer the open requests of its partitions with this error."""
+        assert not isinstance(host, MetadataGroup), "group 0 is on every node"
+        if isinstance(host, CausalHost):
+            host.fail_open_requests(out, error)
+        for number in [number for number, each in self._leader_partitions.items() if each.carrier is host]:
+            self.remove_carried(out, number, error)
+        self.gathering.remove(host)
+        self.touched.pop(host.group, None)
+        self._raft_groups.pop(host.group, None)
+        del self._hosts[host.group]
+        self.removed_count += 1
+
+    def remove_carried(self, out: StepOutput, number: GroupId, error: KvError) -> None:
+        """Handle that a partition has left its shared group, and answer its open requests with this error."""
+        partition = self._leader_partitions.pop(number, None)
+        if partition is not None:
+            partition.fail_open_requests(out, error)
+
+    def follow_settings(self, keyspace: Keyspace) -> None:
+        """Pass the changed settings of a keyspace to its partitions. Their Raft groups get a step."""
+        for each in keyspace.partitions:
+            partition = self._leader_partitions.get(each.group) or self.causal_partition(each.group)
+            if partition is not None:
+                partition.follow_settings(self.place_of(each.group))
+            self.touch_partition(each.group)
+
+    def untouch(self, groups: Iterable[GroupId]) -> None:
+        """Handle that the hint stores of these groups were removed."""
+        for group in groups:
+            self.touched.pop(group, None)
+
+    # ── access ────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def metadata_group(self) -> MetadataGroup:
+        host = self._hosts[METADATA_GROUP]
+        assert isinstance(host, MetadataGroup), "group 0 holds the metadata"
+        return host
+
+    @property
+    def metadata(self) -> Metadata:
+        host = self._hosts.get(METADATA_GROUP)
+        return host.metadata if isinstance(host, MetadataGroup) else Metadata()
+
+    @property
+    def stored_epoch(self) -> int:
+        """The epoch of the metadata with which the node would restart."""
+        host = self._hosts.get(METADATA_GROUP)
+        return host.state.on_disk.epoch if isinstance(host, MetadataGroup) and host.state is not None else 0
+
+    def get(self, group: GroupId) -> LeaderPartition | Host | None:
+        """Return what clients address by this number: a partition, or group 0."""
+        return self._leader_partitions.get(group) or self._hosts.get(group) or self._first_use(group)
+
+    def host(self, group: GroupId) -> Host | None:
+        """Return the Raft group with this number, or the partition of another mode."""
+        return self._hosts.get(group)
+
+    def _carrier_of(self, partition: GroupId) -> SharedGroup | None:
+        """Return the replica of the shared group to which the ring assigns a partition."""
+        carrier = None if self.ring is None else self.ring.keyspaces.carrier_of(partition)
+        host = None if carrier is None else self._hosts.get(carrier)
+        return host if isinstance(host, SharedGroup) else None
+
+    def _first_use(self, number: GroupId) -> LeaderPartition | None:
+        """Create the object for a partition, if a shared group on this node carries it."""
+        carrier = self._carrier_of(number)
+        if carrier is None:
+            return None
+        self._leader_partitions[number] = self.factory.create_leader_partition(number, carrier, self.place_of(number))
+        return self._leader_partitions[number]
+
+    def all(self) -> Iterator[Host]:
+        return iter(self._hosts.values())
+
+    def raft_groups(self) -> Iterator[RaftHost]:
+        """Return group 0 and the groups of partitions in leader mode."""
+        return iter(self._raft_groups.values())
+
+    def settled_raft_groups(self) -> Iterator[RaftHost]:
+        """Return the same, without the replicas that are just being added to this node or removed from it."""
+        return filter(self.is_settled, self._raft_groups.values())
+
+    def is_settled(self, host: RaftHost) -> bool:
+        change, me = change_of(self.metadata.changes, host.group), host.raft.me
+        return change is None or host.group == METADATA_GROUP or (me in change.before and me in change.after)
+
+    def leaderless_partitions(self) -> Iterator[LeaderlessPartition]:
+        """Return the partitions in leaderless mode."""
+        return (host for host in self._hosts.values() if isinstance(host, LeaderlessPartition))
+
+    def multileader_partitions(self) -> Iterator[MultileaderPartition]:
+        """Return the partitions in multileader mode."""
+        return (host for host in self._hosts.values() if isinstance(host, MultileaderPartition))
+
+    def leader_partitions(self, *, only_used: bool = False) -> Iterator[LeaderPartition]:
+        """Return the partitions in leader mode. Without `only_used`, this creates an object for each."""
+        if not only_used:
+            for keyspace in self.metadata.keyspaces:
+                for partition in keyspace.partitions:
+                    self.partition(partition.group)
+        return iter(self._leader_partitions.values())
+
+    def on_heartbeat(self, out: StepOutput, is_open: Callable[[int], bool]) -> list[LeaderPartition]:
+        """At every heartbeat: release what closed requests held. Return the partitions led here with open
+        transactions.
+        """
+        found: list[LeaderPartition] = []
+        for host in self._raft_groups.values():
+            if not isinstance(host, PartitionGroup) or not host.raft.is_leader:
+                continue
+            if host.on_heartbeat(out, is_open):
+                self.touched[host.group] = host
+            for number in host.with_open_transactions():
+                partition = self.partition(number)
+                if isinstance(partition, LeaderPartition) and partition.carrier is host:
+                    found.append(partition)
+        return found
+
+    def raft_group(self, group: GroupId) -> RaftHost | None:
+        """Return the replica of a Raft group, by its number or that of a partition; None in other modes."""
+        host = self.log_host(group)
+        return None if isinstance(host, CausalHost) else host
+
+    def log_host(self, group: GroupId) -> Host | None:
+        """Return what replicates a partition, or the group with this number."""
+        partition = self._leader_partitions.get(group)
+        return partition.carrier if partition is not None else self._hosts.get(group) or self._carrier_of(group)
+
+    def leaderless_partition(self, group: GroupId) -> LeaderlessPartition | None:
+        """Return the replica of a leaderless partition; None in other modes."""
+        host = self._hosts.get(group)
+        return host if isinstance(host, LeaderlessPartition) else None
+
+    def multileader_partition(self, group: GroupId) -> MultileaderPartition | None:
+        """Return the replica of a multileader partition; None in other modes."""
+        host = self._hosts.get(group)
+        return host if isinstance(host, MultileaderPartition) else None
+
+    def causal_partition(self, group: GroupId) -> CausalHost | None:
+        """Return the replica of a partition in which any replica accepts writes; None in leader mode."""
+        host = self._hosts.get(group)
+        return host if isinstance(host, CausalHost) else None
+
+    def set_repair_paused(self, is_paused: bool) -> None:
+        """Fault injection: pause or resume hinted handoff and anti-entropy of all leaderless partitions."""
+        self.factory.throttle.is_paused = is_paused
+
+    def partition(self, group: GroupId) -> AnyPartition | None:
+        """Return the partition with this number, in any mode, if it has a replica on this node."""
+        return self._leader_partitions.get(group) or self.causal_partition(group) or self._first_use(group)
+
+    def place_of(self, group: GroupId) -> Place:
+        """Return the partition of a group. Raises NotReady if it may be newer than the ring, UnknownKeyspace if it
+        was dropped.
+        """
+        if self.ring is None:
+            raise NotReady("the node does not know the ring yet")
+        place = self.ring.keyspaces.place_of(group)
+        if place is None and group >= self.metadata.next_group:  # numbers are never used twice
+            raise NotReady(f"the node does not know group {group} yet")
+        if place is None:
+            raise UnknownKeyspace(f"there is no partition with group {group}: the keyspace was dropped", group=group)
+        return place
+
+    def touch(self, group: GroupId) -> Host | None:
+        """Return the replica of a group for changes: the node will complete the step for it."""
+        host = self._hosts.get(group)
+        if host is not None:
+            self.touched[group] = host
+        return host
+
+    def touch_partition(self, partition: GroupId) -> Host | None:
+        """Return what replicates a partition, or group 0, in the same way.
+
+        After a hand-over, the partition's number still appears in late messages of its former group.
+        """
+        host = self.log_host(partition)
+        return None if host is None else self.touch(host.group)
+
+    def touch_hint_store(self, group: GroupId) -> HintStoreHost | None:
+        """Return the hint store for a group's replicas, in the same way."""
+        hint_store = self.hint_stores.get(group)
+        if hint_store is not None:
+            self.touched[group] = hint_store
+        return hint_store
+
+    def receive(self, out: StepOutput, group: GroupId, sender: NodeId, message: PeerMessage) -> None:
+        """Pass a message to the replica of its group, or to a hint store for one of the group's replicas."""
+        host = self._hosts.get(group)
+        if host is not None:
+            self.touched[group] = host
+            host.receive(out, sender, message)  # type: ignore[arg-type]  # node-level ones are named so
+            return
+        if self.hint_stores.get(group) is None:
+            self.hint_stores.on_first_message(out, group, sender, message, self.ring)
+        hint_store = self.touch_hint_store(group)
+        if hint_store is not None:
+            hint_store.receive(out, sender, message)
+
+    def on_no_room_for_snapshot(self, out: StepOutput, group: GroupId, chunk: SnapshotChunk) -> None:
+        """Handle that a chunk of a snapshot is dropped, because the disk is full."""
+        if isinstance(host := self.touch(group), SharedGroup) and host.make_room_for_snapshot(out, chunk):
+            self.discards += 1
+
+    def on_offline_leader_messages(
+        self, out: StepOutput, peer: NodeId, messages: Sequence[tuple[GroupId, MultileaderMessage]]
+    ) -> None:
+        """Pass messages of an offline leader to the partitions."""
+        self.offline_leader_message_at[peer] = out.now.wall
+        for group, message in messages:
+            host = self.touch(group)
+            if isinstance(host, MultileaderPartition) and host.serves_offline_leaders:
+                host.receive(out, peer, message)
+
+    def on_home_refused(self, out: StepOutput, keyspace: str) -> None:
+        """Notify the partitions of an offline leader that their cluster no longer synchronizes them."""
+        for host in list(self.multileader_partitions()):
+            if host.replica.is_offline_leader and self.place_of(host.group).keyspace.name == keyspace:
+                self.touch(host.group)
+                host.step_replica(out, HomeRefused())
+
+    # ── all replicas ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def on_peer_up(self, out: StepOutput, peer: NodeId, *, restarted: bool = False) -> None:
+        """Notify every group with a replica on this peer that it is up."""
+        for host in self._touch_groups_of(peer):
+            host.on_peer_up(out, peer, restarted=restarted)
+
+    def on_peer_down(self, out: StepOutput, peer: NodeId) -> None:
+        """Notify every group with a replica on this peer that it is down."""
+        for host in self._touch_groups_of(peer):
+            host.on_peer_down(out, peer)
+
+    def _touch_groups_of(self, peer: NodeId) -> list[AnyHost]:
+        found: dict[GroupId, AnyHost] = {
+            group: host
+            for group, host in self._hosts.items()
+            if not isinstance(host, CausalHost) or peer in host.related_nodes  # any node may become a Raft member
+        }
+        found.update((host.group, host) for host in self.hint_stores if peer in host.hint_store.heirs)
+        self.touched.update(found)
+        return list(found.values())
+
+    def transfer_leaderships(self, out: StepOutput) -> None:
+        """Transfer every leadership to another node."""
+        for host in list(self.raft_groups()):
+            if host.raft.is_leader and not host.raft.is_only_voter:
+                self.touched[host.group] = host
+                host.step_replica(out, TransferLeadership())
+
+
+if TYPE_CHECKING:
+    from kvstore.node.node import Node
+
+
+def can_serve(node: "Node", keyspace: Keyspace) -> bool:
+    """Return whether every partition has as many replicas up as the keyspace needs for reads and writes.
+
+    A node that is cut off from the majority cannot serve a keyspace in leader mode. It can still serve one in
+    multileader mode, and a leaderless one with small enough quorums.
+    """
+    return not node.open_requests.stopping and all(
+        _is_served(node, keyspace, partition) for partition in keyspace.partitions
+    )
+
+
+def reaches_majority(replicas: Collection[NodeId], liveness: Liveness) -> bool:
+    """Return whether more than half of these replicas are up; this node counts as up."""
+    up = sum(replica == liveness.identity.me or liveness.is_up(replica) for replica in replicas)
+    return up >= majority_of(len(replicas))
+
+
+def _is_served(node: "Node", keyspace: Keyspace, partition: Partition) -> bool:
+    settings, host = keyspace.settings, node.groups.raft_group(partition.carrier or partition.group)
+    if host is not None and node.groups.is_settled(host):
+        return host.raft.leader is not None
+    up = sum(replica == node.me or node.liveness.is_up(replica) for replica in partition.replicas)
+    if settings.mode == "leader":
+        return reaches_majority(partition.replicas, node.liveness)
+    if settings.sloppy:
+        nodes = 1 + sum(peer.up for peer in node.liveness.peers.values())
+        return up >= settings.r and nodes >= settings.w
+    return up >= max(settings.r, settings.w)

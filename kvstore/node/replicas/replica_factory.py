@@ -1,0 +1,354 @@
+"""Creates the replica of a group from its rows on disk."""
+
+from collections.abc import Callable, Iterable
+from functools import partial
+from random import Random
+
+from kvstore.core.errors import ConfigError, Corruption
+from kvstore.core.hybrid_clock import HybridClock
+from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, Instant, Millis, NodeId
+from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState
+from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.node.config import NodeConfig
+from kvstore.node.leader.group.hand_over import SealedRows
+from kvstore.node.leader.group.log_retention import LogLimits
+from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
+from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.leader.serving.read_results import AnyRead
+from kvstore.node.leader.state.mvcc_store import History
+from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.members.liveness import Liveness
+from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.orderly_stops import OrderlyStops
+from kvstore.node.storage.snapshot_parts import MoveThrottle
+from kvstore.node.storage.snapshot_transfer import SnapshotStore
+from kvstore.placement.hand_over import partition_settings
+from kvstore.placement.keyspace_table import Place
+from kvstore.placement.nodes import NodeInfo
+from kvstore.placement.ring import Ring
+from kvstore.replication.leaderless.hedging import Hedging
+from kvstore.replication.leaderless.settings import BATCH_BYTES, ExchangeSettings, LeaderlessSettings, Throttle
+from kvstore.replication.multileader.conflict_policies import policy_of
+from kvstore.replication.multileader.settings import MultileaderSettings
+from kvstore.replication.raft.effects import Damaged, VoterStatus
+from kvstore.replication.raft.replica import RaftReplica, RaftSettings
+from kvstore.storage import entry_log
+from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.feed_archive import FeedArchive, NodeArchives
+from kvstore.storage.group_metadata import NO_DATA, GroupMetadata, load_partitions, put_metadata
+
+RaftHost = MetadataGroup | PartitionGroup
+CausalHost = LeaderlessPartition | MultileaderPartition
+"""Partitions in which any replica accepts writes. Their records of keys are `core.causality.Versions`."""
+DataHost = PartitionGroup | CausalHost
+Host = MetadataGroup | DataHost
+"""What is stored and replicated as one: a Raft group, or a partition of another mode."""
+AnyPartition = LeaderPartition | CausalHost
+"""What clients address."""
+
+
+class ReplicaFactory:
+    """Creates replicas. It has the settings and services that all replicas of a node need."""
+
+    def __init__(
+        self,
+        config: NodeConfig,
+        me: NodeId,
+        engine: Engine,
+        clock: HybridClock,
+        rng: Random,
+        snapshots: SnapshotStore,
+        forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
+        liveness: Liveness,
+        functions: MergeFunctionRegistry,
+    ) -> None:
+        self._liveness, self.functions = liveness, functions
+        self._config, self._me, self._engine, self._clock, self._rng = config, me, engine, clock, rng
+        self._snapshots, self._forward = snapshots, forward
+        self._settings = raft_settings(config)
+        self._exchanges = ExchangeSettings(
+            interval_ms=Millis(config.leaderless.exchange_interval_ms),
+            keys_per_s=config.leaderless.exchange_keys_per_s,
+            bytes_per_s=config.leaderless.exchange_bytes_per_s,
+            batch_bytes=min(BATCH_BYTES, config.leaderless.exchange_bytes_per_s // 8),  # a slow link gets no bursts
+        )
+        self.throttle = Throttle(self._exchanges)
+        self._stops = OrderlyStops(liveness)
+        self.hedging = Hedging(config.leaderless.hedged_reads_percent, Millis(config.leaderless.retry_ms))
+        self._limits = LogLimits(config.raft.log_entries_max, config.raft.log_bytes_max)
+        self._archives = NodeArchives()
+        self.move_throttle = MoveThrottle(config.raft.move_bytes_per_s, config.raft.heartbeat_ms)
+        self._copy_throttle = MoveThrottle(config.raft.move_bytes_per_s, burst_ms=0)
+        self.oldest_cursors: Callable[[GroupId], dict[GroupId, int]] = lambda group: {}
+        """Set by the node: `Feeds.oldest_cursors`."""
+        self._context = GroupContext(
+            snapshots,
+            self._limits,
+            clock,
+            config.raft.lease_reads,
+            self.archive_of,
+            self.move_throttle,
+            self._oldest_cursors,
+        )
+
+    def _oldest_cursors(self, group: GroupId) -> dict[GroupId, int]:
+        return self.oldest_cursors(group)
+
+    @property
+    def has_member_list(self) -> bool:
+        return self._liveness.identity.member_list is not None
+
+    def archive_of(self, group: GroupId) -> FeedArchive:
+        """Return the feed archive of a group's partitions."""
+        limits = self._limits
+        return FeedArchive(self._engine, group, self._archives, rows_max=limits.entries_max, bytes_max=limits.bytes_max)
+
+    def on_group_removed(self, group: GroupId) -> None:
+        """Handle that the rows and the archives of a group are deleted."""
+        self._archives.partitions.pop(group, None)
+
+    def create_metadata_group(
+        self,
+        batch: DiskBatch,
+        group_metadata: GroupMetadata,
+        now: Instant,
+        on_change: Callable[[StepOutput, Index], None],
+    ) -> MetadataGroup:
+        """Create the replica of group 0, which is on every node. Raises Corruption."""
+        listed = self._liveness.identity.member_list
+        founders = tuple(node.id for node in founders_of(self._config)) if listed is None else listed.founders
+        raft, group_metadata = self._create_raft_replica(batch, METADATA_GROUP, group_metadata, founders, None, now)
+        return MetadataGroup(
+            raft,
+            group_metadata,
+            self._snapshots,
+            self._limits,
+            me=self._me,
+            engine=self._engine,
+            cluster=ClusterId(self._config.cluster.id),
+            founders=founders_of(self._config),
+            rng=self._rng,
+            partition_limits=self._config.limits,
+            on_change=on_change,
+            now=now.monotonic,
+        )
+
+    def create_partition(
+        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, where: Place, now: Instant, ring: Ring
+    ) -> DataHost:
+        """Create the replica of a partition, by the mode of its keyspace. In leader mode that is its Raft group.
+
+        Raises Corruption if its log is damaged, unless Raft can replace that. A replica of the other modes would have
+        to begin empty, and its rows may be the last copy.
+        """
+        replicas = where.partition.replicas
+        if where.keyspace.settings.mode == "leaderless":
+            return self._open_leaderless_partition(group, group_metadata, where, ring, now)
+        if where.keyspace.settings.mode == "multileader":
+            return self._open_multileader_partition(group, group_metadata, where, ring, now)
+        raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
+        settings = partition_settings(where.keyspace)
+
+        def open_state(data: int) -> PartitionState:
+            history = History(settings.history_versions, settings.history_seconds)
+            is_alone, value_bytes_max = raft.is_only_voter, settings.value_bytes_max
+            return PartitionState(self._engine, data, history, alone=is_alone, value_bytes_max=value_bytes_max)
+
+        return PartitionGroup(group, raft, group_metadata, self._context, open_state)
+
+    def create_shared_group(
+        self,
+        batch: DiskBatch,
+        group: GroupId,
+        group_metadata: GroupMetadata,
+        replicas: tuple[NodeId, ...],
+        now: Instant,
+        sealed_rows: SealedRows,
+    ) -> SharedGroup:
+        """Create the replica of a group that carries many partitions. Raises Corruption."""
+        raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
+        if group_metadata.data == NO_DATA:
+            raft.step(now.monotonic, Damaged())  # has no effects, since no leader is known yet
+        rows = self._archives.partitions[group] = dict(load_partitions(self._engine, group))
+        return SharedGroup(
+            group, raft, group_metadata, self._context, engine=self._engine, rows=rows, sealed_rows=sealed_rows
+        )
+
+    def create_leader_partition(self, group: GroupId, carrier: PartitionGroup, where: Place) -> LeaderPartition:
+        """Create what serves the requests for a partition of a Raft group."""
+        return LeaderPartition(group, carrier, me=self._me, where=where, clock=self._clock, forward=self._forward)
+
+    def leaderless_settings(self, where: Place) -> LeaderlessSettings:
+        """Return the settings for replicas and hint stores of a partition."""
+        config, settings = self._config.leaderless, where.keyspace.settings
+        return LeaderlessSettings(
+            settings.write_quorum,
+            lww=settings.conflicts == "lww",
+            merges=settings.merges,
+            value_bytes_max=settings.value_bytes_max,
+            retry_ms=Millis(config.retry_ms),
+            hints_max=config.hints_max,
+            collect_after_ms=Millis(config.collect_after_ms),
+            merger=self.functions.get(settings.function),
+        )
+
+    def _open_leaderless_partition(
+        self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, now: Instant
+    ) -> LeaderlessPartition:
+        return LeaderlessPartition(
+            group,
+            group_metadata,
+            me=self._me,
+            where=where,
+            engine=self._engine,
+            clock=self._clock,
+            rng=Random(self._rng.getrandbits(64)),
+            settings=self.leaderless_settings(where),
+            exchanges=self._exchanges,
+            throttle=self.throttle,
+            ring=ring,
+            now=now.monotonic,
+            is_down=self._liveness.is_down,
+            awaits_heartbeat=self._liveness.awaits_heartbeat,
+            slowness=self._liveness.slowness,
+            hedging=self.hedging,
+            functions=self.functions,
+            stops=self._stops,
+        )
+
+    def _open_multileader_partition(
+        self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, now: Instant
+    ) -> MultileaderPartition:
+        config, replica_set = self._config.multileader, ring.replica_set(group)
+        assert replica_set is not None, "a multileader partition has replicas of its own"
+        return MultileaderPartition(
+            group,
+            group_metadata,
+            me=self._me,
+            where=where,
+            replica_set=replica_set,
+            now=now.monotonic,
+            engine=self._engine,
+            clock=self._clock,
+            rng=Random(self._rng.getrandbits(64)),
+            settings=MultileaderSettings(
+                policy=policy_of(where.keyspace.settings.conflicts),
+                merger=self.functions.get(where.keyspace.settings.function),
+                value_bytes_max=where.keyspace.settings.value_bytes_max,
+                topology=where.keyspace.settings.topology,
+                hub=where.keyspace.settings.hub,
+                retry_ms=Millis(config.retry_ms),
+                stuck_ms=Millis(config.stuck_ms),
+                log_bytes_max=config.log_bytes_max,
+                throttle=self._copy_throttle.charge,
+            ).for_one_of(len(where.keyspace.partitions), is_offline_leader=where.keyspace.home is not None),
+            functions=self.functions,
+            stops=self._stops,
+            disk=self._liveness.identity.place,
+            has_checked_disk=self._liveness.has_checked_disk,
+            is_down=self._liveness.is_down,
+        )
+
+    def create_metadata(
+        self, batch: DiskBatch, group: GroupId, voter_status: VoterStatus, joined: int = 0
+    ) -> GroupMetadata:
+        """Create the metadata of a group that was not on this node. `joined` is the change that brings the replica."""
+        group_metadata = GroupMetadata(self._snapshots.new_data_id(), LOG_START, voter_status, joined=joined)
+        put_metadata(batch, group, group_metadata)
+        return group_metadata
+
+    def _create_raft_replica(
+        self,
+        batch: DiskBatch,
+        group: GroupId,
+        group_metadata: GroupMetadata,
+        voters: tuple[NodeId, ...],
+        preferred: NodeId | None,
+        now: Instant,
+    ) -> tuple[RaftReplica, GroupMetadata]:
+        """Create a Raft replica from its rows. If they are damaged, votes and acknowledgements are lost: it starts as
+        RECOVERING.
+
+        Then the rest of its log is deleted, too. Otherwise it could be taken for the continuation of new entries.
+
+        `voters` count only while its rows have no configuration. After a change they are not the first members, but
+        those of a committed configuration, and a majority of these refuses to vote for a log without any.
+        """
+        try:
+            stored_hard_state: HardState = entry_log.load_hard_state(self._engine, group)
+            entries: list[Entry] = entry_log.load(self._engine, group, group_metadata.log_start.index)
+            voter_status = VoterStatus(int(group_metadata.voter_status))
+        except Corruption:
+            if voters == (self._me,) and not (group == METADATA_GROUP and self._liveness.peers):
+                raise
+            stored_hard_state, entries, voter_status = INITIAL_HARD_STATE, [], VoterStatus.RECOVERING
+            group_metadata = group_metadata.with_voter_status(voter_status)
+            put_metadata(batch, group, group_metadata)
+            entry_log.reset(batch, group)
+        raft = RaftReplica(
+            me=self._me,
+            group=group,
+            voters=voters,
+            settings=self._settings,
+            hard_state=stored_hard_state,
+            log_start=group_metadata.log_start,
+            entries=entries,
+            voter_status=voter_status,
+            now=now.monotonic,
+            rng=Random(self._rng.getrandbits(64)),
+            preferred_leader=preferred,
+            configuration=group_metadata.configuration,
+            read_entries=partial(entry_log.load, self._engine, group),
+        )
+        if group_metadata.joined:
+            raft.down.update(node for node in self._liveness.peers if self._liveness.is_down(node))
+        return raft, group_metadata
+
+
+def raft_settings(config: NodeConfig) -> RaftSettings:
+    """Build the settings of Raft replicas from the node's configuration."""
+    raft = config.raft
+    return RaftSettings(
+        heartbeat_ms=raft.heartbeat_ms,  # type: ignore[arg-type]
+        election_timeout_ms_min=raft.election_timeout_ms_min,  # type: ignore[arg-type]
+        election_timeout_ms_max=raft.election_timeout_ms_max,  # type: ignore[arg-type]
+        clock_drift_percent=raft.clock_drift_percent,
+        append_bytes_max=raft.append_bytes_max,
+        inflight_appends_max=raft.inflight_appends_max,
+        defer_ms=Millis(raft.defer_appends_ms),
+        lease_reads=raft.lease_reads,
+        quiesce_after_ms=raft.quiesce_after_ms or 1 << 40,  # type: ignore[arg-type]
+    )
+
+
+def check_founders(config: NodeConfig, founders: Iterable[str], *, must_be_all: bool = False) -> None:
+    """Check that the listed nodes are those that founded the cluster: they vote on its metadata, and another list would
+    have another majority.
+
+    Without `must_be_all` some founders may be unknown yet. Raises ConfigError.
+    """
+    known, listed = set(founders), {member.id for member in config.cluster.nodes} or {config.node.id}
+    if not known <= listed or (must_be_all and known != listed):
+        raise ConfigError(
+            f"cluster.nodes: expected the nodes that founded the cluster ({', '.join(sorted(known))}), "
+            f"got {', '.join(sorted(listed))}: nodes cannot be added or removed by editing the list"
+        )
+
+
+def founders_of(config: NodeConfig) -> tuple[NodeInfo, ...]:
+    """Return the first members for the metadata. An embedded node is the only one and has no addresses."""
+    if not config.cluster.nodes:
+        return (NodeInfo(NodeId(config.node.id), config.node.zone),)
+    return tuple(
+        NodeInfo(NodeId(member.id), member.zone, member.client, member.http, member.peer, machine=member.machine)
+        for member in config.cluster.nodes
+    )
+
+
+def description_of(config: NodeConfig) -> NodeInfo:
+    """Return this node as its configuration describes it."""
+    return next(node for node in founders_of(config) if node.id == config.node.id)

@@ -1,0 +1,504 @@
+"""Opens the replicas of a node from its disk, follows the ring, and deletes the rows of those that are gone.
+
+The row of a replica names the change that brought it. After a restart the metadata may be older than that change; then
+the replica stays closed until the node has caught up. Rows are deleted only when the metadata on disk has their
+removal, and a replica that returns is created after that.
+"""
+
+from collections import deque
+from collections.abc import Iterable
+
+from kvstore.core.errors import KvError, NoLeader, NotReady, UnknownKeyspace
+from kvstore.core.ids import METADATA_GROUP, GroupId, Index, Instant, NodeId
+from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.config import NodeConfig
+from kvstore.node.leader.group.hand_over import SealedRows
+from kvstore.node.leader.group.partition_group import PartitionGroup
+from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leaderless.hint_stores import HINTS_ONLY
+from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.metadata.group import load_floor, put_floor
+from kvstore.node.metadata.state import Metadata
+from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.replicas.replica_factory import (
+    CausalHost,
+    Host,
+    check_founders,
+)
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspace_table import NO_KEYSPACES
+from kvstore.placement.keyspaces import Keyspace, Partition
+from kvstore.placement.replica_change import ReplicaSet
+from kvstore.placement.ring import Ring
+from kvstore.placement.ring_plan import single_partitions
+from kvstore.placement.spreading import UsageCounter
+from kvstore.replication.raft.effects import VoterStatus
+from kvstore.storage import entry_log
+from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.group_metadata import (
+    EMPTIED,
+    KEPT,
+    KEPT_BIT,
+    GroupMetadata,
+    delete_metadata,
+    load_all_metadata,
+    load_metadata,
+    load_partitions,
+    put_metadata,
+)
+from kvstore.storage.keys import hard_state_key
+
+DROPPED = "the keyspace was dropped"
+MOVED = "the partition has moved to another group"
+REMOVED = "the replica has moved to another node"
+
+
+class ReplicaLifecycle:
+    """Adds to `replicas` what the metadata assigns to this node, and removes the rest."""
+
+    def __init__(self, config: NodeConfig, me: NodeId, engine: Engine, replicas: Replicas, usage: UsageCounter) -> None:
+        self._config, self._me, self._engine, self._replicas, self._usage = config, me, engine, replicas, usage
+        self._snapshots, self._factory = replicas.snapshots, replicas.factory
+        self._dropped: deque[tuple[Index, GroupId, GroupMetadata]] = deque()
+        """Dropped groups, with the index in group 0's log that dropped them. Their rows are deleted when that is
+        flushed.
+        """
+        self._sealed_rows = SealedRows(engine, self._snapshots, self._partition_group, self._close_emptied)
+        self._floor: Index | None = None
+        self._kept: dict[GroupId, GroupMetadata] = {}
+        """Data of replicas from an older disk, kept until they have recovered (`storage/rollback.py`)."""
+        self._unopened: dict[GroupId, GroupMetadata] | None = None
+        """The replicas on the disk, while the metadata that describes them is damaged."""
+        self._ahead: dict[GroupId, GroupMetadata] = {}
+        """Replicas on the disk whose groups, or the changes that brought them, the metadata does not have yet."""
+        self._deleted: set[GroupId] = set()
+        """Groups whose rows are deleted by a batch that may not be on disk yet, or whose hints are being returned."""
+        self._inactive: set[GroupId] = set()
+        """Replicas of the other modes that may have been on a lost disk, and wait until the metadata is current."""
+        replicas.hint_stores.has_closed_replica = self._has_closed_replica
+        self._reclaimed = 0
+
+    # ── opening ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def open(self, now: Instant, *, wiped: bool, batch: DiskBatch) -> None:
+        """Open group 0 and every partition on the disk. Necessary changes of the disk go into the batch.
+
+        If the metadata is damaged, the partitions are opened when a peer has sent it. Raises Corruption if there is no
+        peer, ConfigError if the cluster was founded with other nodes.
+        """
+        found = dict(load_all_metadata(self._engine))
+        self._replicas.hint_stores.unopened = {
+            group: found.pop(group)
+            for group, group_metadata in list(found.items())
+            if int(group_metadata.voter_status) == HINTS_ONLY
+        }
+        self._kept = {
+            group: found.pop(group)
+            for group, group_metadata in list(found.items())
+            if group_metadata.voter_status == KEPT
+        }
+        for group in [group for group, group_metadata in found.items() if group_metadata.voter_status == EMPTIED]:
+            self._sealed_rows.emptied[group] = found.pop(group).data
+        self._floor = load_floor(self._engine)
+        for group, group_metadata in found.items():
+            if group_metadata.staging and not group_metadata.staging_cursor:  # this snapshot cannot continue
+                self._snapshots.schedule_deletion(batch, group_metadata.staging)
+                found[group] = group_metadata.with_staging(0)
+                put_metadata(batch, group, found[group])
+        if METADATA_GROUP not in found:
+            voter_status = VoterStatus.RECOVERING if wiped else VoterStatus.VOTER
+            found[METADATA_GROUP] = self._factory.create_metadata(batch, METADATA_GROUP, voter_status)
+        host = self._factory.create_metadata_group(batch, found[METADATA_GROUP], now, self._follow_ring)
+        self._replicas.add(host, host.metadata.ring().replica_set(METADATA_GROUP) or ReplicaSet(host.raft.voters))
+        if host.damage:
+            self._unopened = found
+        elif host.metadata.epoch:
+            if host.metadata.member_list is None and not self._factory.has_member_list:
+                check_founders(self._config, [node.id for node in host.metadata.nodes], must_be_all=True)
+            self._open_found(batch, found, host.metadata, now)
+        else:
+            self._ahead = {group: row for group, row in found.items() if group != METADATA_GROUP}
+
+    def _open_found(
+        self, batch: DiskBatch, found: dict[GroupId, GroupMetadata], metadata: Metadata, now: Instant
+    ) -> None:
+        """Open the replicas that the metadata on disk assigns to this node, and delete those that it has dropped."""
+        self._replicas.ring = ring = metadata.ring()
+        wanted = self._groups_here(ring, ring.keyspaces.with_own_replicas)
+        del found[METADATA_GROUP]
+        for group, row in list(found.items()):
+            if self._is_ahead(metadata, group, row):
+                self._ahead[group] = found.pop(group)
+                wanted.pop(group, None)
+            elif group in wanted and self._is_current(row, wanted[group]):
+                continue
+            elif self._was_emptied(metadata, group):
+                self._sealed_rows.add_emptied(batch, group, row, is_complete=True)
+            else:
+                self._remove_rows(batch, group, row)
+                self._deleted.add(group)
+                wanted.pop(group, None)
+        for group, replicas in wanted.items():
+            if group in self._replicas.hint_stores:
+                self._deleted.add(group)
+                continue
+            if group not in found:  # the metadata came with a snapshot, before the group's own rows were written
+                found[group] = self._create_metadata(batch, group, replicas, None)
+            self._create(batch, group, found[group], replicas, now, ring)
+        self._notify_groups(metadata)
+        self._open_hint_stores(batch, ring, metadata.next_group)
+
+    def _open_hint_stores(self, batch: DiskBatch, ring: Ring, next_group: int) -> None:
+        for group in self._replicas.hint_stores.open(batch, ring, next_group):
+            self._replicas.touch_hint_store(group)
+
+    def _groups_here(self, ring: Ring, keyspaces: Iterable[Keyspace]) -> dict[GroupId, ReplicaSet]:
+        """Return the shared groups on this node, and its own replicas of these keyspaces."""
+        own = [each.group for keyspace in keyspaces for each in keyspace.partitions if not each.carrier]
+        return {
+            group: replicas
+            for group in own + [shared.id for shared in ring.groups]
+            if group not in self._sealed_rows.emptied
+            and (replicas := ring.replica_set(group)) is not None
+            and self._me in replicas.nodes
+        }
+
+    def _is_current(self, row: GroupMetadata, replicas: ReplicaSet) -> bool:
+        """Return whether a row belongs to the replica that the metadata assigns to this node."""
+        return row.joined == replicas.joined_by(self._me)
+
+    def _create_metadata(
+        self, batch: DiskBatch, group: GroupId, replicas: ReplicaSet, notified_up_to: Index | None
+    ) -> GroupMetadata:
+        joined = replicas.joined_by(self._me) or 0
+        voter_status = VoterStatus.RECOVERING if joined else self._initial_voter_status(notified_up_to)
+        return self._factory.create_metadata(batch, group, voter_status, joined)
+
+    def _create(
+        self,
+        batch: DiskBatch,
+        group: GroupId,
+        group_metadata: GroupMetadata,
+        replicas: ReplicaSet,
+        now: Instant,
+        ring: Ring,
+    ) -> None:
+        where = ring.place_of(group)
+        if where is None:
+            shared = self._factory.create_shared_group(
+                batch, group, group_metadata, replicas.replicas, now, self._sealed_rows
+            )
+            self._replicas.add(shared, replicas)
+        else:
+            host = self._factory.create_partition(batch, group, group_metadata, where, now, ring)
+            self._replicas.add(host, replicas, where)
+            if isinstance(host, MultileaderPartition):
+                host.replica.has_kept_log = (group | KEPT_BIT) in self._kept
+            if isinstance(host, LeaderlessPartition) and not host.replica.configuration.is_current:
+                self._inactive.add(group)
+            elif isinstance(host, MultileaderPartition) and not self.is_metadata_current():
+                host.deactivate()
+                self._inactive.add(group)
+
+    def open_as_complete(self, out: StepOutput, host: CausalHost) -> None:
+        """Open a new, empty replica again as a complete one: its partition has no other replica to fill it."""
+        if host.group_metadata.voter_status and self._replicas.ring is not None:
+            self._close(out, host, NotReady("the replica is opened again"))
+            row = host.group_metadata.with_voter_status(VoterStatus.VOTER)
+            put_metadata(out.batch, host.group, row)
+            self._create(out.batch, host.group, row, host.replica_set, out.now, self._replicas.ring)
+
+    def _partition_group(self, group: GroupId) -> PartitionGroup | None:
+        host = self._replicas.host(group)
+        return host if isinstance(host, PartitionGroup) else None
+
+    def _notify_groups(self, metadata: Metadata) -> None:
+        """Pass the metadata to the Raft groups. Those that may have to change their logs get a step."""
+        hand_over, view, replicas = metadata.hand_over, metadata.view(), self._replicas
+        replicas.hand_over = hand_over if hand_over is not None and self._me in hand_over.replicas else None
+        for group in metadata.groups:
+            if isinstance(shared := replicas.touch(group.id), SharedGroup):
+                shared.size = group.size
+        for host in replicas.raft_groups() if metadata.level >= GROUPS_LEVEL else ():
+            if isinstance(host, PartitionGroup):
+                host.changes.follow(view)
+                if host.seals() or (hand_over is not None and hand_over.source == host.group):
+                    replicas.touch(host.group)
+
+    # ── changes of the ring ───────────────────────────────────────────────────────────────────────────────────────────
+
+    def _follow_ring(self, out: StepOutput, notified_up_to: Index) -> None:
+        """Open the partitions that came to this node, and drop those that were removed, by changes after that index."""
+        metadata = self._replicas.metadata
+        found, self._unopened = self._unopened, None
+        if metadata.epoch == 0:
+            return
+        if found is not None:
+            self._open_found(out.batch, found, metadata, out.now)
+            return
+        older = self._replicas.ring
+        changes = metadata.keyspaces.changes_since(NO_KEYSPACES if older is None else older.keyspaces)
+        self._replicas.ring = ring = metadata.ring()
+        keyspaces: Iterable[Keyspace] = [after for _, after in changes if after]
+        has_same_sets = older and (older.changes, older.lineages, older.nodes) == (
+            ring.changes,
+            ring.lineages,
+            ring.nodes,
+        )
+        if self._ahead or not has_same_sets:
+            self._follow_replica_sets(out, ring)
+            keyspaces = ring.keyspaces.with_own_replicas
+        if older is not None and older.groups is not ring.groups:
+            self._close_removed_groups(out, older, ring)
+        closed = self._ahead.keys() | self._deleted | {group for _, group, _ in self._dropped}
+        for group, replicas in self._groups_here(ring, keyspaces).items():
+            if group in closed:
+                continue
+            if (known := self._replicas.host(group)) is None and self._has_hint_log(group):
+                self._deleted.add(group)
+            elif known is None:
+                group_metadata = load_metadata(self._engine, group)
+                if group_metadata is None or not self._is_current(group_metadata, replicas):
+                    group_metadata = self._create_metadata(out.batch, group, replicas, notified_up_to)
+                self._create(out.batch, group, group_metadata, replicas, out.now, ring)
+            elif isinstance(known, LeaderlessPartition):
+                self._replicas.touch(group)
+                known.follow_ring(out, ring)
+            elif isinstance(known, MultileaderPartition):
+                where = ring.place_of(group)
+                assert where is not None, "the ring names the partition"
+                known.update_offline_leaders(where)
+        for before, after in changes:
+            if before and after and (before.settings != after.settings or before.revision != after.revision):
+                self._replicas.follow_settings(after)
+            elif before is not None and after is None:
+                self._usage.discard(before.id)
+            for number, partition in enumerate(before.partitions if before else ()):
+                if after is None or after.partitions[number].carrier != partition.carrier:
+                    self._remove_partition(out, partition, NoLeader(MOVED) if after else UnknownKeyspace(DROPPED))
+        self._notify_groups(metadata)
+        self._open_hint_stores(out.batch, ring, metadata.next_group)
+        self._replicas.untouch(self._replicas.hint_stores.remove_dropped(out.batch, ring))
+        for store in self._replicas.hint_stores:
+            self._replicas.hint_stores.follow_ring(store, ring)
+            self._replicas.touch_hint_store(store.group)
+
+    def _follow_replica_sets(self, out: StepOutput, ring: Ring) -> None:
+        """Pass changes of their sets to the replicas, and close those that have moved to other nodes."""
+        for host in list(self._replicas.all()):
+            replicas = ring.replica_set(host.group)
+            if replicas is None or replicas == host.replica_set:
+                continue
+            if host.group == METADATA_GROUP or self._is_current(host.group_metadata, replicas):
+                self._replicas.touch(host.group)
+                host.follow_replicas(out, replicas)
+            else:
+                self._close(out, host, NoLeader(REMOVED))
+                self._drop_rows(host.group, host.group_metadata)
+        metadata = self._replicas.metadata
+        for group, row in list(self._ahead.items()):
+            if self._is_ahead(metadata, group, row):
+                continue
+            del self._ahead[group]
+            if self._was_emptied(metadata, group) and ring.replica_set(group) is None:
+                self._sealed_rows.add_emptied(out.batch, group, row, is_complete=True)
+            elif (replicas := ring.replica_set(group)) is None or not self._is_current(row, replicas):
+                self._drop_rows(group, row)
+
+    @staticmethod
+    def _is_ahead(metadata: Metadata, group: GroupId, row: GroupMetadata) -> bool:
+        return group >= metadata.next_group or row.joined >= metadata.next_change
+
+    def _close_removed_groups(self, out: StepOutput, older: Ring, ring: Ring) -> None:
+        """Close the replicas of shared groups that were emptied and removed."""
+        for group in sorted({each.id for each in older.groups} - {each.id for each in ring.groups}):
+            if (host := self._replicas.host(group)) is not None:
+                self._close(out, host, NoLeader(MOVED))
+                self._drop_rows(group, host.group_metadata)
+
+    def _drop_rows(self, group: GroupId, row: GroupMetadata) -> None:
+        """Delete the rows of a closed replica when the present metadata is on disk."""
+        state = self._replicas.metadata_group.state
+        assert state is not None, "the ring was just read from it"
+        self._dropped.append((state.applied.index, group, row))
+
+    def _remove_partition(self, out: StepOutput, partition: Partition, error: KvError) -> None:
+        """Handle that a partition was dropped, or has left its group."""
+        host = self._replicas.host(partition.group)
+        if host is None:
+            self._replicas.remove_carried(out, partition.group, error)
+        elif isinstance(host, PartitionGroup) and self._was_emptied(self._replicas.metadata, host.group):
+            self._close_emptied(out, host)
+        else:
+            self._close(out, host, error)
+            self._drop_rows(host.group, host.group_metadata)
+
+    def _initial_voter_status(self, notified_up_to: Index | None) -> VoterStatus:
+        """Return how a replica starts that the node learns of from a change after this index (None: unknown).
+
+        If the disk was lost, the replica may have been on it, unless its group is certainly younger.
+        """
+        recovering = int(self._replicas.metadata_group.group_metadata.voter_status) == VoterStatus.RECOVERING
+        may_be_old = self._floor is not None and (notified_up_to is None or notified_up_to < self._floor)
+        return VoterStatus.RECOVERING if recovering or may_be_old else VoterStatus.VOTER
+
+    def _has_recovered(self, group: GroupId) -> bool:
+        """Return whether the replica of this group has recovered, or does not exist any more."""
+        host = self._replicas.host(group)
+        if host is not None:
+            return not host.group_metadata.voter_status
+        return (
+            not self._replicas.metadata_group.group_metadata.voter_status
+            and self._replicas.ring is not None
+            and self._replicas.ring.place_of(group) is None
+        )
+
+    def have_all_recovered(self) -> bool:
+        """Return whether this disk has every replica that the current metadata assigns to it, and none recovers."""
+        if self._replicas.ring is None or not self.is_metadata_current():
+            return False
+        return not any(host.group_metadata.voter_status for host in self._replicas.all())
+
+    def _close(self, out: StepOutput, host: Host, error: KvError) -> None:
+        """Close a replica, and answer its open requests with this error."""
+        self._replicas.remove(out, host, error)
+        self._snapshots.close_all(host.group)
+
+    @staticmethod
+    def _was_emptied(metadata: Metadata, group: GroupId) -> bool:
+        """Return whether a group that the metadata no longer has lost its partition in a hand-over."""
+        if metadata.hand_over is not None and metadata.hand_over.source == metadata.hand_over.partition == group:
+            return True
+        return metadata.keyspaces.carrier_of(group) is not None
+
+    def _close_emptied(self, out: StepOutput, host: PartitionGroup) -> None:
+        is_complete = host.flushed_seal(host.group) is not None
+        self._close(out, host, NoLeader(MOVED))
+        self._sealed_rows.add_emptied(out.batch, host.group, host.group_metadata, is_complete=is_complete)
+
+    def _remove_emptied(self, out: StepOutput) -> None:
+        """Delete emptied groups, once the metadata on disk shows that their hand-overs have ended."""
+        state, ring = self._replicas.metadata_group.state, self._replicas.ring
+        if state is None or state.flushed != state.applied or ring is None:
+            return
+        metadata = state.now
+        needed = {each.group for _, each in single_partitions(metadata.keyspaces)}
+        needed |= {group for group in self._sealed_rows.emptied if group >= metadata.next_group}
+        if metadata.hand_over is not None:
+            needed.add(metadata.hand_over.source)
+        for group in [group for group in self._sealed_rows.emptied if group not in needed]:
+            self._sealed_rows.remove_emptied(out.batch, group)
+            self._factory.archive_of(group).discard(out.batch, group)
+
+    def _remove_dropped(self, out: StepOutput) -> None:
+        """Delete the rows of dropped groups, once the ring on disk is without them. Otherwise a restart would open
+        them again, without their votes.
+        """
+        state = self._replicas.metadata_group.state
+        while self._dropped and state is not None and self._dropped[0][0] <= state.flushed.index:
+            _, group, group_metadata = self._dropped.popleft()
+            self._remove_rows(out.batch, group, group_metadata)
+            self._deleted.add(group)
+
+    def _create_returning(self, out: StepOutput) -> None:
+        """Create the replicas that waited until the rows of former ones of their groups were deleted on disk."""
+        ring = self._replicas.ring
+        assert ring is not None, "a ring has removed them"
+        for group in sorted(self._deleted):
+            if group in self._replicas.hint_stores or load_metadata(self._engine, group) is not None:
+                continue
+            self._deleted.remove(group)
+            self._factory.archive_of(group).drop_cached(group)
+            replicas = ring.replica_set(group)
+            if replicas is not None and self._me in replicas.nodes:
+                row = self._create_metadata(out.batch, group, replicas, None)
+                self._create(out.batch, group, row, replicas, out.now, ring)
+                self._notify_groups(self._replicas.metadata)
+
+    def _has_hint_log(self, group: GroupId) -> bool:
+        """Return whether the log of a group has hints, or had some whose deletion is not on disk yet."""
+        if group in self._replicas.hint_stores:
+            return True
+        row = load_metadata(self._engine, group)
+        return row is not None and row.voter_status == HINTS_ONLY
+
+    def _has_closed_replica(self, group: GroupId) -> bool:
+        """Return whether a replica of the group waits to be opened, or its rows wait to be deleted."""
+        return group in self._ahead or group in self._deleted or any(each[1] == group for each in self._dropped)
+
+    def is_metadata_current(self) -> bool:
+        """Return whether the metadata is as new as any that was on a lost disk."""
+        host = self._replicas.metadata_group
+        if host.group_metadata.voter_status or host.state is None:
+            return False
+        return host.state.applied.index >= (self._floor or 0)
+
+    def _activate(self, out: StepOutput) -> None:
+        """Let the inactive replicas take part once the metadata is current."""
+        ring = self._replicas.ring
+        if not self.is_metadata_current():
+            return
+        for group in sorted(self._inactive):
+            partition = self._replicas.touch(group)
+            if isinstance(partition, LeaderlessPartition) and ring is not None:
+                partition.follow_ring(out, ring, is_current=True)
+            elif isinstance(partition, MultileaderPartition):
+                partition.activate(out)
+        self._inactive.clear()
+
+    def _remove_rows(self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata) -> None:
+        self._snapshots.schedule_deletion(batch, group_metadata.data)
+        if group_metadata.staging:
+            self._snapshots.schedule_deletion(batch, group_metadata.staging)
+        for partition, row in load_partitions(self._engine, group):
+            self._snapshots.delete_partition(batch, partition, row, self._factory.archive_of(group))
+        entry_log.reset(batch, group)
+        batch.delete(hard_state_key(group))
+        self._factory.archive_of(group).discard(batch, group)
+        self._factory.on_group_removed(group)
+        delete_metadata(batch, group)
+
+    # ── at the end of a step ─────────────────────────────────────────────────────────────────────────────────────
+
+    def finish(self, out: StepOutput) -> None:
+        """Handle that group 0 has recovered, or was flushed."""
+        host = self._replicas.metadata_group
+        if host.has_recovered:  # its last index is the recovery floor (`metadata/group.py`)
+            host.has_recovered = False
+            self._floor = host.raft.last.index
+            put_floor(out.batch, self._floor)
+        if self._dropped:
+            self._remove_dropped(out)
+        if self._inactive:
+            self._activate(out)
+
+    def reclaim(self, out: StepOutput, *, full: bool, is_clock_verified: bool) -> None:
+        """Remove old versions of one Raft group (of all while the disk is full), and a slice of dropped data.
+
+        `is_clock_verified`: by the clocks of peers. Stamps never go back, so an idle group takes no doubtful time.
+        """
+        hosts = list(self._replicas.raft_groups())
+        self._reclaimed = (self._reclaimed + 1) % len(hosts)
+        for each in hosts if full else hosts[self._reclaimed : self._reclaimed + 1]:
+            each.reclaim(out, full=full)
+            if not isinstance(each, PartitionGroup) or not each.waits_for_time:
+                continue
+            if is_clock_verified or each.proposals.is_clock_steady(out.now):
+                self._replicas.touch(each.group)
+                each.advance_time(out)
+        if self._snapshots.has_deletions:
+            self._snapshots.delete_some(out.rows)
+        for group in [group for group in self._kept if self._has_recovered(GroupId(group ^ KEPT_BIT))]:
+            host = self._replicas.touch(GroupId(group ^ KEPT_BIT))
+            begins_after = self._kept[group].log_start.index
+            if not (isinstance(host, MultileaderPartition) and host.restore_kept_log(out, group, begins_after)):
+                self._remove_rows(out.batch, group, self._kept.pop(group))
+        if self._deleted:
+            self._create_returning(out)
+        if self._inactive:
+            self._activate(out)
+        if self._sealed_rows.emptied:
+            self._remove_emptied(out)
+        self._replicas.hint_stores.update_disk_full()
+        self._replicas.untouch(self._replicas.hint_stores.remove_done(out.batch))

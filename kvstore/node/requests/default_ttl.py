@@ -1,0 +1,39 @@
+"""Gives the puts of a request the default ttl of their keyspace.
+
+The node that accepts a write does this before the write enters a log. So all replicas store the same expiry, whatever
+ring they have.
+"""
+
+from msgspec.structs import replace
+
+from kvstore.core.commands import Command, CommandBatch, Kind, PutBatch, check_sequence, encode
+from kvstore.core.transaction_messages import CommitBatch, PrepareRequest, decode_any
+from kvstore.node.requests.messages import WriteRequest
+
+
+def with_default_ttl(request: WriteRequest, ttl_ms: int) -> WriteRequest:
+    """Return the request with a ttl for each put. Raises MalformedFrame or InvalidRequest.
+
+    A `CommitRequest` stays as it is, because its shares may belong to several keyspaces.
+    """
+    batch = decode_any(request.commands)
+    match batch:
+        case PutBatch() | CommandBatch():
+            check_sequence(batch.last if len(batch) else 0)
+            batch = CommandBatch(batch.client, batch.answered_below, batch.atomic, _expiring(batch.commands, ttl_ms))
+        case PrepareRequest():
+            batch = share_with_ttl(batch, ttl_ms)
+        case CommitBatch(transactions=transactions):
+            batch = CommitBatch([{n: share_with_ttl(s, ttl_ms) for n, s in each.items()} for each in transactions])
+        case _:
+            return request
+    return replace(request, commands=encode(batch))
+
+
+def share_with_ttl(share: PrepareRequest, ttl_ms: int) -> PrepareRequest:
+    return replace(share, commands=_expiring(share.commands, ttl_ms)) if ttl_ms else share
+
+
+def _expiring(commands: list[Command], ttl_ms: int) -> list[Command]:
+    kinds = (Kind.PUT, Kind.EDIT)  # an edit applies it if it creates or replaces the value
+    return [each if each.ttl_ms or each.kind not in kinds else replace(each, ttl_ms=ttl_ms) for each in commands]

@@ -1,0 +1,225 @@
+"""Requests that this node has sent on to peers, and those that peers have sent on to it."""
+
+from collections import OrderedDict, deque
+from typing import NamedTuple
+
+import msgspec
+
+from kvstore.core.errors import (
+    ClockTooFarAhead,
+    Corruption,
+    MergeFunctionMissing,
+    NoLeader,
+    OutcomeUnknown,
+    QuorumNotMet,
+    QuorumUnreachable,
+    StorageFull,
+)
+from kvstore.core.ids import Millis, NodeId
+from kvstore.node.effects import NODE_LEVEL, Forward, ForwardReply, FrameArrived
+from kvstore.node.members.liveness import Liveness
+from kvstore.node.requests.messages import (
+    Failure,
+    FeedRequest,
+    Request,
+    WriteRequest,
+)
+from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.step_output import StepOutput
+
+DEADLINE_MS_MIN = 1
+NOTIFY_DEADLINE_MS = 1_000
+HOPS_MAX = 3
+"""Number of times that a request is forwarded; then its client gets an error that names the presumed leader."""
+RECENT_MAX = 1_024
+"""Number of requests of each peer that are recognized if their frame arrives again."""
+HELD_MS_MAX = 2_000
+"""How long requests and answers of a peer wait for the first heartbeat of its process."""
+FEED_WAIT_MS_MAX = 8_000
+FEED_ANSWER_MS_MAX = FEED_WAIT_MS_MAX + 3_000
+"""How long a peer may hold a forwarded long poll, and when it counts as lost. Frames can be dropped without notice, as
+around a restart, and a watch would get no events until its deadline.
+"""
+REPLICA_ERRORS = frozenset(
+    error.__name__
+    for error in (ClockTooFarAhead, Corruption, MergeFunctionMissing, QuorumNotMet, QuorumUnreachable, StorageFull)
+)
+"""Errors that another replica may not have."""
+AVOID_MS = 5_000
+"""How long other replicas are preferred to a peer that has answered with one of them."""
+
+
+class Forwarded(NamedTuple):
+    """An open request of this node that was forwarded to a peer."""
+
+    handle: int
+    to: NodeId
+    request: Request
+    hops: int
+    sent_at: Millis
+
+    @property
+    def expires_at(self) -> int:
+        """Until when the peer may begin a write that expires (`replication/attempts.py`); 0 for other requests."""
+        return self.request.expires_at if isinstance(self.request, WriteRequest) else 0
+
+
+class Forwards:
+    """Forwarded requests, in both directions.
+
+    `first_number` is drawn at random, so that a late answer to a request of an earlier process matches no request of
+    this one.
+    """
+
+    def __init__(self, liveness: Liveness, open_requests: OpenRequests, first_number: int) -> None:
+        self._liveness, self._open_requests = liveness, open_requests
+        self._open: dict[int, Forwarded] = {}
+        self._polls: dict[tuple[NodeId, FeedRequest], int] = {}
+        """The number of each long poll that was sent. Equal ones wait for its answer."""
+        self._sharing: dict[int, list[int]] = {}
+        """The numbers of those, by that of the poll. So a value crosses the link once for many watches."""
+        self._for_peers: dict[int, tuple[NodeId, int]] = {}
+        self._recent: dict[NodeId, OrderedDict[int, None]] = {}
+        self._number = first_number
+        self._avoided_until: dict[NodeId, Millis] = {}
+        self.held: deque[tuple[Millis, NodeId, int, Forward | ForwardReply]] = deque(maxlen=RECENT_MAX)
+        """Messages that wait for a heartbeat, with the time of their arrival, their sender and its start."""
+
+    # ── from this node to peers ──
+
+    def forward(self, out: StepOutput, handle: int, request: Request, to: NodeId, *, hops: int = 1) -> None:
+        """Forward an open request to the node that should answer it."""
+        if to not in self._liveness.peers:
+            out.reply(handle, Failure.of(NoLeader(f"{to} is not a node of this cluster")))
+            return
+        if not self._liveness.peers[to].up:
+            out.reply(
+                handle, Failure.of(NoLeader(f"{to}, which should answer this request, is down; nothing was written"))
+            )
+            return
+        self._number += 1
+        if isinstance(request, FeedRequest) and request.wait_ms > FEED_WAIT_MS_MAX:
+            request = msgspec.structs.replace(request, wait_ms=FEED_WAIT_MS_MAX)
+        self._open[self._number] = forwarded = Forwarded(handle, to, request, hops, out.now.monotonic)
+        if isinstance(request, FeedRequest) and request.after and request.wait_ms:
+            first = self._polls.get((to, request), 0)
+            if first in self._open:  # if that one is lost, this one is, too
+                self._open[self._number] = forwarded._replace(sent_at=self._open[first].sent_at)
+                self._sharing.setdefault(first, []).append(self._number)
+                return
+            self._polls[to, request] = self._number
+        if isinstance(request, WriteRequest) and request.expires_at:
+            expires_at = min(request.expires_at, self._open_requests.deadline_of(handle))
+            on_peers_clock = self._liveness.peers[to].monotonic_clock.at(expires_at)
+            request = msgspec.structs.replace(request, expires_at=on_peers_clock)
+        left = self._open_requests.remaining_ms(handle, out.now.monotonic)
+        out.send(NODE_LEVEL, to, Forward(self._number, max(DEADLINE_MS_MIN, left), request))
+
+    def notify(self, out: StepOutput, request: Request, to: NodeId, *, after_fsync: bool = False) -> None:
+        """Send a request of this node whose answer does not matter."""
+        self._number += 1
+        send = out.send_after_fsync if after_fsync else out.send
+        send(NODE_LEVEL, to, Forward(self._number, NOTIFY_DEADLINE_MS, request))
+
+    def pop_requests(self, number: int) -> list[Forwarded]:
+        """Remove and return the open requests that the answer with this number is for."""
+        return [self._open.pop(each) for each in (number, *self._sharing.pop(number, ())) if each in self._open]
+
+    def on_failure(self, now: Millis, peer: NodeId, failure: Failure) -> None:
+        """Handle that a peer has answered with an error. The retry of a client then reaches another replica."""
+        if failure.code in REPLICA_ERRORS:
+            self._avoided_until[peer] = Millis(now + AVOID_MS)
+
+    def avoided_ms(self, peer: NodeId, now: Millis) -> int:
+        """Return for how much longer other replicas are preferred to a peer."""
+        return max(0, self._avoided_until.get(peer, now) - now)
+
+    def fail_requests_to(self, out: StepOutput, to: NodeId) -> None:
+        """Answer all requests that were forwarded to a node that is down. It is unknown whether they were executed."""
+        for number, forwarded in list(self._open.items()):
+            if forwarded.to == to:
+                self._fail(out, number)
+
+    def on_peer_silent(self, out: StepOutput, peer: NodeId) -> None:
+        """Do the same for a node that may only be paused. Writes wait until they expire, since their answer would
+        cause a retry.
+        """
+        for number, forwarded in list(self._open.items()):
+            if forwarded.to == peer and not forwarded.expires_at:
+                self._fail(out, number)
+
+    def _fail(self, out: StepOutput, number: int) -> None:
+        forwarded = self._open.pop(number)
+        error = OutcomeUnknown(f"the connection to {forwarded.to} was lost before it answered")
+        out.reply(forwarded.handle, Failure.of(error))
+
+    def expire(self, out: StepOutput) -> None:
+        """Drop requests that have been answered in another way, as by their deadline. Fail lost long polls, and
+        the expired writes at silent peers.
+        """
+        while self.held and self.held[0][0] < out.now.monotonic - HELD_MS_MAX:
+            self.held.popleft()
+        lost_before = out.now.monotonic - FEED_ANSWER_MS_MAX
+        for number, forwarded in list(self._open.items()):
+            if not self._open_requests.is_open(forwarded.handle):
+                del self._open[number]
+            elif 0 < forwarded.expires_at <= out.now.monotonic and not self._liveness.is_up(forwarded.to):
+                self._fail(out, number)
+            elif forwarded.sent_at <= lost_before and isinstance(forwarded.request, FeedRequest):
+                del self._open[number]
+                out.reply(forwarded.handle, Failure.of(NoLeader(f"{forwarded.to} has not answered a long poll")))
+        self._polls = {poll: first for poll, first in self._polls.items() if first in self._open}
+        self._sharing = {first: rest for first, rest in self._sharing.items() if any(map(self._open.get, rest))}
+
+    def new_handle(self) -> int:
+        """Return a handle for an internal request. It is negative, and differs from those for requests of peers."""
+        self._number += 1
+        return -self._number
+
+    # ── from peers to this node ──
+
+    def hold(self, now: Millis, frame: FrameArrived) -> None:
+        """Keep the requests and answers in a frame that came before the first heartbeat of its sender's process.
+
+        That happens after either node has started. Unlike the messages of groups, these are not sent again.
+        """
+        if frame.boot not in (0, self._liveness.peers[frame.sender].boot):
+            forwarded = (message for _, message in frame.messages if isinstance(message, Forward | ForwardReply))
+            self.held.extend((now, frame.sender, frame.boot, message) for message in forwarded)
+
+    def release(self, accepted: FrameArrived) -> list[Forward | ForwardReply]:
+        """Remove and return the messages that are held from the process that sent a frame."""
+        process = accepted.sender, accepted.boot
+        released = [each[3] for each in self.held if each[1:3] == process]
+        if released:
+            self.held = deque((each for each in self.held if each[1:3] != process), RECENT_MAX)
+        return released
+
+    def is_repeated(self, peer: NodeId, number: int) -> bool:
+        """Record a peer's request, and return whether it has arrived before.
+
+        The peer takes the first answer. If that refused one copy, and the other one was executed, a client would be
+        sure that its write did not happen.
+        """
+        recent = self._recent.setdefault(peer, OrderedDict())
+        if number in recent:
+            return True
+        recent[number] = None
+        if len(recent) > RECENT_MAX:
+            recent.popitem(last=False)
+        return False
+
+    def on_peer_restarted(self, out: StepOutput, peer: NodeId) -> None:
+        """Handle a new process of a peer. After a quick restart, the old one may never have counted as down."""
+        self._recent.pop(peer, None)
+        self.fail_requests_to(out, peer)
+
+    def add_peer_request(self, peer: NodeId, number: int) -> int:
+        """Return a handle for a peer's request. It is negative, so that it differs from the handles of clients."""
+        self._number += 1
+        self._for_peers[-self._number] = (peer, number)
+        return -self._number
+
+    def pop_peer_request(self, handle: int) -> tuple[NodeId, int]:
+        """Return the peer that sent a request, and the request's number there. Called once, with the answer."""
+        return self._for_peers.pop(handle)

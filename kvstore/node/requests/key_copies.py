@@ -1,0 +1,68 @@
+"""Reads what one node has of a key: its own copy and its hints. No peer is asked, and nothing is repaired."""
+
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from kvstore.core.causality import encode_context, visible_at
+from kvstore.core.errors import NotReady
+from kvstore.core.ids import GroupId, Millis
+from kvstore.node.causal.causal_partition import check_response_size
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.leaderless.partition import LeaderlessPartition
+
+if TYPE_CHECKING:
+    from kvstore.node.replicas.registry import Replicas
+
+
+class KeyCopy(msgspec.Struct, frozen=True, kw_only=True):
+    """The answer to a `KeyCopyRequest`. `ReadReplicaReply` of admin.proto describes the fields."""
+
+    is_replica: bool = True
+    hints_for: tuple[str, ...] = ()
+    is_repair_paused: bool = False
+    versions: bytes = b""
+    position: bytes = b""
+    value: bytes | None = None
+    stamp: int = 0
+    applied_index: int = 0
+    term: int = 0
+    is_leader: bool = False
+
+
+def read_key_copy(replicas: "Replicas", group: GroupId, key: bytes, wall: Millis) -> KeyCopy:
+    """Return this node's copy of a key. Raises Corruption, NotReady or RequestTooLarge."""
+    partition = replicas.partition(group)
+    if partition is None:
+        host = replicas.hint_stores.get(group)
+        return KeyCopy(is_replica=False, hints_for=() if host is None else host.hint_store.owners_of(key))
+    if isinstance(partition, LeaderPartition):
+        return _applied_copy(partition, key, wall)
+    versions = visible_at(partition.state.record(key), wall)
+    check_response_size([versions])
+    if not isinstance(partition, LeaderlessPartition):
+        return KeyCopy(versions=versions, position=encode_context(partition.replica.vector))
+    replica = partition.replica
+    owners = replica.hints.owners_of(key) | replica.write_replicator.lagging_with(key)
+    return KeyCopy(
+        versions=versions,
+        hints_for=tuple(sorted(owners - {replica.me})),
+        is_repair_paused=replica.throttle.is_paused,
+    )
+
+
+def _applied_copy(partition: LeaderPartition, key: bytes, wall: Millis) -> KeyCopy:
+    state = partition.state
+    group_state = partition.carrier.state
+    if state is None or group_state is None:
+        raise NotReady("it is installing a snapshot, or the partition is moving")
+    row = state.read(key)
+    if row is not None and len(row) > 2 and row[2] <= wall:
+        row = None
+    return KeyCopy(
+        value=None if row is None else row[1],
+        stamp=0 if row is None else row[0],
+        applied_index=group_state.applied.index,
+        term=partition.raft.term,
+        is_leader=partition.raft.is_leader,
+    )

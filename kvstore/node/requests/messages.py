@@ -1,0 +1,560 @@
+"""Requests of clients, or of peers on their behalf, and the answers of a node.
+
+Requests about data name a group, because clients have the ring. Requests about the cluster go to the leader of group 0.
+Answers about data have a receipt, and every error is a `Failure`.
+"""
+
+from enum import IntEnum
+from typing import Final
+
+import msgspec
+
+from kvstore.core.errors import KvError, NotLeader, error_from_wire
+from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.log_entries import Seal
+from kvstore.core.text_format import shortened
+from kvstore.node.requests.cluster_requests import (
+    AccessRequest,
+    AcknowledgeLossRequest,
+    AddressReport,
+    AlterKeyspaceRequest,
+    BackupRequest,
+    ChangeReplicasRequest,
+    ChangeReport,
+    FeedCopyPage,
+    FeedCopyRequest,
+    ForceVoterRequest,
+    InventoryRequest,
+    JoinRequest,
+    LedgerPart,
+    LedgerPartStored,
+    NodeReport,
+    PlanRequest,
+    RecoverRequest,
+)
+from kvstore.placement.keyspaces import Settings
+from kvstore.placement.nodes import HomeCluster, OfflineLeader
+from kvstore.placement.spreading import NodeUsage
+
+MESSAGE_BYTES_MAX: Final = 800
+"""Size of an error's message. Errors of unary calls travel in gRPC's metadata, of which many clients take 8 KiB in
+all.
+"""
+FACT_BYTES_MAX: Final = 512
+"""Size of one of an error's facts: more than the longest key has."""
+_PLAIN: Final = str | int | bytes | None
+
+
+class Acks(IntEnum):
+    """Which replicas must have a write on disk before it is answered. DEFAULT is the setting of the keyspace."""
+
+    DEFAULT = 0
+    LEADER = 1
+    MAJORITY = 2
+    ALL = 3
+
+
+class ReadLevel(IntEnum):
+    """How fresh a read must be. DEFAULT is linearizable."""
+
+    DEFAULT = 0
+    LINEARIZABLE = 1
+    LEADER = 2
+    FOLLOWER = 3
+    SNAPSHOT = 4
+    """Leader mode: the state at the stamp `as_of`. With 0 the present state; its stamp is in the receipt."""
+
+
+class Sloppy(IntEnum):
+    """Leaderless: whether a hint for a replica that is down counts. DEFAULT is the setting of the keyspace."""
+
+    DEFAULT = 0
+    YES = 1
+    NO = 2
+
+
+class WriteRequest(msgspec.Struct, frozen=True, gc=False):
+    """Append a batch of commands, as encoded by the client, to the group's log."""
+
+    group: GroupId
+    commands: bytes
+    acks: int = 0
+    write_quorum: int = 0
+    """Leaderless: how many replicas must have it on disk; 0: the setting of the keyspace."""
+    sloppy: int = 0
+    after: bytes = b""
+    """As in `ReadRequest`."""
+    spans: bool = False
+    """As in `ReadRequest`."""
+    divisible: bool = False
+    """Whether it is refused, and does not wait, if only some of its keys are locked."""
+    expires_at: int = 0
+    """Without a single leader: the time on the node's monotonic clock from which it is refused; 0: never."""
+    age_ms: int = 0
+    """Milliseconds since the first attempt, if an earlier one may have been executed (`replication/attempts.py`)."""
+
+
+class ReadRequest(msgspec.Struct, frozen=True, gc=False):
+    """Read the current versions of some keys of one partition. `max_staleness_ms` 0: any."""
+
+    group: GroupId
+    keys: list[bytes]
+    level: int = 0
+    max_staleness_ms: int = 0
+    read_quorum: int = 0
+    """Leaderless: how many replicas must answer; 0: the setting of the keyspace."""
+    after: bytes = b""
+    """What the client has seen of the partition, encoded as in `core/session_token.py`. Only a replica that has all
+    of it may answer. Empty: any replica.
+    """
+    as_of: int = 0
+    """A stamp, see `ReadLevel.SNAPSHOT`."""
+    lock: bytes = b""
+    """Leader mode: an encoded `core.transaction_messages.LockRequest`, if the keys are to be locked. With
+    `spans`, a list with one for each key.
+    """
+    spans: bool = False
+    """Leader mode: whether keys may belong to other partitions of the same group (`leader/serving/spanning.py`)."""
+    divisible: bool = False
+    """As in `WriteRequest`."""
+    covers_keyspace: bool = False
+    """Set by the leader when it chooses `as_of`, for the receipt (`spanning.covers_keyspace`)."""
+    covers_partition: bool = False
+    """Likewise (`spanning.covers_partition`)."""
+
+
+class PageRequest(msgspec.Struct, frozen=True, gc=False):
+    """Read the next rows of a partition, from `start` to before `end` (empty: to the end)."""
+
+    group: GroupId
+    start: bytes
+    end: bytes = b""
+    limit: int = 0
+    bytes_max: int = 0
+    keys_only: bool = False
+    level: int = 0
+    max_staleness_ms: int = 0
+    read_quorum: int = 0
+    after: bytes = b""
+    """As in `ReadRequest`."""
+    as_of: int = 0
+    """As in `ReadRequest`."""
+    may_be_empty: bool = False
+    """Whether the sender understands `PageFound.resume`."""
+    spans: bool = False
+    """Leader mode: whether the rows of all partitions are wanted (`leader/serving/spanning.py`)."""
+
+
+class HistoryRequest(msgspec.Struct, frozen=True, gc=False):
+    """Leader mode: read the stored versions of a key, newest first, at most `limit` (0: all). Answer: a PageFound."""
+
+    group: GroupId
+    key: bytes
+    limit: int = 0
+    before: int = 0
+    """Only versions older than this stamp; 0: all."""
+    level: int = 0
+    max_staleness_ms: int = 0
+    after: bytes = b""
+    """As in `ReadRequest`."""
+
+
+class OutcomeRequest(msgspec.Struct, frozen=True, gc=False):
+    """Find out how an operation ended in this partition.
+
+    `node` is the replica that answers from its own memory; empty: the one that gets the request, or the leader. The
+    field is not forwarded: the node that a request is forwarded to answers it.
+    """
+
+    group: GroupId
+    client: int
+    sequence: int
+    node: str = ""
+
+
+class FeedRequest(msgspec.Struct, frozen=True, gc=False):
+    """Read what is written in a partition after a position. The answer comes with the first change, or after `wait_ms`.
+
+    `after` is the position of an earlier answer (`core/change_feed.py`). If it is empty, the answer comes at once, with
+    the present position.
+    """
+
+    group: GroupId
+    after: bytes = b""
+    prefix: bytes = b""
+    """Only keys with this prefix."""
+    is_key: bool = False
+    """Whether `prefix` is a whole key, and only changes of that key are wanted."""
+    wait_ms: int = 0
+    node: str = ""
+    """Leaderless: the replica that answers, as in `OutcomeRequest`."""
+    expirations: bool = False
+    """Leader mode: whether values that expire count as changes."""
+
+
+class CreateKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
+    """Create a keyspace; group 0's leader plans its partitions."""
+
+    settings: Settings
+    if_absent: bool = False
+    group: GroupId = METADATA_GROUP
+    home: HomeCluster | None = None
+    """The home cluster, if an embedded database joins its keyspace."""
+
+
+class DropKeyspaceRequest(msgspec.Struct, frozen=True, gc=False):
+    """Drop a keyspace with all its data."""
+
+    name: str
+    group: GroupId = METADATA_GROUP
+    id: int | None = None
+    """The id that it must have: the name may be in use again when a late or repeated request arrives."""
+    revision: int | None = None
+    """The revision that it must have: that for which its partitions have confirmed the drop."""
+
+
+class AdmitRequest(msgspec.Struct, frozen=True, gc=False):
+    """Begin a session of an offline leader of a keyspace.
+
+    `before`: its earlier sessions, by which the cluster may know it.
+    """
+
+    keyspace: str
+    leader: OfflineLeader
+    before: tuple[int, ...]
+    group: GroupId = METADATA_GROUP
+
+
+class ForgetRequest(msgspec.Struct, frozen=True, gc=False):
+    """Remove an offline leader, so that no node waits for it any more."""
+
+    name: NodeId
+    group: GroupId = METADATA_GROUP
+
+
+class ChangeHomeRequest(msgspec.Struct, frozen=True, gc=False):
+    """Record, in an embedded database, the home cluster of a keyspace that it leads."""
+
+    keyspace: str
+    home: HomeCluster
+    group: GroupId = METADATA_GROUP
+
+
+class TransferRequest(msgspec.Struct, frozen=True, gc=False):
+    """Transfer the leadership of a group to a node; empty: to the best follower."""
+
+    group: GroupId
+    to: str = ""
+
+
+class HandOverRequest(msgspec.Struct, frozen=True, gc=False):
+    """Hand a partition over to the group on the same nodes whose preferred leader is `to`.
+
+    The answer is the epoch of the ring in which the hand-over has begun.
+    """
+
+    partition: GroupId
+    to: str
+    group: GroupId = METADATA_GROUP
+
+
+class HandOverReport(msgspec.Struct, frozen=True, gc=False):
+    """`node` has done its part of a stage of a hand-over (`placement/hand_over.py`). It ignores the answer."""
+
+    node: str
+    hand_over: int
+    stage: int
+    seal: Seal | None = None
+    group: GroupId = METADATA_GROUP
+
+
+class UsageReport(msgspec.Struct, frozen=True, gc=False):
+    """The load of `node`, for the leader of group 0 (`placement/spreading.py`). It ignores the answer."""
+
+    node: str
+    usage: NodeUsage
+    group: GroupId = METADATA_GROUP
+
+
+class RepairRequest(msgspec.Struct, frozen=True, gc=False):
+    """Leaderless: compare the replica of a group on `node` with those of `peers` now.
+
+    The answer is JSON, a `ComparedPeer` for each.
+    """
+
+    group: GroupId
+    node: str
+    peers: list[str]
+    check: bool = False
+    """Compare only, without repairs."""
+
+
+class ScrubRequest(msgspec.Struct, frozen=True, gc=False):
+    """Read every row of the partitions on `node`. The answer is JSON, a `Scrubbed`."""
+
+    node: str
+    group: GroupId = METADATA_GROUP
+
+
+class WhyNotGcRequest(msgspec.Struct, frozen=True, gc=False):
+    """Find out why `node` still keeps a key's tombstone. Leaderless: it is the collector of the key's partition.
+
+    The answer is JSON, a `WhyNotGc`.
+    """
+
+    group: GroupId
+    node: str
+    key: bytes
+
+
+class ConflictsRequest(msgspec.Struct, frozen=True, gc=False):
+    """Read the conflict ledger of `node` for these groups, newest entries first. The answer is MessagePack, a
+    `LedgerPage`.
+    """
+
+    node: str
+    groups: list[int]
+    prefix: bytes = b""
+    before: int = 0
+    """Only entries recorded before this stamp; 0: all."""
+    limit: int = 0
+    operation: tuple[int, int] | None = None
+    """Only the value of this write."""
+    brief: bool = False
+    """Without the values."""
+    group: GroupId = METADATA_GROUP
+
+
+class KeyCopyRequest(msgspec.Struct, frozen=True, gc=False):
+    """Read what `node` itself has of a key. The answer is MessagePack, a `key_copies.KeyCopy`."""
+
+    group: GroupId
+    node: str
+    key: bytes
+
+
+class StatusRequest(msgspec.Struct, frozen=True, gc=False):
+    """Read the status report of `node`, as JSON."""
+
+    node: str
+    group: GroupId = METADATA_GROUP
+
+
+class HoldLevelRequest(msgspec.Struct, frozen=True, gc=False):
+    """Hold the format level of the cluster back at `node`, or release it."""
+
+    node: str
+    held: bool
+    group: GroupId = METADATA_GROUP
+
+
+LEADERS_EPOCH = 0
+"""Asks the leader of group 0 for its epoch, which the answer has as a decimal number. Nodes of level 1 leave it out."""
+
+
+class RingRequest(msgspec.Struct, frozen=True, gc=False):
+    """Wait until `node` has the ring of this epoch, or a later one."""
+
+    node: str
+    epoch: int
+    group: GroupId = METADATA_GROUP
+    is_stored: bool = False
+    """Wait until the ring is in its rows on disk. Needs format level 2."""
+
+
+DataRequest = WriteRequest | ReadRequest | PageRequest | HistoryRequest | OutcomeRequest | FeedRequest
+ChangeRequest = (
+    AccessRequest
+    | AlterKeyspaceRequest
+    | CreateKeyspaceRequest
+    | DropKeyspaceRequest
+    | AdmitRequest
+    | ForgetRequest
+    | ChangeHomeRequest
+)
+"""Changes that group 0 decides."""
+AdminRequest = (
+    ChangeRequest
+    | TransferRequest
+    | HandOverRequest
+    | HandOverReport
+    | ChangeReplicasRequest
+    | ChangeReport
+    | InventoryRequest
+    | AcknowledgeLossRequest
+    | RecoverRequest
+    | ForceVoterRequest
+    | UsageReport
+    | PlanRequest
+    | JoinRequest
+    | AddressReport
+    | NodeReport
+    | RepairRequest
+    | ScrubRequest
+    | WhyNotGcRequest
+    | KeyCopyRequest
+    | BackupRequest
+    | ConflictsRequest
+    | LedgerPart
+    | LedgerPartStored
+    | FeedCopyRequest
+    | FeedCopyPage
+    | StatusRequest
+    | RingRequest
+    | HoldLevelRequest
+)
+Request = DataRequest | AdminRequest
+
+
+class Receipt(msgspec.Struct, frozen=True, gc=False):
+    """How a request was served: what it got, as opposed to what it requested."""
+
+    mode: str
+    group: int
+    partition: int
+    term: int
+    node: str
+    acknowledged: int = 0
+    on_disk: int = 0
+    index: int = 0
+    stamp: int = 0
+    staleness_ms: int = 0
+    by_lease: bool = False
+    sloppy: bool = False
+    siblings: int = 0
+    repaired: int = 0
+    position: bytes = b""
+    """Multileader: the position of the replica, for requests with `after`."""
+    covers_keyspace: bool = False
+    covers_partition: bool = False
+    repaired_nodes: tuple[str, ...] = ()
+
+
+class Failure(msgspec.Struct, frozen=True, gc=False):
+    """An error in a form that can be sent."""
+
+    code: str
+    message: str
+    definite: bool
+    retryable: bool
+    facts: bytes
+    """MessagePack map of plain values."""
+
+    @classmethod
+    def of(cls, error: KvError) -> "Failure":
+        """Encode an error. Its message and all facts longer than any key are shortened."""
+        facts = {name: _short(value) for name, value in error.facts.items() if isinstance(value, _PLAIN)}
+        message = shortened(str(error), MESSAGE_BYTES_MAX)
+        return cls(error.code, message, error.definite, error.retryable, msgspec.msgpack.encode(facts))
+
+    @property
+    def leader(self) -> str | None:
+        """The actual leader, if the failure names it."""
+        error = self.error() if self.code == NotLeader.code else None
+        return error.leader if isinstance(error, NotLeader) else None
+
+    def error(self) -> KvError:
+        """Return the error as an instance of its own class."""
+        return error_from_wire(self.code, self.message, msgspec.msgpack.decode(self.facts) if self.facts else {})
+
+
+def _short(fact: str | int | bytes | None) -> str | int | bytes | None:
+    if isinstance(fact, str):
+        return shortened(fact, FACT_BYTES_MAX)
+    return fact[:FACT_BYTES_MAX] if isinstance(fact, bytes) else fact
+
+
+class Written(msgspec.Struct, frozen=True, gc=False):
+    """Results of a write. MessagePack, Results of `core.commands`; leaderless: [[status, stamp, decided, context]
+    …].
+    """
+
+    results: bytes
+    receipt: Receipt
+
+
+class Found(msgspec.Struct, frozen=True, gc=False):
+    """Versions of keys. MessagePack [StoredValue | nil …] in key order (`core.commands`); leaderless: [encoded
+    versions | nil …].
+    """
+
+    versions: bytes
+    receipt: Receipt
+
+
+class PageFound(msgspec.Struct, frozen=True, gc=False):
+    """Rows of a range. MessagePack [StoredRow …] (`core.commands`), and whether more follow; leaderless: [[key,
+    versions] …].
+
+    Of a history: [StoredVersion …].
+    """
+
+    rows: bytes
+    more: bool
+    receipt: Receipt
+    resume: bytes = b""
+    """Where the next page starts if this one has no rows, because it has passed many deleted keys."""
+    spans: bool = False
+    """Whether it has the rows of all partitions."""
+
+
+class OutcomeFound(msgspec.Struct, frozen=True, gc=False):
+    """Result of an operation. MessagePack [status, stamp] | nil."""
+
+    outcome: bytes
+    receipt: Receipt
+
+
+class FeedFound(msgspec.Struct, frozen=True, gc=False):
+    """Changes (a feed of `core.change_feed`), and the position after them and after all changes that did not match."""
+
+    feed: bytes
+    position: bytes
+    behind_ms: int
+    """Age difference between the partition's last write and the end of this feed; 0 if no changes follow."""
+    receipt: Receipt
+
+
+class ComparedPeer(msgspec.Struct, frozen=True, gc=False):
+    """Result of a comparison. `failed`: why there was none, or why it was not completed."""
+
+    peer: str
+    failed: str = ""
+    differing: int = 0
+    pulled: int = 0
+    """Keys that were updated on the replica that compared."""
+    pushed: int = 0
+    """Keys that were updated on the other replica."""
+    skipped: int = 0
+    """Keys, or leaves of the tree, that were skipped because they were just being written."""
+    bytes: int = 0
+    ms: int = 0
+
+
+class Scrubbed(msgspec.Struct, frozen=True, gc=False):
+    """Result of a scrub of a node's disk."""
+
+    rows: int
+    bytes: int
+    damaged: int
+    mending: int
+    """Damaged rows that are requested from other replicas, or were written again."""
+    ms: int
+
+
+class WhyNotGc(msgspec.Struct, frozen=True, gc=False):
+    """Why the tombstone of a key is kept."""
+
+    state: str
+    """"kept", "collected" (just now), "absent" (the key is unknown) or "alive" (it has a value)."""
+    objections: dict[str, str] = {}
+    """By node, why it does not agree to the removal."""
+
+
+class AdminResult(msgspec.Struct, frozen=True, gc=False):
+    """An admin request was executed. The result, if any, is JSON, unless the request says otherwise."""
+
+    json: bytes = b""
+
+
+Answer = Written | Found | PageFound | OutcomeFound | FeedFound | AdminResult | Failure

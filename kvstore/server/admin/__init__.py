@@ -1,0 +1,1 @@
+"""Administration requests, independent of the transport that brings them."""

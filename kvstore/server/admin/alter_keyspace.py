@@ -1,0 +1,149 @@
+"""Changes the settings of a keyspace, in the steps that `placement/alteration.py` requires.
+
+Each step names the revision that it replaces, so a concurrent change is never overwritten. The settings between two
+steps are safe, and a repeated call continues from them.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from kvstore.core.errors import ChangeIncomplete, UnknownKeyspace, UnknownMergeFunction
+from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
+from kvstore.node.requests.messages import AdminResult, Request, RingRequest, StatusRequest
+from kvstore.placement.alteration import (
+    altered,
+    check_alteration,
+    check_overlap,
+    quorums_overlap,
+    with_larger_quorums,
+)
+from kvstore.placement.keyspaces import STAR, Keyspace, Settings
+from kvstore.placement.ring import Ring
+from kvstore.server.admin.maintenance import REPLY_RESERVE_MS, NodeHandle, now, repair
+from kvstore.v1 import admin_pb2 as pb
+
+REPAIR_PASSES_MAX: Final = 10
+REPAIR_PAUSE_S: Final = 0.5
+"""Pause before a partition is compared again, because keys were being written."""
+
+
+class KeyspaceAlteration:
+    """One call of `AlterKeyspace` or `AcceptKeyspace`. `commit` submits a change and returns the ring that has it."""
+
+    def __init__(
+        self, host: NodeHandle, ring: Ring, commit: Callable[[Request, int], Awaitable[Ring]], deadline_ms: int
+    ) -> None:
+        self._host, self._ring, self._commit = host, ring, commit
+        self._ends_at = now() + (deadline_ms - REPLY_RESERVE_MS) / 1000
+
+    @property
+    def _left_ms(self) -> int:
+        return max(1, int((self._ends_at - now()) * 1000))
+
+    @property
+    def _members(self) -> list[str]:
+        return sorted(node.id for node in self._ring.nodes.values() if node.is_member)
+
+    async def run(self, request: pb.AlterKeyspaceRequest) -> Keyspace:
+        """Return the changed keyspace. Raises UnknownKeyspace, InvalidRequest, UnknownMergeFunction or
+        ChangeIncomplete.
+        """
+        keyspace = self._find(request)
+        before, after = keyspace.settings, _requested(keyspace.settings, request)
+        check_alteration(keyspace, after, self._members)
+        if after.function not in ("", before.function):
+            await self._check_function(after.function)
+        if not request.force:
+            check_overlap(before, after)
+            if quorums_overlap(after) and (after.r < before.r or after.w < before.w):
+                await self._reports()
+                keyspace = await self._set(keyspace, with_larger_quorums(before, after))
+                await self._wait_until_stored(keyspace)
+                if after.r < before.r:
+                    await self._repair(keyspace)
+        return await self._set(keyspace, after)
+
+    async def accept(self, request: pb.AcceptKeyspaceRequest) -> None:
+        """Remove the mark of a restore, even if this node lacks it: a snapshot from an older node has no marks."""
+        keyspace = self._find(request)
+        settings = replace(keyspace.settings, is_incomplete=False)
+        await self._commit(AlterKeyspaceRequest(keyspace.id, keyspace.revision, settings), self._left_ms)
+
+    def _find(self, request: pb.AlterKeyspaceRequest | pb.AcceptKeyspaceRequest) -> Keyspace:
+        keyspace = self._ring.keyspace(request.name)
+        if request.HasField("id") and request.id != keyspace.id:
+            message = f"keyspace {request.name!r} was replaced by another of that name, which was not changed"
+            raise UnknownKeyspace(message, keyspace=request.name)
+        return keyspace
+
+    async def _set(self, keyspace: Keyspace, settings: Settings) -> Keyspace:
+        if settings == keyspace.settings:
+            return keyspace
+        request = AlterKeyspaceRequest(keyspace.id, keyspace.revision, settings)
+        self._ring = await self._commit(request, self._left_ms)
+        return altered(keyspace, settings)
+
+    async def _ask_all(self, request_for: Callable[[str], Request]) -> tuple[dict[str, bytes], str]:
+        """Return the answers of the members, and the names of those that gave none."""
+        members = self._members
+        answers = await asyncio.gather(*(self._host.request(request_for(name), self._left_ms) for name in members))
+        pairs = zip(members, answers, strict=True)
+        found = {name: answer.json for name, answer in pairs if isinstance(answer, AdminResult)}
+        return found, ", ".join(name for name in members if name not in found)
+
+    async def _reports(self) -> dict[str, Any]:
+        """Return the status of each member. Raises ChangeIncomplete if one is down."""
+        found, silent = await self._ask_all(StatusRequest)
+        if silent:
+            raise ChangeIncomplete(
+                f"this change needs all nodes, and there is no answer from {silent}; nothing was changed"
+            )
+        return {name: msgspec.json.decode(report) for name, report in found.items()}
+
+    async def _check_function(self, function: str) -> None:
+        reports = await self._reports()
+        if lacking := [name for name, report in reports.items() if function not in report["merge_functions"]]:
+            raise UnknownMergeFunction(
+                f"there is no merge function {function} on {', '.join(lacking)}; nothing was changed", node=lacking[0]
+            )
+
+    async def _wait_until_stored(self, keyspace: Keyspace) -> None:
+        """Wait until no member can use older quorums, not even after a restart."""
+        _, silent = await self._ask_all(lambda name: RingRequest(name, self._ring.epoch, is_stored=True))
+        if silent:
+            raise ChangeIncomplete(
+                f"{_quorums(keyspace)}, and no smaller quorum until {silent} has stored that: try again"
+            )
+
+    async def _repair(self, keyspace: Keyspace) -> None:
+        """Copy the writes of the smaller write quorum to all replicas."""
+        for number in range(len(keyspace.partitions)):
+            request, reason = pb.RepairRequest(keyspace=keyspace.name, partition=number), ""
+            for attempt in range(REPAIR_PASSES_MAX):
+                await asyncio.sleep(REPAIR_PAUSE_S if attempt else 0)
+                pairs = (await repair(self._host, self._ring, request, self._left_ms)).pairs
+                reason = next((p.failed or "keys were being written" for p in pairs if p.failed or p.skipped), "")
+                if not reason or self._left_ms < 2000 * REPAIR_PAUSE_S:
+                    break
+            if reason:
+                raise ChangeIncomplete(
+                    f"{_quorums(keyspace)}. A smaller read quorum could miss older writes, because the replicas of "
+                    f"partition {number} were not compared completely ({reason}): try again with a longer timeout or "
+                    "fewer writes, or accept that with force (--force)"
+                )
+
+
+def _quorums(keyspace: Keyspace) -> str:
+    return f"{keyspace.name} has r={keyspace.settings.r} and w={keyspace.settings.w} now"
+
+
+def _requested(before: Settings, request: pb.AlterKeyspaceRequest) -> Settings:
+    """Return the settings with the fields that the request sets. Only a star keeps its hub."""
+    given = {field.name: value for field, value in request.ListFields() if field.name in Settings.__struct_fields__}
+    if given.get("topology", STAR) != STAR:
+        given.setdefault("hub", "")
+    return replace(before, **given)

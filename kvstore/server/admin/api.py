@@ -1,0 +1,416 @@
+"""Administration requests of clients, independent of the transport.
+
+`AdminApi` executes them on a node. `InProcessAdmin` has the administration calls of a client's transport, for nodes in
+the same process. The gRPC service Admin passes its calls to `AdminApi`.
+"""
+
+import asyncio
+import contextlib
+import re
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
+
+import msgspec
+from google.protobuf.message import Message
+from google.protobuf.message_factory import GetMessageClass
+
+from kvstore.core.errors import (
+    DeadlineExceeded,
+    InvalidRequest,
+    KvError,
+    NoLeader,
+    NotReady,
+    NotYetAvailable,
+    OutcomeUnknown,
+    Unavailable,
+    UnknownKeyspace,
+    reason_of,
+)
+from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.limits import VALUE_BYTES_DEFAULT
+from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.metadata.keyspace_planning import default_partitions
+from kvstore.node.metadata.state import ALTERING_NEEDS_LEVEL, check_founded
+from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, JoinRequest, PlanRequest
+from kvstore.node.requests.messages import (
+    LEADERS_EPOCH,
+    AdminResult,
+    CreateKeyspaceRequest,
+    DropKeyspaceRequest,
+    Failure,
+    ForgetRequest,
+    HandOverRequest,
+    Request,
+    RingRequest,
+    StatusRequest,
+    TransferRequest,
+)
+from kvstore.placement.cluster_plan import ShowPlan
+from kvstore.placement.keyspaces import ALL_TO_ALL, STRATEGIES, Settings
+from kvstore.placement.nodes import NodeInfo
+from kvstore.placement.ring import Ring
+from kvstore.server.access.admin_rules import WITH_KNOWN_RIGHTS, WITHOUT_METADATA_LEADER, check_admin_call
+from kvstore.server.access.audit import audited, client_address
+from kvstore.server.access.caller import Caller
+from kvstore.server.access.views import restrict_reply, unknown_keyspace_for, visible_keyspaces
+from kvstore.server.admin.alter_keyspace import KeyspaceAlteration
+from kvstore.server.admin.backup import BackupApi
+from kvstore.server.admin.drop_keyspace import DropPreparation
+from kvstore.server.admin.maintenance import (
+    NodeHandle,
+    acknowledge_loss,
+    count_conflicts,
+    hold_level,
+    list_conflicts,
+    now,
+    read_replica,
+    repair,
+    scrub,
+    why_not_gc,
+)
+from kvstore.server.admin.plan_actions import decode_action
+from kvstore.server.admin.recovery import Recovery
+from kvstore.server.admin.users import AccessApi
+from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
+from kvstore.v1 import admin_pb2 as pb
+from kvstore.v1 import admin_pb2_grpc, ring_pb2
+from kvstore.wire.rings import encode_compact, encode_keyspace, encode_ring
+
+CALL_MS_MAX = 24 * 3_600_000
+"""A scrub or a repair of a large node takes hours."""
+ELECTION_MS_MAX = 3_000
+"""Milliseconds to wait for the leaders of a new keyspace before `create_keyspace` returns."""
+PROPAGATION_MS_MAX = 3_000
+"""Milliseconds to wait until all running nodes have the ring with a created or dropped keyspace."""
+STATUS_MS_MAX = 1_500
+"""Milliseconds for other nodes to report their status."""
+CATCH_UP_MS_MAX = 2_000
+"""Milliseconds to wait for the latest epoch, and again for its users and roles."""
+UNCONFIRMED_RIGHTS = "the metadata group does not confirm the rights; nothing was done. Try again, or another node"
+MOVES_NEED_LEVEL = "changes of members need format level 2: `kvstore cluster level` shows what it waits for"
+SERVICE = pb.DESCRIPTOR.services_by_name["Admin"]
+CALLS = {
+    call.input_type.name: (re.sub(r"\B(?=[A-Z])", "_", call.name).lower(), GetMessageClass(call.output_type))
+    for call in SERVICE.methods
+}
+"""By the name of its request: the method of `AdminApi` that executes a call, and the type of its reply."""
+
+
+class AdminApi(AccessApi, BackupApi):
+    """Implements the calls of proto/kvstore/v1/admin.proto: `WhyNotGc` is `why_not_gc`. Every method raises KvError."""
+
+    def __init__(self, host: NodeHandle, caller: Caller | None = None) -> None:
+        self._host, self._caller = host, caller
+
+    async def call(self, request: Message, deadline_ms: int) -> Any:
+        """Execute the call that takes this request. A method that returns None has an empty reply."""
+        name, reply_type = CALLS[request.DESCRIPTOR.name]
+        caller = self._caller
+        if caller is None:  # a node that joins, or the application of an embedded or simulated node
+            with audited(name, request, "") if client_address.get() else contextlib.nullcontext():
+                return await getattr(self, name)(request, deadline_ms) or reply_type()
+        with audited(name, request, caller.name):
+            check_admin_call(caller, self._host.node, request)
+            if name not in WITH_KNOWN_RIGHTS and self._host.node.groups.metadata.access.users:
+                deadline_ms -= await self._catch_up(name, deadline_ms)
+                check_admin_call(caller, self._host.node, request)
+            try:
+                reply = await getattr(self, name)(request, deadline_ms) or reply_type()
+            except UnknownKeyspace as error:
+                raise unknown_keyspace_for(caller, error) from None
+        restrict_reply(caller, request, reply)
+        return reply
+
+    async def _catch_up(self, call: str, deadline_ms: int) -> int:
+        """Wait for the latest users and roles, and return the milliseconds that this took. Raises NotReady."""
+        if call in WITHOUT_METADATA_LEADER and self._host.node.leader_of(METADATA_GROUP) is None:
+            return 0
+        clock = asyncio.get_running_loop().time
+        began = clock()
+        try:
+            await self._wait_for_latest_ring(min(CATCH_UP_MS_MAX, deadline_ms // 4))
+        except KvError as error:
+            raise NotReady(UNCONFIRMED_RIGHTS) from error
+        return int((clock() - began) * 1000)
+
+    async def get_ring(self, request: pb.GetRingRequest, deadline_ms: int) -> ring_pb2.Ring:
+        if request.latest:
+            await self._wait_for_latest_ring(deadline_ms)
+            check_founded(self._host.node.groups.metadata)
+        encode = encode_compact if request.compact else encode_ring
+        ring = self._host.node.member_tracker.addresses.for_clients(self._ring())
+        return encode(ring, self._host.node.leader_of, visible_keyspaces(self._caller))
+
+    async def _wait_for_latest_ring(self, deadline_ms: int) -> None:
+        leader = self._host.node.leader_of(METADATA_GROUP)
+        if leader is None:
+            raise NoLeader("the metadata group has no leader right now, so the list of keyspaces may be outdated")
+        await self._commit(RingRequest(leader, LEADERS_EPOCH), deadline_ms)
+
+    def _settled_level(self) -> int:
+        """Return the format level. Raises NotReady during the founding, in which it rises."""
+        check_founded(self._host.node.groups.metadata)
+        return self._ring().level
+
+    async def create_keyspace(self, request: pb.CreateKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
+        check_founded(self._host.node.groups.metadata)
+        settings = _decode_settings(
+            request, tuple(node for node in self._ring().nodes.values() if node.may_hold_replicas)
+        )
+        if request.is_incomplete and self._ring().level >= GROUPS_LEVEL:  # at level 1 the mark could not be removed
+            settings = msgspec.structs.replace(settings, is_incomplete=True)
+        await self._submit(CreateKeyspaceRequest(settings, request.if_absent), deadline_ms)
+        await self.wait_for_ring(lambda ring: ring.keyspaces.get(settings.name) is not None, deadline_ms)
+        await self._wait_for_all_nodes(deadline_ms)
+        with contextlib.suppress(DeadlineExceeded):  # the keyspace exists even without leaders
+            await self.wait_for_ring(
+                lambda ring: self._has_leaders(ring, settings.name), min(ELECTION_MS_MAX, deadline_ms)
+            )
+        return encode_keyspace(self._ring().keyspace(settings.name), self._host.node.leader_of)
+
+    async def alter_keyspace(self, request: pb.AlterKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
+        if self._settled_level() < GROUPS_LEVEL:
+            raise NotYetAvailable(ALTERING_NEEDS_LEVEL)
+        await self._wait_for_latest_ring(deadline_ms)
+        keyspace = await KeyspaceAlteration(self._host, self._ring(), self._commit, deadline_ms).run(request)
+        await self._wait_for_all_nodes(deadline_ms)
+        return encode_keyspace(keyspace, self._host.node.leader_of)
+
+    async def accept_keyspace(self, request: pb.AcceptKeyspaceRequest, deadline_ms: int) -> None:
+        if self._settled_level() < GROUPS_LEVEL:
+            raise NotYetAvailable(ALTERING_NEEDS_LEVEL)
+        await self._wait_for_latest_ring(deadline_ms)
+        await KeyspaceAlteration(self._host, self._ring(), self._commit, deadline_ms).accept(request)
+        await self._wait_for_all_nodes(deadline_ms)
+
+    async def _commit(self, request: Request, deadline_ms: int) -> Ring:
+        """Submit a request whose answer is an epoch, and return this node's ring once it has that epoch."""
+        epoch = int(await self._submit(request, deadline_ms) or 0)
+        await self.wait_for_ring(lambda ring: ring.epoch >= epoch, deadline_ms)
+        return self._ring()
+
+    async def drop_keyspace(self, request: pb.DropKeyspaceRequest, deadline_ms: int) -> None:
+        check_founded(self._host.node.groups.metadata)
+        ends_at = now() + deadline_ms / 1000
+        await self._wait_for_latest_ring(deadline_ms)
+        keyspace = self._ring().keyspace(request.name)
+        drop = DropKeyspaceRequest(request.name, id=request.id if request.HasField("id") else keyspace.id)
+        if keyspace.settings.mode == "leader" and drop.id == keyspace.id:
+            preparation = DropPreparation(self._host, keyspace, self._commit, ends_at)
+            revision = await preparation.run(self._ring().level, force=request.force)
+            drop = msgspec.structs.replace(drop, revision=revision)
+        deadline_ms = max(1, int((ends_at - now()) * 1000))
+        epoch = int(await self._submit(drop, deadline_ms) or 0)  # 0: an older leader
+        await self.wait_for_ring(  # the name may be in use again by then
+            lambda ring: ring.epoch >= epoch if epoch else ring.keyspaces.get(request.name) is None, deadline_ms
+        )
+        await self._wait_for_all_nodes(deadline_ms)
+
+    async def transfer_leader(self, request: pb.TransferLeaderRequest, deadline_ms: int) -> None:
+        if request.to and NodeId(request.to) not in self._ring().nodes:
+            raise InvalidRequest(f"there is no node {request.to!r}")
+        if request.hand_over:
+            await self._hand_over(GroupId(request.group), request.to, deadline_ms)
+        else:
+            await self._submit(TransferRequest(GroupId(request.group), request.to), deadline_ms)
+
+    async def _hand_over(self, partition: GroupId, to: str, deadline_ms: int) -> None:
+        """Hand a partition over and wait for the end. Raises Unavailable if it was cancelled."""
+        if self._settled_level() < GROUPS_LEVEL:
+            raise InvalidRequest("a hand-over needs format level 2: `kvstore cluster level` shows what it waits for")
+        epoch = int(await self._submit(HandOverRequest(partition, to), deadline_ms))
+        groups = self._host.node.groups
+
+        def has_ended(ring: Ring) -> bool:
+            hand_over = groups.metadata.hand_over
+            return ring.epoch >= epoch and (hand_over is None or hand_over.partition != partition)
+
+        await self.wait_for_ring(has_ended, deadline_ms)
+        place = self._ring().place_of(partition)
+        if place is not None and place.partition.replicas[0] != to:
+            raise Unavailable("the hand-over was cancelled, because a replica was down or late: try again")
+
+    async def plan(self, request: pb.PlanRequest, deadline_ms: int) -> pb.PlanReply:
+        if self._settled_level() < GROUPS_LEVEL:  # the leader of group 0 may run a version that drops the request
+            raise NotYetAvailable(MOVES_NEED_LEVEL)
+        if (action := decode_action(request)) is not None:
+            await self._submit(PlanRequest(action), deadline_ms)
+        try:
+            return pb.PlanReply(plan_json=await self._submit(PlanRequest(ShowPlan()), deadline_ms))
+        except KvError as error:
+            if action is None:
+                raise
+            raise OutcomeUnknown(f"the action was executed, but the plan cannot be read: {reason_of(error)}") from error
+
+    async def move_replicas(self, request: pb.MoveReplicasRequest, deadline_ms: int) -> None:
+        if self._settled_level() < GROUPS_LEVEL:
+            raise NotYetAvailable(MOVES_NEED_LEVEL)
+        if not request.replicas:
+            raise InvalidRequest("a partition needs at least one replica")
+        await self._commit(ChangeReplicasRequest(GroupId(request.group), tuple(request.replicas)), deadline_ms)
+
+    async def recover(self, request: pb.RecoverRequest, deadline_ms: int) -> pb.RecoverReply:
+        recovery = Recovery(self._host, self._submit, list(request.lost_nodes), deadline_ms)
+        plan = await (recovery.execute() if request.execute else recovery.plan())
+        return pb.RecoverReply(plan_json=msgspec.json.encode(plan))
+
+    async def acknowledge_loss(self, request: pb.AcknowledgeLossRequest, deadline_ms: int) -> pb.AcknowledgeLossReply:
+        return await acknowledge_loss(self._host, self._ring(), deadline_ms)
+
+    async def forget_leader(self, request: pb.ForgetLeaderRequest, deadline_ms: int) -> None:
+        await self._submit(ForgetRequest(NodeId(request.name)), deadline_ms)
+
+    async def hold_level(self, request: pb.HoldLevelRequest, deadline_ms: int) -> pb.HoldLevelReply:
+        """Hold the format level back at all nodes, or release it. The reply names nodes that did not answer."""
+        return await hold_level(self._host, self._ring(), request, deadline_ms)
+
+    async def join(self, request: pb.JoinRequest, deadline_ms: int) -> pb.JoinReply:
+        try:
+            decoded = msgspec.msgpack.decode(request.request, type=JoinRequest)
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise InvalidRequest(f"not the request of a node that joins: {error}") from error
+        return pb.JoinReply(member_list=await self._submit(decoded, deadline_ms))
+
+    async def repair(self, request: pb.RepairRequest, deadline_ms: int) -> pb.RepairReply:
+        """Compare replicas. The reply includes those that could not be compared, with the reason."""
+        return await repair(self._host, self._ring(), request, deadline_ms)
+
+    async def scrub(self, request: pb.ScrubRequest, deadline_ms: int) -> pb.ScrubReply:
+        """Verify disks. The reply includes nodes that did not finish in time, with the reason."""
+        return await scrub(self._host, self._ring(), request, deadline_ms)
+
+    async def why_not_gc(self, request: pb.WhyNotGcRequest, deadline_ms: int) -> pb.WhyNotGcReply:
+        return await why_not_gc(self._host, self._ring(), request, deadline_ms)
+
+    async def read_replica(self, request: pb.ReadReplicaRequest, deadline_ms: int) -> pb.ReadReplicaReply:
+        return await read_replica(self._host, self._ring(), request, deadline_ms)
+
+    async def list_conflicts(self, request: pb.ListConflictsRequest, deadline_ms: int) -> pb.ListConflictsReply:
+        return await list_conflicts(self._host, self._ring(), request, deadline_ms)
+
+    async def count_conflicts(self, request: pb.CountConflictsRequest, deadline_ms: int) -> pb.CountConflictsReply:
+        return await count_conflicts(self._host, self._ring(), request, deadline_ms)
+
+    async def status(self, request: pb.StatusRequest, deadline_ms: int) -> pb.StatusReply:
+        """Return the status of nodes. Those that do not answer are included, with this as their problem."""
+        me = self._host.config.node.id
+        others = list(self._host.node.liveness.peers) if request.whole_cluster else []
+        timeout_ms = min(STATUS_MS_MAX, deadline_ms)
+        reports = await asyncio.gather(*(self._status(name, timeout_ms) for name in (me, *others)))
+        return pb.StatusReply(nodes_json=reports)
+
+    async def _status(self, name: str, timeout_ms: int) -> bytes:
+        answer = await self._host.request(StatusRequest(name), timeout_ms)
+        if isinstance(answer, AdminResult):
+            return answer.json
+        problem = "it does not answer" if isinstance(answer, Failure) else "it sent an unexpected answer"
+        return msgspec.json.encode({"node": name, "healthy": False, "ready": False, "problems": [problem]})
+
+    def _has_leaders(self, ring: Ring, name: str) -> bool:
+        """Return whether each partition of a keyspace that has a replica on this node has a leader."""
+        node, keyspace = self._host.node, ring.keyspaces.get(name)
+        partitions = () if keyspace is None else keyspace.partitions
+        return all(node.groups.raft_group(part.group) is None or node.leader_of(part.group) for part in partitions)
+
+    async def wait_for_ring(self, is_reached: Callable[[Ring], bool], deadline_ms: int) -> None:
+        """Wait until this node's ring satisfies `is_reached`. The leader of group 0 has applied the change before.
+
+        Raises DeadlineExceeded.
+        """
+        changed = asyncio.Event()
+        self._host.watch_ring(changed.set)
+        try:
+            async with asyncio.timeout(deadline_ms / 1000):
+                while not is_reached(self._ring()):
+                    changed.clear()
+                    await changed.wait()
+        except TimeoutError as error:
+            raise DeadlineExceeded("the change was made, but has not reached this node yet") from error
+        finally:
+            self._host.unwatch_ring(changed.set)
+
+    async def _wait_for_all_nodes(self, deadline_ms: int) -> None:
+        """Wait until all running nodes have this node's ring, so that clients can use the change at any of them.
+
+        A node that is down or does not follow in time gets the ring when it is back.
+        """
+        epoch, left_ms = self._ring().epoch, min(PROPAGATION_MS_MAX, deadline_ms // 2)
+        others = list(self._host.node.liveness.peers)
+        await asyncio.gather(*(self._host.request(RingRequest(name, epoch), left_ms) for name in others))
+
+    async def _submit(self, request: Request, deadline_ms: int) -> bytes:
+        """Return the result of a request about the cluster."""
+        answer = await self._host.request(request, deadline_ms)
+        if isinstance(answer, Failure):
+            raise answer.error()
+        assert isinstance(answer, AdminResult), f"the answer to {request}"
+        return answer.json
+
+    def _ring(self) -> Ring:
+        ring = self._host.node.ring
+        if ring is None:
+            raise NotReady("the node does not know the ring yet")
+        return ring
+
+
+def _decode_settings(request: pb.CreateKeyspaceRequest, nodes: tuple[NodeInfo, ...]) -> Settings:
+    """Return the requested settings, with defaults for fields that are not set."""
+    given: dict[str, Any] = {}
+    if request.HasField("history_versions"):
+        given["history_versions"] = request.history_versions
+    if request.HasField("history_seconds"):
+        given["history_seconds"] = request.history_seconds
+    return Settings(
+        request.name,
+        mode=request.mode or "leader",
+        replicas=request.replicas,
+        partitions=request.partitions or default_partitions(request.mode or "leader", request.replicas, nodes),
+        value_bytes_max=request.value_bytes_max or VALUE_BYTES_DEFAULT,
+        acks=request.acks or "majority",
+        read_quorum=request.read_quorum,
+        write_quorum=request.write_quorum,
+        sloppy=request.sloppy,
+        conflicts=request.conflicts or "siblings",
+        topology=request.topology or ALL_TO_ALL,
+        hub=request.hub,
+        transactions=request.transactions or STRATEGIES[0],
+        ttl_ms=request.ttl_ms,
+        quota_bytes=request.quota_bytes,
+        **given,
+    )
+
+
+# ── for nodes in the same process ─────────────────────────────────────────────────────────────────────────────────────
+
+
+T = TypeVar("T")
+
+
+class InProcessAdmin(ABC):
+    """See `kvstore.client.rpc.transport.Transport` for what each call raises."""
+
+    @abstractmethod
+    async def _run_admin(self, work: Callable[[AdminApi, int], Awaitable[T]], timeout_s: float) -> T:
+        """Run `work` on the node, within `timeout_s`. `work` receives the milliseconds that are left."""
+        ...
+
+    async def get_ring(self, timeout_s: float, *, latest: bool = False) -> ring_pb2.Ring:
+        ring: ring_pb2.Ring = await self.call_admin(pb.GetRingRequest(latest=latest, compact=True), timeout_s)
+        return ring
+
+    async def call_admin(self, request: Message, timeout_s: float) -> Any:
+        return await self._run_admin(lambda node, left_ms: node.call(request, left_ms), timeout_s)
+
+
+class AdminService(admin_pb2_grpc.AdminServicer):
+    """Serves every call of proto/kvstore/v1/admin.proto."""
+
+    def __init__(self, api_of_call: Callable[[], AdminApi]) -> None:
+        self._api_of_call = api_of_call
+        for call in SERVICE.methods:
+            setattr(self, call.name, self._serve)
+
+    async def _serve(self, request: Message, context: Context) -> Any:
+        async with handle_errors(context):
+            return await self._api_of_call().call(request, remaining_ms(context, CALL_MS_MAX))

@@ -1,0 +1,115 @@
+"""The calls of backups and restores: passes each to the replica that it names (`kvstore/node/backup`)."""
+
+from asyncio import gather
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Final, TypeVar
+
+import msgspec
+
+from kvstore.core.backup_data import BATCH_REQUESTS_MAX, BackupAnswer
+from kvstore.core.causality import encode_context
+from kvstore.core.errors import HistoryGone, InvalidRequest, KvError
+from kvstore.core.ids import METADATA_GROUP, GroupId
+from kvstore.core.session_token import LOG
+from kvstore.node.backup.service import check_level
+from kvstore.node.requests import cluster_requests
+from kvstore.node.requests import messages as requests
+from kvstore.node.requests.messages import AdminResult, Failure, Found, PageRequest, ReadLevel, ReadRequest
+from kvstore.server.admin.maintenance import NodeHandle
+from kvstore.v1 import admin_pb2 as pb
+
+A = TypeVar("A")
+_ANSWER = msgspec.msgpack.Decoder(BackupAnswer)
+
+BATCH_BYTES_MAX: Final = 4 << 20
+LOGS_AT_ONCE: Final = 16
+"""Of a batch. This limits the memory for replies that do not fit, and the time of a step of the node. Marks are served
+all at once: their replies are small, and each round may wait for a log entry.
+"""
+
+
+async def _answer_batch(
+    answer: Callable[[A, int], Awaitable[pb.BackupReply]], batch: Sequence[A], deadline_ms: int, at_once: int
+) -> pb.BackupReplies:
+    """Return the replies to the requests that succeed, as far as they fit. Raises InvalidRequest."""
+    if len(batch) > BATCH_REQUESTS_MAX:
+        raise InvalidRequest(f"a call has at most {BATCH_REQUESTS_MAX} requests, this one has {len(batch)}")
+    replies: dict[int, pb.BackupReply] = {}
+    size = 0
+
+    async def add(index: int) -> None:
+        nonlocal size
+        with suppress(KvError):
+            reply = await answer(batch[index], deadline_ms)
+            size += len(reply.data)
+            if size <= BATCH_BYTES_MAX:
+                replies[index] = reply
+
+    for first in range(0, len(batch), at_once):
+        if size < BATCH_BYTES_MAX:
+            await gather(*map(add, range(len(batch))[first : first + at_once]))
+    return pb.BackupReplies(replies=replies)
+
+
+class BackupApi:
+    """The methods of `AdminApi` for backups. All raise KvError."""
+
+    _host: NodeHandle
+
+    async def backup_mark(self, request: pb.BackupMarkRequest, deadline_ms: int) -> pb.BackupReply:
+        group, node = GroupId(request.group), self._host.node
+        check_level(node.ring)
+        if group != METADATA_GROUP and node.groups.place_of(group).keyspace.settings.mode == "leader":
+            return await self._mark_at_leader(group, request.closes, deadline_ms)
+        return await self._at_replica(
+            cluster_requests.BackupMarkRequest(group, request.node, request.closes), deadline_ms
+        )
+
+    async def _mark_at_leader(self, group: GroupId, closes: int, deadline_ms: int) -> pb.BackupReply:
+        """Return a position after all writes and transactions that take effect up to `closes`.
+
+        A snapshot read of the whole partition waits for them, and closes the timestamp. Its rows do not matter.
+        """
+        if closes:
+            page = PageRequest(
+                group, b"", limit=1, keys_only=True, level=ReadLevel.SNAPSHOT, as_of=closes, may_be_empty=True
+            )
+            answer = await self._host.request(page, deadline_ms)
+            if isinstance(answer, Failure) and answer.code != HistoryGone.code:
+                raise answer.error()
+        found = await self._request(ReadRequest(group, [], ReadLevel.SNAPSHOT), deadline_ms, Found)
+        return pb.BackupReply(position=encode_context({LOG: found.receipt.index}), stamp=found.receipt.stamp)
+
+    async def backup_page(self, call: pb.BackupPageRequest, deadline_ms: int) -> pb.BackupReply:
+        request = cluster_requests.BackupPageRequest(
+            GroupId(call.group), call.node, call.start, call.end, call.bytes_max, call.after, call.digest, call.others
+        )
+        return await self._at_replica(request, deadline_ms)
+
+    async def backup_log(self, call: pb.BackupLogRequest, deadline_ms: int) -> pb.BackupReply:
+        return await self._at_replica(
+            cluster_requests.BackupLogRequest(GroupId(call.group), call.node, call.after), deadline_ms
+        )
+
+    async def backup_marks(self, call: pb.BackupMarksRequest, deadline_ms: int) -> pb.BackupReplies:
+        return await _answer_batch(self.backup_mark, call.requests, deadline_ms, BATCH_REQUESTS_MAX)
+
+    async def backup_logs(self, call: pb.BackupLogsRequest, deadline_ms: int) -> pb.BackupReplies:
+        return await _answer_batch(self.backup_log, call.requests, deadline_ms, LOGS_AT_ONCE)
+
+    async def restore_page(self, call: pb.RestorePageRequest, deadline_ms: int) -> pb.BackupReply:
+        request = cluster_requests.RestorePageRequest(GroupId(call.group), call.node, call.rows, call.after)
+        return await self._at_replica(request, deadline_ms)
+
+    async def _at_replica(self, request: cluster_requests.BackupRequest, deadline_ms: int) -> pb.BackupReply:
+        check_level(self._host.node.ring)
+        result = await self._request(request, deadline_ms, AdminResult)
+        return pb.BackupReply(**msgspec.structs.asdict(_ANSWER.decode(result.json)))
+
+    async def _request(self, request: requests.Request, deadline_ms: int, kind: type[A]) -> A:
+        answer = await self._host.request(request, deadline_ms)
+        if isinstance(answer, Failure):
+            raise answer.error()
+        assert isinstance(answer, kind), f"the answer to {request}"
+        return answer

@@ -1,0 +1,190 @@
+"""The HTTP port. It serves `/healthz`, `/readyz`, `/metrics` and `/api/v1/status`, and passes other requests to the
+gateway, which has the API and the page.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+from http import HTTPStatus
+from typing import Final
+from urllib.parse import parse_qs
+
+import msgspec
+
+from kvstore.core.errors import KvError, UnknownError, UnknownKeyspace
+from kvstore.node.config.schema import split_address
+from kvstore.node.status import node_status, problems_of
+from kvstore.server.access.caller import Caller
+from kvstore.server.access.views import metrics_for, problems_for, status_for, unknown_keyspace_for
+from kvstore.server.http.access import BrowserRules, challenge_of, credentials_of
+from kvstore.server.http.connection import BodyLimits, HttpConnection
+from kvstore.server.http.messages import (
+    JSON,
+    Handler,
+    HttpError,
+    Request,
+    Response,
+    error_response,
+    problem_of,
+    problem_response,
+)
+from kvstore.server.runtime import NodeRuntime
+from kvstore.server.tls.listener import TlsListener
+
+log = logging.getLogger("kvstore.server.http")
+
+CLOSE_GRACE_S: Final = 1.0
+"""Seconds for running requests to be answered when the node stops."""
+OVER_LIMIT_CONNECTIONS: Final = 64
+"""Connections beyond the limit of the node or of their host that get an answer. Further ones are closed at once."""
+GATEWAY_PATHS: Final = ("/v1/", "/page/")
+_METHODS: Final = ("GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS")
+_NEEDS_TLS: Final = (
+    b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
+    b"this port accepts only TLS: use https://\n"
+)
+
+
+class HttpServer:
+    """The HTTP server of one node."""
+
+    def __init__(self, runtime: NodeRuntime, address: str) -> None:
+        config, self._runtime = runtime.config, runtime
+        self._host, self._port = split_address(address)
+        self._server: asyncio.Server | TlsListener | None = None
+        self._connections: dict[HttpConnection, asyncio.Task[None]] = {}
+        self._limits = BodyLimits(
+            request_bytes_max=config.limits.request_bytes_max, free_bytes=config.limits.queue_bytes_max
+        )
+        hosts = [self._host, *(split_address(member.http)[0] for member in config.cluster.nodes)]
+        self._browsers = BrowserRules(config.http, hosts)
+        self._reporting = asyncio.Lock()
+        self._routes: dict[str, Handler] = {
+            "/": self._index,
+            "/healthz": self._healthz,
+            "/readyz": self._readyz,
+            "/metrics": self._metrics,
+            "/api/v1/status": self._status,
+        }
+        self.gateway: Handler | None = None
+        """Answers requests for `GATEWAY_PATHS`, and those for `/` that accept HTML."""
+
+    async def open(self) -> None:
+        """Open the port. Raises OSError if it is taken."""
+        self._server = await self._runtime.tls.listen(
+            lambda: asyncio.StreamReaderProtocol(asyncio.StreamReader(), self._accept),
+            self._host,
+            self._port,
+            refusal=_NEEDS_TLS,
+        )
+
+    async def close(self) -> None:
+        if self._server is not None:
+            self._server.close()
+        deadline = time.monotonic() + CLOSE_GRACE_S
+        while any(each.is_busy for each in self._connections) and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        for task in self._connections.values():
+            task.cancel()
+        await asyncio.gather(*self._connections.values(), return_exceptions=True)
+
+    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        connection, counted = HttpConnection(reader, writer, self._limits), self._runtime.gate.connections
+        over_limit = len(self._connections) - counted.by_protocol["http"]
+        if not connection.open(counted) and over_limit >= OVER_LIMIT_CONNECTIONS:
+            connection.close()
+            return
+
+        def on_done(_: object) -> None:
+            del self._connections[connection]
+            connection.close()
+
+        self._connections[connection] = asyncio.create_task(connection.serve(self._respond))
+        self._connections[connection].add_done_callback(on_done)
+
+    async def _respond(self, request: Request) -> Response:
+        began = time.monotonic()
+        try:
+            response = await self._route(request)
+        except (KvError, HttpError) as error:
+            response = error_response(error)
+        except Exception:
+            log.exception("an HTTP request failed")  # its path may contain a key
+            failure = UnknownError("the request failed in the node: its log has the cause")
+            response = problem_response(problem_of(failure, writes=request.method not in ("GET", "HEAD")))
+        if response.status == HTTPStatus.UNAUTHORIZED:
+            response = response.with_headers(challenge_of(request))
+        method = request.method if request.method in _METHODS else "other"
+        self._runtime.metrics.http_seconds.labels(method, str(response.status.value)).observe(time.monotonic() - began)
+        return response.with_headers(self._browsers.cors_headers(request))
+
+    async def _route(self, request: Request) -> Response:
+        if preflight := self._browsers.preflight(request):
+            return preflight
+        is_page = request.path == "/" and request.accepts("text/html")
+        if self.gateway is not None and (is_page or request.path.startswith(GATEWAY_PATHS)):
+            self._browsers.check_origin(request)
+            return await self.gateway(request)
+        route = self._routes.get(request.path)
+        if route is None:
+            return _error(HTTPStatus.NOT_FOUND)
+        if request.method not in ("GET", "HEAD"):
+            return _error(HTTPStatus.METHOD_NOT_ALLOWED).with_headers({"Allow": "GET,HEAD"})
+        return await route(request)
+
+    # ── access ──
+
+    async def authenticate(self, request: Request) -> Caller:
+        """Return the caller of a request. Raises Unauthenticated, Overloaded or HttpError."""
+        caller = await self._runtime.gate.authenticate(credentials_of(request), request.address)
+        if not caller.name:  # a foreign page has no credentials
+            self._browsers.check_host(request)
+        return caller
+
+    async def _admit_monitor(self, request: Request) -> Caller:
+        """Authenticate a request for metrics or status. Monitoring tools may use any host name, browsers may not."""
+        if request.headers.get("user-agent", "").startswith("Mozilla/"):
+            return await self.authenticate(request)
+        return await self._runtime.gate.authenticate(credentials_of(request), request.address)
+
+    # ── routes ──
+
+    async def _index(self, _: Request) -> Response:
+        name = self._runtime.config.node.id
+        return Response(f"kvstore node {name}: /healthz /readyz /metrics /api/v1/status\n".encode())
+
+    async def _healthz(self, _: Request) -> Response:
+        """Show that the process runs, and that its event loop is not blocked."""
+        return Response(b"ok\n")
+
+    async def _readyz(self, request: Request) -> Response:
+        """Answer 503 until the node serves and has its data, and while it stops. `?keyspace=NAME` checks only one."""
+        anyone = self._runtime.gate.anonymous
+        try:
+            if self._runtime.is_ready(parse_qs(request.query).get("keyspace", [""])[0]):
+                return Response(b"ready\n")
+        except UnknownKeyspace as error:
+            return Response(f"{unknown_keyspace_for(anyone, error)}\n".encode(), HTTPStatus.NOT_FOUND)
+        problems = "; ".join(problems_for(anyone, problems_of(self._runtime.node))) or "starting"
+        return Response(f"not ready: {problems}\n".encode(), HTTPStatus.SERVICE_UNAVAILABLE)
+
+    async def _metrics(self, request: Request) -> Response:
+        caller = await self._admit_monitor(request)
+        text = await self._report(lambda: metrics_for(caller, self._runtime.metrics))
+        return Response(text, content_type="text/plain; version=0.0.4")
+
+    async def _status(self, request: Request) -> Response:
+        caller = await self._admit_monitor(request)
+        body = await self._report(lambda: msgspec.json.encode(node_status(self._runtime.node, self._runtime.now())))
+        return Response(status_for(caller, body), content_type=JSON)
+
+    async def _report(self, build: Callable[[], bytes]) -> bytes:
+        """Build one report at a time, and let the node run in between: many in a row would delay its heartbeats."""
+        async with self._reporting:
+            await asyncio.sleep(0)
+            return build()
+
+
+def _error(status: HTTPStatus) -> Response:
+    return Response(f"{status.value}: {status.phrase}".encode(), status)

@@ -1,0 +1,1 @@
+"""Both ends of the connection between a cluster and an offline leader."""

@@ -1,0 +1,482 @@
+"""The connections of an offline leader, an embedded database, to its home cluster (`offline_sync.py`).
+
+The database keeps dialling every node that holds replicas, and local writes never wait for a connection: they are sent
+when there is one. A cluster that refuses the database permanently is not dialled again until the database is reopened.
+
+Each node sends the table of replicas with its welcome, and when the table changes. While no replica can be reached, the
+database requests the table from the other nodes that it knows, and from the addresses with which it was opened.
+"""
+
+import asyncio
+import contextlib
+import logging
+import random
+import secrets
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import grpc
+import msgspec
+
+from kvstore.core.causality import Context, descends
+from kvstore.core.errors import (
+    ClockTooFarAhead,
+    ClonedLeader,
+    ConfigError,
+    DivergedLeader,
+    InvalidRequest,
+    KvError,
+    NotConnected,
+    NotReady,
+    PermissionDenied,
+    TlsError,
+    Unauthenticated,
+    WrongCluster,
+)
+from kvstore.core.ids import NodeId
+from kvstore.core.text_format import format_count
+from kvstore.node.effects import (
+    OfflineLeaderConnected,
+    PeerRefused,
+)
+from kvstore.node.requests.messages import ChangeHomeRequest
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster
+from kvstore.replication.multileader.divergence import count_unsendable_writes
+from kvstore.replication.multileader.replica import MultileaderReplica
+from kvstore.server.grpc_api.retry import commit_change
+from kvstore.server.offline.offline_sync import OPTIONS, SyncStream
+from kvstore.server.peers.joining import error_of
+from kvstore.tls.certificates import Certificates, TlsFiles
+from kvstore.tls.channels import find_tls_error, open_channel
+from kvstore.tls.credentials import Authorization, CallMetadata, ClientCredentials
+from kvstore.v1 import sync_pb2 as pb
+from kvstore.v1 import sync_pb2_grpc
+from kvstore.wire.client_messages import decode_failure
+from kvstore.wire.multileader_messages import decode_table
+
+if TYPE_CHECKING:
+    from kvstore.server.runtime import NodeRuntime
+
+log = logging.getLogger("kvstore.server.sync")
+
+REDIAL_S_MIN, REDIAL_S_MAX = 0.2, 30.0
+WELCOME_S_MAX = 10.0
+CHANGE_MS_MAX = 10_000
+SYNC_POLL_S = 0.02
+LOOK_UP_AFTER_S = 1.0
+"""Seconds that the known replicas get before the table is requested from other nodes."""
+DIVERGED_AFTER_S = 3.0
+"""Seconds for which all nodes must lack writes that cannot be sent from here. Their vectors may be outdated, or another
+offline leader may send the writes.
+"""
+REFUSALS: Final = (InvalidRequest, Unauthenticated, PermissionDenied)
+"""Errors after which the cluster is not dialled again."""
+STREAM_ERRORS: Final = (grpc.aio.AioRpcError, asyncio.InvalidStateError)
+"""Errors that gRPC raises for a stream that has ended; the second if it is written to before the end was reported."""
+
+
+class HomeClusterClient:
+    """The connections of one embedded node to its home clusters."""
+
+    def __init__(self, runtime: "NodeRuntime") -> None:
+        self._runtime = runtime
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self.refused: dict[str, KvError] = {}
+        """By keyspace, the error with which its cluster refused this leader."""
+        self._dial_errors: dict[tuple[str, str], KvError] = {}
+        """By keyspace and address, why TLS or the clock kept the last connection from opening."""
+        self._is_offline = False
+        """Whether the application has switched synchronization off."""
+        self.addresses: dict[str, tuple[str, ...]] = {}
+        """By keyspace, the addresses of the cluster with which the database was opened."""
+        self._authorizations: dict[str, Authorization] = {}
+        """By keyspace, the credentials with which the database was opened. They are never stored."""
+        self._table_changed: dict[str, asyncio.Event] = {}
+        self._change_lock = asyncio.Lock()
+        self._sync_waiting = asyncio.Event()
+        """Set while `sync` waits: the cluster is dialled more often."""
+        runtime.watch_ring(self._update_tasks)
+        self._update_tasks()
+
+    def _update_tasks(self) -> None:
+        """Start connecting for keyspaces that have a home cluster, and stop for those that were removed. The others
+        check their tables.
+        """
+        if not self._tasks and not self._runtime.node.is_serving:
+            return  # the rows may have an earlier session than the log
+        ring = self._runtime.node.ring
+        joined = (
+            {each.name for each in ring.keyspaces.with_own_replicas if each.home is not None}
+            if ring is not None
+            else set()
+        )
+        if self._is_offline:
+            joined = set()
+        for name in joined - self._tasks.keys():
+            self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
+        for name in self._tasks.keys() - joined:
+            self._tasks.pop(name).cancel()
+        for changed in self._table_changed.values():
+            changed.set()
+
+    def _keyspace(self, name: str) -> tuple[Keyspace, HomeCluster]:
+        ring = self._runtime.node.ring
+        assert ring is not None, "only called for a keyspace of the ring"
+        keyspace = ring.keyspace(name)
+        if keyspace.home is None:
+            raise InvalidRequest(f"{name!r} was dropped and created again, and has not joined a cluster")
+        return keyspace, keyspace.home
+
+    async def _run_leader(self, name: str) -> None:
+        """Begin a session and keep a stream to every node with a replica, until the cluster refuses this leader."""
+        try:
+            await self._begin_session(name)
+            changed = self._table_changed[name] = asyncio.Event()
+            dialling: dict[NodeId, asyncio.Task[None]] = {}
+            async with asyncio.TaskGroup() as group:
+                group.create_task(self._keep_trying(partial(self._request_table, name), first_wait_s=LOOK_UP_AFTER_S))
+                while True:
+                    _, home = self._keyspace(name)
+                    for node in dialling.keys() - home.replica_nodes:
+                        dialling.pop(node).cancel()
+                    for node in sorted(home.replica_nodes):
+                        self._runtime.sync_streams.announce(home.peer(node))
+                        if node not in dialling:
+                            dialling[node] = group.create_task(self._keep_trying(partial(self._exchange, name, node)))
+                    await changed.wait()
+                    changed.clear()
+        except* REFUSALS as errors:
+            error = errors.exceptions[0]
+            assert isinstance(error, KvError), "a task group keeps what its tasks raised"
+            self.refused[name] = error
+            why = f"{name} is no longer synchronized: {error}"
+            log.warning("%s", why)
+            _, home = self._keyspace(name)
+            self._runtime.submit(PeerRefused(home.peer(home.replicas[0][0]), why, name))
+
+    async def _begin_session(self, name: str) -> HomeCluster:
+        """Begin a new session. Keep the current one if the cluster has never accepted it and the folder was not
+        copied or moved.
+        """
+        place = self._runtime.directory.place
+        keyspace, home = self._keyspace(name)
+        if home.place != place and keyspace.settings.conflicts == "lww":
+            raise ClonedLeader(
+                f"the folder of {home.name} was copied or moved: {JOIN_FROM_EMPTY_FOLDER}", node=home.name
+            )
+
+        def with_session(home: HomeCluster) -> HomeCluster:
+            if home.session not in home.before and home.place == place:
+                return home
+            before = home.before if home.session in home.before or not home.before else (*home.before, home.session)
+            return msgspec.structs.replace(home, session=secrets.randbits(63) | 1, before=before, place=place)
+
+        while True:
+            try:
+                return await self._change_home(name, with_session)
+            except InvalidRequest:
+                raise
+            # the disk may be slow or full; this task must retry, as no other one begins the session
+            except KvError as error:
+                log.debug("%s: no new session yet: %s", name, error)
+                await asyncio.sleep(REDIAL_S_MIN)
+
+    async def _change_home(self, name: str, change: Callable[[HomeCluster], HomeCluster]) -> HomeCluster:
+        """Change the stored data of a home cluster; it is durable on return. Changes run one after the other."""
+        async with self._change_lock:
+            _, home = self._keyspace(name)
+            changed = change(home)
+            if changed != home:
+                await commit_change(self._runtime, ChangeHomeRequest(name, changed), CHANGE_MS_MAX)
+            return changed
+
+    async def _keep_trying(self, connect: Callable[[], Awaitable[None]], first_wait_s: float = 0) -> None:
+        """Connect again whenever a connection ends. Raises InvalidRequest if the cluster refuses this leader."""
+        wait_s = REDIAL_S_MIN
+        await asyncio.sleep(first_wait_s)
+        while True:
+            began = self._runtime.loop.time()
+            try:
+                await connect()
+            except REFUSALS:
+                raise
+            except (KvError, *STREAM_ERRORS, TimeoutError) as error:
+                log.debug("no connection to the cluster: %s", error)
+            was_stable = self._runtime.loop.time() - began > WELCOME_S_MAX
+            wait_s = REDIAL_S_MIN if was_stable else min(2 * wait_s, REDIAL_S_MAX)
+            await asyncio.sleep(REDIAL_S_MIN)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(random.uniform(0, wait_s)):
+                    await self._sync_waiting.wait()
+
+    async def _exchange(self, name: str, node: NodeId) -> None:
+        """Exchange messages with a node until the stream ends. A dead node has no address."""
+        _, home = self._keyspace(name)
+        for address in [each.client_address for each in home.nodes if each.id == node]:
+            async with self._connect(name, address) as stream:
+                await SyncStream(self._runtime, home.peer(node), name).run(
+                    partial(self._read, name, stream), stream.write
+                )
+
+    async def _request_table(self, name: str) -> None:
+        """If no replica is connected, try the other known addresses until one answers with its table."""
+        _, home = self._keyspace(name)
+        dialled = {each.client_address for each in home.nodes if each.id in home.replica_nodes}
+        for address in (*self.addresses.get(name, ()), *(each.client_address for each in home.nodes)):
+            if any(home.peer(node) in self._runtime.sync_streams for node in home.replica_nodes):
+                return
+            if address not in dialled:
+                dialled.add(address)
+                with contextlib.suppress(WrongCluster, NotConnected, NotReady, TimeoutError, *STREAM_ERRORS):
+                    async with self._connect(name, address):
+                        return
+
+    @contextlib.asynccontextmanager
+    async def _connect(self, name: str, address: str) -> AsyncIterator[Any]:
+        """Open a stream, and store what the welcome contains."""
+        certificates = self._certificates_of(name, address)
+        async with open_channel(address, certificates, OPTIONS) as channel:
+            stream = sync_pb2_grpc.SyncStub(channel).Lead(metadata=self._metadata_of(name))
+            try:
+                with contextlib.suppress(*STREAM_ERRORS):  # reading reports the reason
+                    await stream.write(pb.SyncMessage(hello=self._hello(self._keyspace(name)[1])))
+                async with asyncio.timeout(WELCOME_S_MAX):
+                    first = await self._read(name, stream)
+            except grpc.aio.AioRpcError as error:
+                cause = await find_tls_error(error, address, certificates) or error_of(error)
+                if isinstance(cause, Unauthenticated):
+                    raise cause from None
+                if isinstance(cause, TlsError):
+                    self._on_dial_error(name, address, cause)
+                raise
+            except ClockTooFarAhead as error:  # it ends with time, so the cluster is dialled again
+                why = (
+                    f"the clock of this database is or was {error.facts.get('ahead_ms')} ms ahead of the cluster's. "
+                    "Its writes are kept until that time has come; or join from an empty folder, and copy them there"
+                )
+                self._on_dial_error(name, address, ClockTooFarAhead(why, **error.facts))
+                raise
+            self._dial_errors.pop((name, address), None)
+            if first is grpc.aio.EOF:
+                raise NotConnected(f"{address} closed the stream")
+            await self._change_home(name, _as_accepted)
+            yield stream
+
+    def _metadata_of(self, name: str) -> CallMetadata:
+        """Return the credentials for a connection; by default those of the environment. Raises Unauthenticated."""
+        try:
+            return (self._authorizations.get(name) or ClientCredentials.from_environment()).metadata()
+        except ConfigError as error:
+            raise Unauthenticated(str(error)) from None
+
+    async def log_in(self, name: str, authorization: Authorization) -> None:
+        """Use these credentials. Attempts that have begun without them are cancelled."""
+        self._authorizations[name] = authorization
+        if name in self._tasks and authorization.metadata():
+            await self._restart(name)
+
+    async def _restart(self, name: str) -> None:
+        task = self._tasks[name]
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        if self._tasks.get(name) is task:
+            self.refused.pop(name, None)
+            self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
+
+    def _certificates_of(self, name: str, address: str) -> Certificates | None:
+        """Read the files for a connection, if it uses TLS. Raises ConfigError."""
+        paths = self._keyspace(name)[1].tls
+        try:
+            return None if paths is None else TlsFiles(*paths).load()
+        except ConfigError as error:
+            self._on_dial_error(name, address, error)
+            raise
+
+    def _on_dial_error(self, name: str, address: str, error: KvError) -> None:
+        if (name, address) not in self._dial_errors:
+            log.warning("%s is not synchronized with %s: %s", name, address, error)
+        self._dial_errors[name, address] = error
+
+    async def use_tls(self, name: str, paths: tuple[str, str, str] | None) -> None:
+        """Store other files, and connect again with them. With None the connections are plain."""
+        if paths != self._keyspace(name)[1].tls:
+            await self._change_home(name, lambda home: msgspec.structs.replace(home, tls=paths))
+            if name in self._tasks:
+                await self._restart(name)
+
+    async def _read(self, name: str, stream: Any) -> Any:
+        """Return the next message, after storing its table. Raises the error that ends the stream, if it has one."""
+        message = await stream.read()
+        if message is grpc.aio.EOF:
+            return message
+        if message.HasField("refused"):
+            raise decode_failure(message.refused).error()
+        if message.HasField("table"):
+            table = decode_table(self._keyspace(name)[0], message.table)
+            await self._change_home(name, lambda home: home.with_table(table))
+        return message
+
+    def _hello(self, home: HomeCluster) -> pb.SyncHello:
+        return pb.SyncHello(
+            cluster=home.cluster,
+            timeline=home.timeline,
+            keyspace=home.keyspace,
+            keyspace_id=home.keyspace_id,
+            name=home.name,
+            prefix=home.prefix,
+            session=home.session,
+            before=home.before,
+            stamp=self._runtime.node.clock.latest,
+        )
+
+    async def rejoin(self, name: str, new_name: NodeId) -> None:
+        """Join the cluster again as a new leader. Raises InvalidRequest if that cannot help."""
+        keyspace, home = self._keyspace(name)
+        if keyspace.settings.conflicts == "lww" and home.before:  # otherwise it has never exchanged a write
+            raise InvalidRequest(f"{home.name} cannot rejoin: {JOIN_FROM_EMPTY_FOLDER}")
+        task = self._tasks[name]
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        self.refused.pop(name, None)
+        await self._change_home(
+            name, lambda home: msgspec.structs.replace(home, name=new_name, session=secrets.randbits(63) | 1, before=())
+        )
+        self._tasks[name] = self._runtime.loop.create_task(self._run_leader(name))
+
+    async def wait_for_admission(self, name: str) -> None:
+        """Where the last writer wins, wait until the cluster has accepted this leader once. It keeps no tombstones for
+        one that it does not know, whose writes would undo later deletes. Raises NotConnected, or the cluster's refusal.
+
+        A folder that has writes already does not wait: commit 2c0d979 did not, and its folders must open offline.
+        """
+        keyspace, _ = self._keyspace(name)
+        hosts = [self._runtime.node.groups.multileader_partition(partition.group) for partition in keyspace.partitions]
+        if keyspace.settings.conflicts != "lww" or any(host and any(host.replica.vector.values()) for host in hosts):
+            return
+        ends_at = self._runtime.loop.time() + WELCOME_S_MAX
+        while not (home := self._keyspace(name)[1]).before:
+            if name in self.refused:
+                raise self.refused[name]
+            if self._runtime.loop.time() >= ends_at:
+                raise NotConnected(f"the cluster has not admitted {home.name} yet: open it again with `join=`")
+            await asyncio.sleep(SYNC_POLL_S)
+
+    async def sync(self, name: str) -> None:
+        """Wait until the cluster has all local writes and this database has all writes that the cluster had at the
+        call.
+
+        For each partition, at least one of its nodes must be connected, and all connected ones must be in sync. Raises
+        KvError if the cluster refuses this leader, or TLS fails at all nodes. Waits forever if it cannot be reached.
+        Raises DivergedLeader if the cluster has lost writes that it cannot get from here.
+        """
+        if self._is_offline:
+            raise NotConnected("the database is set offline; local writes are kept and sent later")
+        if name not in self._tasks:
+            raise InvalidRequest(f"{name!r} has not joined a cluster: there is nothing to synchronize with")
+        if isinstance(self.refused.get(name), Unauthenticated | PermissionDenied):  # the user may have changed
+            await self._restart(name)
+        keyspace, _ = self._keyspace(name)
+        hosts = [self._runtime.node.groups.multileader_partition(partition.group) for partition in keyspace.partitions]
+        barriers = [SyncBarrier(host.replica) for host in hosts if host is not None]
+        self._sync_waiting.set()
+        try:
+            await self._wait_in_sync(name, barriers)
+        finally:
+            self._sync_waiting.clear()
+
+    async def _wait_in_sync(self, name: str, barriers: "list[SyncBarrier]") -> None:
+        queried: set[NodeId] = set()
+        former = list(self._dial_errors.values())
+        sendable_at = self._runtime.loop.time()
+        while True:
+            _, home = self._keyspace(name)
+            errors = [
+                self._dial_errors.get((name, node.client_address))
+                for node in home.nodes
+                if node.id in home.replica_nodes
+            ]
+            if errors and errors[0] and all(error and error not in former for error in errors):
+                raise errors[0]
+            if name in self.refused:
+                raise self.refused[name]
+            up = {peer for barrier in barriers for peer in barrier.replica.sources}
+            if up - queried:
+                self._runtime.submit(
+                    *(OfflineLeaderConnected(peer) for peer in up - queried)
+                )  # requests its current version vector
+                queried |= up
+            elif lost := sum(barrier.count_unsendable_writes() for barrier in barriers):
+                if self._runtime.loop.time() - sendable_at > DIVERGED_AFTER_S:
+                    raise _diverged(home, lost)
+            elif all(barrier.is_in_sync() for barrier in barriers):
+                return
+            else:
+                sendable_at = self._runtime.loop.time()
+            await asyncio.sleep(SYNC_POLL_S)
+
+    async def go_offline(self) -> None:
+        """End all streams, and do not dial until `go_online`."""
+        self._is_offline = True
+        tasks, self._tasks = list(self._tasks.values()), {}
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def go_online(self) -> None:
+        """Resume dialling."""
+        self._is_offline = False
+        self._update_tasks()
+
+    async def close(self) -> None:
+        """End all streams permanently."""
+        self._runtime.unwatch_ring(self._update_tasks)
+        await self.go_offline()
+
+
+class SyncBarrier:
+    """Detects when one partition and its replicas in the home cluster have each other's writes, as of the call of
+    `sync`.
+    """
+
+    def __init__(self, replica: MultileaderReplica) -> None:
+        self.replica = replica
+        self._local_vector = replica.own_writes
+        if replica.log.may_lack_former_actors:  # any applied write may be a local one
+            self._local_vector = replica.vector | self._local_vector
+        self._peer_vectors: dict[NodeId, Context] = {}
+        self._applied = replica.vector
+
+    def count_unsendable_writes(self) -> int:
+        """Return how many writes from before the call the cluster lacks, and cannot get from here."""
+        return count_unsendable_writes(self.replica, self._applied)
+
+    def is_in_sync(self) -> bool:
+        """Return whether at least one replica is connected, all connected ones have the local writes, and theirs are
+        here.
+        """
+        links = [self.replica.links[peer] for peer in self.replica.sources]
+        for link in links:
+            if link.has_sent_vector:
+                self._peer_vectors.setdefault(link.peer, link.vector)
+        return bool(links) and all(
+            link.peer in self._peer_vectors
+            and descends(link.vector, self._local_vector)
+            and descends(self.replica.vector, self._peer_vectors[link.peer])
+            for link in links
+        )
+
+
+def _diverged(home: HomeCluster, lost: int) -> DivergedLeader:
+    return DivergedLeader(
+        f"{home.name} has {format_count(lost, 'write')} that the cluster has lost with a disk, and cannot send these "
+        "or its own later writes; its data is kept. Join from an empty folder, put there what only this one has, and "
+        f"run `kvstore cluster forget {home.name}`",
+        node=home.name,
+    )
+
+
+def _as_accepted(home: HomeCluster) -> HomeCluster:
+    """Record that the cluster has accepted the session: only this one has to be named next time."""
+    return home if home.session in home.before else msgspec.structs.replace(home, before=(home.session,))

@@ -1,0 +1,1 @@
+"""The process of a node: its clocks, its memory, and its share of the machine."""

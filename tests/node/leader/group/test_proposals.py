@@ -1,0 +1,29 @@
+"""The followers to which whole nodes send the entries of writes."""
+
+import pytest
+
+from kvstore.core.commands import Command, Kind
+from kvstore.node.config import RaftConfig
+from kvstore.node.requests.messages import Acks, Written
+from tests.node.three_nodes import SteppedCluster
+
+
+@pytest.mark.parametrize(
+    ("settings", "acks", "copies"),
+    [({}, Acks.MAJORITY, 2), ({}, Acks.ALL, 3), ({"defer_appends_ms": 0}, Acks.MAJORITY, 3)],
+)
+def test_copies_of_a_write_that_follows_another(settings, acks, copies):
+    cluster = SteppedCluster(raft=RaftConfig(**settings))
+    cluster.run(3_000)
+    leader, group, began = cluster.leader_of(b"k"), cluster.group_of(b"k"), cluster.now
+    for sequence in (1, 2):
+        request = cluster.batch([Command(sequence, Kind.PUT, b"k", b"v")], acks)
+        assert isinstance(cluster.answer(leader, request), Written)
+
+    def logs_with_the_write():
+        ends = [node.groups.raft_group(group).raft.last for node in cluster.nodes.values()]
+        return ends.count(max(ends))
+
+    assert (logs_with_the_write(), cluster.now) == (copies, began)
+    cluster.run(10)
+    assert logs_with_the_write() == 3

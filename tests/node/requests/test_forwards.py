@@ -1,0 +1,60 @@
+"""Forwarded requests around the start of a node, whose first frames may come before its first heartbeat."""
+
+from kvstore.node.effects import NODE_LEVEL, Forward, ForwardReply, FrameArrived
+from kvstore.node.requests.cluster_requests import PlanRequest
+from kvstore.node.requests.forwards import HELD_MS_MAX
+from kvstore.node.requests.messages import AdminResult
+from kvstore.placement.cluster_plan import ShowPlan
+from tests.node.three_nodes import SteppedCluster
+
+
+def frame(cluster, sender, *messages, boot=None):
+    boot = boot or cluster.nodes[sender].identity.boot
+    return FrameArrived(sender, cluster.incarnations[sender], [(NODE_LEVEL, each) for each in messages], boot)
+
+
+def restarted():
+    """Return a cluster whose n1 has just started, and has a request of n2 but no heartbeat."""
+    cluster = SteppedCluster()
+    cluster.run(1_500)
+    cluster.crash("n1")
+    cluster.start("n1")
+    cluster.inbox.clear()
+    assert answered(cluster, frame(cluster, "n2", Forward(7, 60_000, PlanRequest(ShowPlan())))) == []
+    return cluster
+
+
+def answered(cluster, *events):
+    sent = cluster.nodes["n1"].step(cluster.instant(), list(events)).send.get("n2", ())
+    return [message.id for _, message in sent if isinstance(message, ForwardReply)]
+
+
+def heartbeat(cluster, sender, receiver):
+    return frame(cluster, sender, cluster.nodes[sender].liveness.heartbeat_for(receiver, cluster.instant()))
+
+
+def test_a_request_is_answered_once_after_the_first_heartbeat_of_its_sender():
+    cluster = restarted()
+    assert answered(cluster, frame(cluster, "n2", Forward(8, 60_000, PlanRequest(ShowPlan())), boot=99)) == []
+    assert answered(cluster, heartbeat(cluster, "n3", "n1")) == []
+    assert answered(cluster, heartbeat(cluster, "n2", "n1")) == [7], "8 is of another process"
+    assert answered(cluster, heartbeat(cluster, "n2", "n1")) == []
+
+
+def test_a_request_is_not_held_for_long():
+    cluster = restarted()
+    cluster.now += HELD_MS_MAX + 1
+    assert answered(cluster) == answered(cluster, heartbeat(cluster, "n2", "n1")) == []
+
+
+def test_an_answer_is_delivered_after_the_first_heartbeat_of_its_sender():
+    cluster = restarted()
+    node = cluster.nodes["n1"]
+    node.groups.metadata_group.raft.leader = "n2"
+    handle = cluster.request("n1", PlanRequest(ShowPlan()))
+    sent = [message for _, event in cluster.inbox for _, message in getattr(event, "messages", ())]
+    (forward,) = [message for message in sent if isinstance(message, Forward)]
+    cluster.step("n1", [frame(cluster, "n2", ForwardReply(forward.id, AdminResult()))])
+    assert handle not in cluster.answers
+    cluster.step("n1", [heartbeat(cluster, "n2", "n1")])
+    assert cluster.answers[handle] == AdminResult()
