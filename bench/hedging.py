@@ -109,7 +109,7 @@ def measure(scenario: str, budget: int, *, reads: int, seed: int) -> HedgingResu
     )
     if len(readers.latencies) < reads:
         raise SimulationFailed(f"of {reads} reads {len(readers.latencies)} were answered; {readers.failed[:1]}")
-    counts = [machine.node.groups.hedging.counts for machine in cluster.up() if machine.node is not None]
+    counts = [machine.node.replicas.hedging.counts for machine in cluster.up() if machine.node is not None]
     p50, p99, p999 = (round(readers.latencies.percentile(share) / MILLI, 3) for share in (0.5, 0.99, 0.999))
     return HedgingResult(
         scene=scenario,

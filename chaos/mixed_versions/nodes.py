@@ -63,8 +63,9 @@ class OtherNode:
         return getattr(self._node, self._package.member(Node, name))
 
     @property
-    def groups(self) -> "OtherReplicas":
-        return OtherReplicas(self._package, self._node.groups)
+    def replicas(self) -> "OtherReplicas":
+        name = "replicas" if hasattr(self._node, "replicas") else "groups"  # the releases call them `groups`
+        return OtherReplicas(self._package, getattr(self._node, name))
 
     @property
     def ring(self) -> Ring | None:

@@ -84,7 +84,7 @@ def _read_damaged_places(have_all: Function) -> Function:
 
 def _read_damaged_rows(check: Function) -> Function:
     def broken(machine: Machine, group: GroupId, key: bytes, *others: Any) -> None:
-        host = machine.node.groups.leaderless_partition(group) if machine.node is not None else None
+        host = machine.node.replicas.leaderless_partition(group) if machine.node is not None else None
         if host is not None:
             host.state.known(key)
         check(machine, group, key, *others)
@@ -95,7 +95,7 @@ def _read_damaged_rows(check: Function) -> Function:
 def _distrust_founders(started: Function) -> Function:
     def broken(self: Invariants, machine: Machine) -> None:
         if not machine.wipes and not machine.has_bit_rot and machine.node is not None:
-            for host in machine.node.groups.raft_groups():
+            for host in machine.node.replicas.raft_groups():
                 if host.raft.voter_status is not VoterStatus.VOTER:
                     raise Violation("no recovery from an intact disk", f"{machine.name} recovers")
         started(self, machine)

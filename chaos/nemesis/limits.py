@@ -102,8 +102,8 @@ def has_all_replicas(cluster: Simulator, machine: Machine) -> bool:
         return True
     if machine.node is None or not machine.node.identity.founded or ring is None:
         return False
-    groups = machine.node.groups
-    known = (other.node.groups.metadata for other in cluster.machines.values() if other.node is not None)
+    groups = machine.node.replicas
+    known = (other.node.replicas.metadata for other in cluster.machines.values() if other.node is not None)
     newest = max(known, key=lambda metadata: metadata.epoch)
     here = [group.id for group in newest.groups if machine.name in group.replicas]
     here += [change.group for change in newest.changes if machine.name in change.before + change.after]

@@ -79,7 +79,7 @@ class ScenarioContext:
     def concerns_group(self, event: StepEvent) -> bool:
         """Return whether the event is one of the scenario's group, or of the Raft group that carries this partition."""
         node = self.cluster.machines[event.node].node
-        host = node.groups.raft_group(self.group) if node is not None else None
+        host = node.replicas.raft_group(self.group) if node is not None else None
         return event.group == (self.group if host is None else host.group)
 
     def others(self, *nodes: NodeId) -> list[NodeId]:

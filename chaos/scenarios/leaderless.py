@@ -69,7 +69,7 @@ class KeyScenarioContext(ScenarioContext):
     def _has_collected(self, name: NodeId) -> bool:
         """Return whether the replica has no record of the key. Scenarios write the key before they delete it."""
         node = self.cluster.machines[name].node
-        host = node.groups.leaderless_partition(self.group) if node is not None else None
+        host = node.replicas.leaderless_partition(self.group) if node is not None else None
         try:
             return host is not None and not host.replica.is_recovering and not host.state.record(self.key.encode())
         except Corruption:

@@ -16,7 +16,7 @@ from kvstore.sim.faults import LeaderTransfer
 def anchor_of(context: ScenarioContext, event: StepEvent) -> GroupId | None:
     """Return the anchor group of the transaction that was just prepared; None if the transaction is over."""
     node = context.cluster.machines[event.node].node
-    partitions = node.groups.leader_partitions() if node is not None else ()
+    partitions = node.replicas.leader_partitions() if node is not None else ()
     states = [partition.state for partition in partitions if partition.carrier.group == event.group]
     prepared = [share for state in states if state is not None for share in state.open.locks.prepared.values()]
     return GroupId(prepared[-1].anchor) if prepared else None

@@ -59,9 +59,11 @@ def _check_readiness(machine: Machine) -> None:
     node = machine.node
     if node is None or node.ring is None or not node.is_ready:
         return
-    causal = (*node.groups.leaderless_partitions(), *node.groups.multileader_partitions())
+    causal = (*node.replicas.leaderless_partitions(), *node.replicas.multileader_partitions())
     recovering = [host.group for host in causal if host.replica.is_recovering]
-    recovering += [host.group for host in node.groups.raft_groups() if host.raft.voter_status is not VoterStatus.VOTER]
+    recovering += [
+        host.group for host in node.replicas.raft_groups() if host.raft.voter_status is not VoterStatus.VOTER
+    ]
     for group in recovering:
         replicas = node.ring.replica_set(group)
         if replicas is not None and replicas.change is None and machine.name in replicas.replicas:

@@ -149,8 +149,8 @@ class FinalChecks:
                     found.append(f"{name} was removed, but still runs")
             elif state is not MembershipState.UP or machine.node is None:
                 found.append(f"{name} is {state} {machine.refusal}")
-            elif machine.node.groups.metadata.changes:
-                found.append(f"{name} is at epoch {machine.node.groups.metadata.epoch} of {ring.epoch}")
+            elif machine.node.replicas.metadata.changes:
+                found.append(f"{name} is at epoch {machine.node.replicas.metadata.epoch} of {ring.epoch}")
         return found or self._due_moves()
 
     def _due_moves(self) -> list[str]:
@@ -217,7 +217,7 @@ class FinalChecks:
     def _is_raft_up_to_date(self, machine: Machine) -> bool:
         """Return whether every Raft replica on the machine has applied its whole log and all committed entries."""
         assert machine.node is not None, "the node is up"
-        for host in machine.node.groups.raft_groups():
+        for host in machine.node.replicas.raft_groups():
             state, length = host.state, self._invariants.oracle.log(host.group).length
             if state is None or host.raft.damaged or not state.applied.index == length == host.raft.last.index:
                 return False
@@ -302,9 +302,9 @@ class FinalChecks:
                 continue
             if not machine.node.identity.founded:
                 parts.append(f"{machine.name} is not founded")
-            if machine.node.groups.hand_over is not None:
-                parts.append(f"{machine.name} hands over {machine.node.groups.hand_over}")
-            metadata = machine.node.groups.metadata
+            if machine.node.replicas.hand_over is not None:
+                parts.append(f"{machine.name} hands over {machine.node.replicas.hand_over}")
+            metadata = machine.node.replicas.metadata
             for change in metadata.changes if machine.name == self._cluster.leader_of(METADATA_GROUP) else ():
                 parts.insert(
                     0, f"{change} waits for {machine.node.metadata_leader.changes.waits_for(metadata, change)}"
@@ -312,14 +312,15 @@ class FinalChecks:
             parts += [
                 f"[{host.group}] {host.raft}"
                 + (f" applied={host.state.applied}" if host.state is not None else " no state")
-                for host in machine.node.groups.raft_groups()
+                for host in machine.node.replicas.raft_groups()
             ]
             parts += [
                 f"[{host.group}] {machine.name} log={host.replica.last}{' recovering' * host.replica.is_recovering}"
-                for host in machine.node.groups.leaderless_partitions()
+                for host in machine.node.replicas.leaderless_partitions()
             ]
             parts += [
-                f"[{host.group}] {machine.name} {host.replica}" for host in machine.node.groups.multileader_partitions()
+                f"[{host.group}] {machine.name} {host.replica}"
+                for host in machine.node.replicas.multileader_partitions()
             ]
         return "; ".join(parts)
 
@@ -347,7 +348,7 @@ class LeaderFinalChecks(FinalChecks):
         """Return whether the machine's partitions of the keyspace have applied the last change of its settings."""
         assert machine.node is not None and self._invariants.placement.ring is not None, "the keyspace exists"
         revision = self._invariants.placement.ring.keyspace(KEYSPACE).revision
-        hosts = map(machine.node.groups.partition, self._traffic.groups) if revision else ()
+        hosts = map(machine.node.replicas.partition, self._traffic.groups) if revision else ()
         states = [host.state for host in hosts if isinstance(host, LeaderPartition)]
         return all(state is not None and state.revision == revision for state in states)
 
@@ -375,7 +376,7 @@ class LeaderFinalChecks(FinalChecks):
         ahead = 0
         for machine in self._cluster.up():
             wall = machine.wall_at(self._cluster.now)
-            partitions = machine.node.groups.leader_partitions() if machine.node is not None else ()
+            partitions = machine.node.replicas.leader_partitions() if machine.node is not None else ()
             states = [partition.state for partition in partitions]
             ahead = max(ahead, *(state.log_time - wall for state in states if state is not None), 0)
         return ahead * MILLI
@@ -395,19 +396,19 @@ class LeaderFinalChecks(FinalChecks):
         states = [
             host.state
             for machine in self._cluster.up()
-            if machine.node is not None and isinstance(host := machine.node.groups.get(group), LeaderPartition)
+            if machine.node is not None and isinstance(host := machine.node.replicas.get(group), LeaderPartition)
         ]
         return any(state is None or state.read(key.encode()) is not None for state in states)
 
 
 def _hands_over(machine: Machine) -> bool:
-    return machine.node is None or machine.node.groups.metadata.hand_over is not None
+    return machine.node is None or machine.node.replicas.metadata.hand_over is not None
 
 
 def _is_flushed(machine: Machine) -> bool:
     if machine.node is None:
         return False
-    states = [host.state for host in machine.node.groups.all()]
+    states = [host.state for host in machine.node.replicas.all()]
     return all(state is not None and state.applied == state.flushed for state in states)
 
 
@@ -439,7 +440,7 @@ class TransactionFinalChecks(LeaderFinalChecks):
 
 def _open_transactions(machine: Machine) -> list[str]:
     """Return the open transactions of a node's partitions: prepared ones, and unconfirmed outcomes."""
-    partitions = machine.node.groups.leader_partitions() if machine.node is not None else ()
+    partitions = machine.node.replicas.leader_partitions() if machine.node is not None else ()
     states = [partition.state for partition in partitions]
     return [str(state.open) for state in states if state is not None and state.open]
 

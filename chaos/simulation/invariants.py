@@ -164,7 +164,7 @@ class Invariants:
             raise Violation("no damage on an intact disk", f"{machine.name}: {machine.node.damage[0]}")
         if effects.set_aside:
             raise Violation("no committed write is lost", f"{machine.name} sets {effects.set_aside[0].path} aside")
-        if stepped := machine.node.groups.stepped:
+        if stepped := machine.node.replicas.stepped:
             self._check_applied(machine, stepped)
         if effects.ring_changed:
             for host in self._hosts(machine):
@@ -183,7 +183,7 @@ class Invariants:
     def _hosts(self, machine: Machine) -> Iterator[RaftGroup]:
         node = machine.node
         assert node is not None, "a machine without a node does not step"
-        return node.groups.raft_groups()
+        return node.replicas.raft_groups()
 
     def _check_applied(self, machine: Machine, hosts: Iterable[object]) -> None:
         """Check what the Raft replicas among these have applied since the last call."""
@@ -260,7 +260,7 @@ class Invariants:
                 "only the log is applied", f"group {host.group}: {machine.name} applied {applied}, log {log.last}"
             )
         known, prepared = oracle.length, oracle.prepared
-        partition = machine.node.groups.partition(host.group) if machine.node is not None else None
+        partition = machine.node.replicas.partition(host.group) if machine.node is not None else None
         if isinstance(partition, LeaderPartition) and not oracle.revision:
             oracle.history = partition.history
         for entry in entries:
@@ -320,7 +320,7 @@ class Invariants:
         """Check that no leader of a later term lacks what was just committed in this one."""
         oracle = self.oracle.log(raft.group)
         for machine in self.machines.values():
-            host = machine.node.groups.host(raft.group) if machine.node is not None else None
+            host = machine.node.replicas.host(raft.group) if machine.node is not None else None
             if not isinstance(host, RaftGroup) or not host.raft.is_leader or host.raft.term <= raft.term:
                 continue
             if not has_entry(host.raft, oracle, oracle.length):
@@ -403,7 +403,7 @@ class Invariants:
         not observed.
         """
         machine = self.machines[name]
-        host = machine.node.groups.get(group) if machine.node is not None else None
+        host = machine.node.replicas.get(group) if machine.node is not None else None
         return machine.has_bit_rot or host is None or host.state is None
 
     def _check_durable(self, machine: Machine, request: WriteRequest, receipt: Receipt, asked_at: Micros) -> None:
@@ -631,6 +631,6 @@ def _is_stored(machine: Machine, group: GroupId, index: int, term: int) -> bool:
     if row is not None:
         return entry_log.decode_row(log_key(group, Index(index)), row).term == term
     stored = group_metadata.load_metadata(engine, group)
-    if stored is None and machine.node is not None and machine.node.groups.get(group) is not None:
-        return machine.node.groups.host(group) is None  # its partition was handed over, which needed every disk
+    if stored is None and machine.node is not None and machine.node.replicas.get(group) is not None:
+        return machine.node.replicas.host(group) is None  # its partition was handed over, which needed every disk
     return stored is not None and (stored.log_start.index >= index or stored.voter_status == group_metadata.EMPTIED)

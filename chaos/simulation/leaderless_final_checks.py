@@ -104,7 +104,7 @@ class LeaderlessConvergence(FinalChecks):
 
     def _hints(self, machine: Machine) -> int:
         """Return how many hints a node without a replica keeps for replicas that were down."""
-        return sum(machine.node.groups.hint_stores.hints().values()) if machine.node is not None else 0
+        return sum(machine.node.replicas.hint_stores.hints().values()) if machine.node is not None else 0
 
     def _records(self, group: GroupId) -> dict[str, Records]:
         """Return all records, by replica."""
@@ -113,7 +113,7 @@ class LeaderlessConvergence(FinalChecks):
         for name in (*replicas_of(self._cluster, group), *outside):
             node = (outside.get(name) or self._cluster.machines[name]).node
             own = outside[name].own_group(self._traffic.groups.index(group)) if name in outside else group
-            host = node.groups.causal_partition(own) if node is not None and own is not None else None
+            host = node.replicas.causal_partition(own) if node is not None and own is not None else None
             if host is None:
                 found[name] = ((b"no replica is here", name.encode()),)
                 continue
@@ -139,7 +139,7 @@ class LeaderlessConvergence(FinalChecks):
         for group in self._traffic.groups:
             for name in replicas_of(self._cluster, group):
                 node = self._cluster.machines[name].node
-                host = node.groups.causal_partition(group) if node is not None else None
+                host = node.replicas.causal_partition(group) if node is not None else None
                 counted = host.state.tree if host is not None else None
                 if host is None or not isinstance(counted, StateTree) or not counted.is_complete:
                     continue
@@ -244,7 +244,7 @@ class MergedValueFinalChecks(LeaderlessConvergence):
     def _value_on(self, workload: MergedValues, name: NodeId, key: str) -> Value | None:
         """Return the value that a replica computes from its record."""
         node = self._cluster.machines[name].node
-        host = node.groups.causal_partition(self._traffic.group_of(key)) if node is not None else None
+        host = node.replicas.causal_partition(self._traffic.group_of(key)) if node is not None else None
         assert host is not None, "all are up at the end"
         record = host.state.record(key.encode())
         if record and host.merger is not None:

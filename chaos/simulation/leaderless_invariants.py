@@ -105,7 +105,7 @@ class LeaderlessInvariants(Invariants):
     def _check_expiry(machine: Machine, group: GroupId, key: bytes, returned: Versions, receipt: Receipt) -> None:
         """Check that no expired value is returned, and that no value is returned as deleted too early."""
         wall = max(machine.wall_at(machine.stepped_at), wall_of(Stamp(receipt.stamp)))
-        host = machine.node.groups.leaderless_partition(group) if machine.node is not None else None
+        host = machine.node.replicas.leaderless_partition(group) if machine.node is not None else None
         try:
             known = {each.dot: each for each in host.state.known(key).siblings} if host is not None else {}
         except Corruption:  # the coordinator's own row is damaged; the response comes from other replicas
@@ -177,7 +177,7 @@ class LeaderlessInvariants(Invariants):
     ) -> None:
         """Check one write; `operation` is (client, sequence, stamp). A write that has been replaced already passes."""
         node = self.machines[NodeId(coordinator)].node
-        host = node.groups.leaderless_partition(group) if node is not None else None
+        host = node.replicas.leaderless_partition(group) if node is not None else None
         try:
             known = host.state.known(key) if host is not None else EMPTY_VERSIONS
         except Corruption:
@@ -207,7 +207,7 @@ class LeaderlessInvariants(Invariants):
         and has no record of the key: then all replicas had its tombstone on disk.
         """
         node = self.machines[name].node
-        host = node.groups.leaderless_partition(group) if node is not None else None
+        host = node.replicas.leaderless_partition(group) if node is not None else None
         if host is None or was_flipped(self.machines[name], key):
             return False
         return host.replica.gc_epochs.collected > rounds and not host.state.record(key)

@@ -47,7 +47,7 @@ class PlacementHistory:
     def observe(self, machine: Machine) -> None:
         """Check the metadata of a running node, if it has changed. Raises Violation."""
         assert machine.node is not None, "a machine without a node does not step"
-        metadata = machine.node.groups.metadata
+        metadata = machine.node.replicas.metadata
         if self._checked.get(machine.name) is metadata or not metadata.epoch:
             return
         self._checked[machine.name] = metadata

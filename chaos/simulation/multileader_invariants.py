@@ -153,7 +153,7 @@ class MultileaderInvariants(Invariants):
         group numbers of an offline leader.
         """
         assert machine.node is not None, "a machine without a node does not step"
-        for host in machine.node.groups.multileader_partitions():
+        for host in machine.node.replicas.multileader_partitions():
             group = host.group if in_cluster is None else in_cluster(host.group)
             leader = self._open_leaders.get((machine.name, group))
             if leader is None or leader.host is not host:
@@ -349,7 +349,7 @@ class MultileaderInvariants(Invariants):
 
 
 def _is_open(machine: Machine, leader: Leader) -> bool:
-    return machine.node is not None and leader.host in machine.node.groups.multileader_partitions()
+    return machine.node is not None and leader.host in machine.node.replicas.multileader_partitions()
 
 
 def _is_as_expected(found: bytes | None, expected: bytes | None) -> bool:

@@ -39,7 +39,7 @@ class OfflineLeaderInvariants(NullObserver):
     def _check(self, machine: Machine) -> None:
         node = machine.node
         assert node is not None, "a machine without a node does not step"
-        self._invariants.check_leaders(machine, lambda group: self._groups[node.groups.place_of(group).number])
+        self._invariants.check_leaders(machine, lambda group: self._groups[node.replicas.place_of(group).number])
 
     def failed(self, machine: Machine, reason: str) -> None:
         raise NodeFailed(machine.name, reason)

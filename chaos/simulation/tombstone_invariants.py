@@ -40,7 +40,7 @@ class TombstoneInvariants:
 
     def _check_replicas(self, group: GroupId, key: bytes) -> None:
         for name, machine in self._cluster.machines.items():
-            host = machine.node.groups.leaderless_partition(group) if machine.node is not None else None
+            host = machine.node.replicas.leaderless_partition(group) if machine.node is not None else None
             try:
                 if host is not None and host.replica.is_coordinator and not host.replica.is_recovering:
                     self._check_record(name, group, key, host.state.known(key))
@@ -61,5 +61,7 @@ def logged_steps(machine: Machine, batch: DiskBatch) -> Iterator[tuple[GroupId, 
     for key, row, _ in batch.operations:
         if row is not None and key[:1] == LOG:
             group = GroupId(int.from_bytes(key[1:-_INDEX_BYTES], "big"))
-            if machine.node.groups.leaderless_partition(group) and (payload := entry_log.decode_row(key, row).payload):
+            if machine.node.replicas.leaderless_partition(group) and (
+                payload := entry_log.decode_row(key, row).payload
+            ):
                 yield group, read_step(payload)

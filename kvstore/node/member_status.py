@@ -34,15 +34,15 @@ class MoveStatus(msgspec.Struct, frozen=True):
 
 def members_status(node: "Node") -> dict[str, MemberStatus]:
     """Return all nodes that have not left."""
-    nodes = (each for each in node.groups.metadata.nodes if each.standing != "gone")
+    nodes = (each for each in node.replicas.metadata.nodes if each.standing != "gone")
     return {each.id: MemberStatus(each.standing, each.drained) for each in nodes}
 
 
 def moves_status(node: "Node") -> list[MoveStatus]:
-    ring, metadata = node.ring, node.groups.metadata
+    ring, metadata = node.ring, node.replicas.metadata
     if ring is None:
         return []
-    is_leader = node.groups.metadata_group.raft.is_leader
+    is_leader = node.replicas.metadata_group.raft.is_leader
     return [
         MoveStatus(
             change.group,
@@ -58,7 +58,7 @@ def moves_status(node: "Node") -> list[MoveStatus]:
 
 def partitions_lacking_replicas(node: "Node") -> int:
     """Return the number of partitions with fewer living replicas than their keyspace is to have."""
-    metadata = node.groups.metadata
+    metadata = node.replicas.metadata
     dead = {each.id for each in metadata.nodes if not each.is_member}
     if not dead and not metadata.lineages:
         return 0

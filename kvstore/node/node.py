@@ -113,11 +113,11 @@ class Node:
         self.flush_scheduler = FlushScheduler(config.storage)
         self.forwards = Forwards(self.liveness, self.open_requests, rng.getrandbits(62))
         self.functions = functions or MergeFunctionRegistry()
-        self.groups = Replicas(
+        self.replicas = Replicas(
             config, self.me, engine, self.clock, rng, self.forwards.forward, self.liveness, self.functions
         )
         self.usage = UsageCounter()
-        self.lifecycle = ReplicaLifecycle(config, self.me, engine, self.groups, self.usage)
+        self.lifecycle = ReplicaLifecycle(config, self.me, engine, self.replicas, self.usage)
         self.transaction_coordinators = TransactionCoordinators(self._start_internal_request)
         self._is_coordinating = False
         """Whether they had work in the latest step."""
@@ -125,7 +125,7 @@ class Node:
         self._hand_over_member = HandOverMember(self, self._report)
         self._reporter = NodeReporter(self)
         self.scrubber = Scrubber(config.storage, engine, now.monotonic, identity.boot)
-        self.quota_meter = QuotaMeter(engine, self.groups, self.disk_space.quota_used_bytes)
+        self.quota_meter = QuotaMeter(engine, self.replicas, self.disk_space.quota_used_bytes)
         self.ledger = ConflictLedger(config.conflicts, engine)
         self.lost_writes = LostWrites(engine)
         self._records_commits = False
@@ -145,12 +145,12 @@ class Node:
         self.first_readers, self.commit_backlog = FirstReaders(self), CommitBacklog()
         self.epoch_waiters = EpochWaiters(self.open_requests)
         self.stored_epoch_waiters = EpochWaiters(self.open_requests)
-        self._pending_writes = PendingWrites(self.groups.snapshots.on_written)
-        self.groups.snapshots.unfinished_writes = self._pending_writes.unfinished
+        self._pending_writes = PendingWrites(self.replicas.snapshots.on_written)
+        self.replicas.snapshots.unfinished_writes = self._pending_writes.unfinished
         self.disk_health = DiskHealth(
-            self.disk_space, self._pending_writes, self.liveness, self.groups, config.raft.heartbeat_ms
+            self.disk_space, self._pending_writes, self.liveness, self.replicas, config.raft.heartbeat_ms
         )
-        self.groups.factory.oldest_cursors = self.feeds.oldest_cursors
+        self.replicas.factory.oldest_cursors = self.feeds.oldest_cursors
         self._position_report_at = NEVER
         """When peers get the new disk position, unless a heartbeat is sent first."""
         self._alarms: list[tuple[Millis, GroupId]] = []
@@ -165,7 +165,7 @@ class Node:
                 check_founders(config, identity.members)
             self.lifecycle.open(now, wiped=identity.wiped, batch=self._initial_batch)
             self._set_alarms()
-        self.level_raise = LevelRaise(engine, self.liveness, self.groups, config)
+        self.level_raise = LevelRaise(engine, self.liveness, self.replicas, config)
 
     # ── the step ─────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -196,7 +196,7 @@ class Node:
 
     def _finish(self, out: StepOutput, heartbeats: bool) -> None:
         """Propose what the events have collected, and do the background work that is due."""
-        groups = self.groups
+        groups = self.replicas
         if heartbeats or METADATA_GROUP in groups.touched:
             self.member_tracker.follow_metadata(out)
         if heartbeats:
@@ -261,16 +261,16 @@ class Node:
                 if incarnation is None or not self.liveness.is_stale(peer, incarnation):
                     self._on_link_lost(out, peer)
             case OfflineLeaderMessages(peer=peer, messages=messages):
-                self.groups.on_offline_leader_messages(out, peer, messages)
+                self.replicas.on_offline_leader_messages(out, peer, messages)
             case OfflineLeaderConnected(peer=peer):
                 self.refused_peers.pop(peer, None)
-                self.groups.on_peer_up(out, peer)
+                self.replicas.on_peer_up(out, peer)
             case OfflineLeaderDisconnected(peer=peer):
-                self.groups.on_peer_down(out, peer)
+                self.replicas.on_peer_down(out, peer)
             case PeerRefused(peer=peer, why=why, keyspace=keyspace):
                 self.refused_peers[peer] = why
                 if keyspace:
-                    self.groups.on_home_refused(out, keyspace)
+                    self.replicas.on_home_refused(out, keyspace)
             case MemberListArrived():
                 self.member_tracker.on_member_list(out, event.sender, event.member_list)
             case RequestsAbandoned(handles=handles):
@@ -278,19 +278,19 @@ class Node:
                     out.reply(handle, Failure.of(NotConnected("the client has disconnected")))
             case Stopping():
                 self.open_requests.stopping = True
-                for host in (*self.groups.leaderless_partitions(), *self.groups.multileader_partitions()):
-                    self.groups.touch(host.group)
+                for host in (*self.replicas.leaderless_partitions(), *self.replicas.multileader_partitions()):
+                    self.replicas.touch(host.group)
                     host.on_stopping(out)
-                self.groups.transfer_leaderships(out)
+                self.replicas.transfer_leaderships(out)
                 if self.config.is_embedded:
                     self.flush_scheduler.flush_all()
                 if self.identity.founded:
                     self._peer_disks.save(out.batch, out.now.monotonic, at_once=True)
-                    self.groups.commit_record.save(out, self.groups.raft_groups(), at_once=True)
+                    self.replicas.commit_record.save(out, self.replicas.raft_groups(), at_once=True)
             case CpuMeasured():
                 usage = self.usage.take(event.duration_ms, event.used_cores, event.idle_cores)
                 self._reporter.on_usage(usage)
-                if self.config.raft.auto_spread and self.groups.metadata.level >= GROUPS_LEVEL:
+                if self.config.raft.auto_spread and self.replicas.metadata.level >= GROUPS_LEVEL:
                     self._report(out, UsageReport(self.me, usage))
 
     def _build_effects(self, out: StepOutput) -> Effects:
@@ -299,9 +299,9 @@ class Node:
             found = dict.fromkeys(f"group {group}: {damage}" for group, damage in out.damaged)
             self.damage += [damage for damage in found if damage not in self.damage]
         if self.epoch_waiters.waiting:
-            self.epoch_waiters.answer_ready(out, self.groups.metadata.epoch)
+            self.epoch_waiters.answer_ready(out, self.replicas.metadata.epoch)
         if self.stored_epoch_waiters.waiting:
-            self.stored_epoch_waiters.answer_ready(out, self.groups.stored_epoch)
+            self.stored_epoch_waiters.answer_ready(out, self.replicas.stored_epoch)
         if effects.replies or out.refusals:
             self._answer(out)
         if out.batch.operations or out.snapshot_groups:
@@ -316,9 +316,9 @@ class Node:
             self._add_position_reports(out)
         self._set_alarms()
         wake_at = min(
-            self._timers_at, self.flush_scheduler.wake_at, self.groups.gathering.wake_at, self.scrubber.wake_at
+            self._timers_at, self.flush_scheduler.wake_at, self.replicas.gathering.wake_at, self.scrubber.wake_at
         )
-        if self.groups.hand_over is not None:
+        if self.replicas.hand_over is not None:
             wake_at = min(wake_at, self._hand_over_member.wake_at)
         if self._is_coordinating and (retry_at := self.transaction_coordinators.wake_at(now)) is not None:
             wake_at = min(wake_at, retry_at)
@@ -338,18 +338,18 @@ class Node:
             self._position_report_at = Millis(out.now.monotonic + POSITION_REPORT_DELAY_MS)
         log_ends, snapshot_groups = self._pending_writes.on_persisted(number, out.effects)
         for group in snapshot_groups:
-            host = self.groups.touch(group)
+            host = self.replicas.touch(group)
             if isinstance(host, RaftGroup):
                 host.on_snapshot_stored(out)
         for group, end in log_ends.items():
-            receiver = self.groups.touch(group) or self.groups.touch_hint_store(group)
+            receiver = self.replicas.touch(group) or self.replicas.touch_hint_store(group)
             if receiver is not None:
                 receiver.on_persisted(out, end)
 
     def _on_rows_written(self, out: StepOutput, number: int) -> None:
         for group in self._pending_writes.on_rows_written(number):
             self.flush_scheduler.on_slice_written(group)  # also for a group that was dropped in the meantime
-            host = self.groups.touch(group)
+            host = self.replicas.touch(group)
             if host is not None:
                 host.on_slice_done(out)
 
@@ -363,9 +363,9 @@ class Node:
 
     def _report(self, out: StepOutput, report: Report) -> None:
         """Send a report to the leader of group 0. No request waits for the answer: the report is repeated."""
-        group = self.groups.metadata_group
+        group = self.replicas.metadata_group
         if group.raft.is_leader:
-            self.groups.touch(METADATA_GROUP)
+            self.replicas.touch(METADATA_GROUP)
             self.metadata_leader.on_report(out, group, report)
         elif group.raft.leader is not None:
             self.forwards.notify(out, report, group.raft.leader)
@@ -394,7 +394,7 @@ class Node:
             return
         if self.liveness.on_frame(sender, out.now) is PeerChange.UP:
             self.refused_peers.pop(sender, None)
-            self.groups.on_peer_up(out, sender)
+            self.replicas.on_peer_up(out, sender)
         space = self.disk_space
         spares_reserve, lacks_memory = space.spares_reserve, space.exceeds_unflushed_limit
         if not self.liveness.accepts(sender, frame.boot):
@@ -405,7 +405,7 @@ class Node:
                 self._on_node_message(out, sender, held)
         for group, message in frame.messages:
             if type(message) is SnapshotChunk and space.lacks_room(2 * len(message.data)):  # as pages of a B-tree
-                self.groups.on_no_room_for_snapshot(out, group, message)
+                self.replicas.on_no_room_for_snapshot(out, group, message)
             elif (
                 (spares_reserve and needs_disk_space(message))
                 or (lacks_memory and space.drops_for_flush(group, message))
@@ -414,20 +414,20 @@ class Node:
                 continue
             elif type(message) is Commits:
                 if not self.commit_backlog.defers(out, group, sender, message):
-                    self.groups.receive(out, group, sender, message)
+                    self.replicas.receive(out, group, sender, message)
             elif group != NODE_LEVEL:
-                self.groups.receive(out, group, sender, message)
+                self.replicas.receive(out, group, sender, message)
             elif not isinstance(message, NodeHeartbeat):
                 self._on_node_message(out, sender, message)
 
     def _resume_commits(self, out: StepOutput) -> None:
         for group, sender, message in self.commit_backlog.resume(out):
             if not self.disk_space.spares_reserve:
-                self.groups.receive(out, group, sender, message)
+                self.replicas.receive(out, group, sender, message)
 
     def _on_link_lost(self, out: StepOutput, peer: NodeId) -> None:
         if self.liveness.on_link_lost(peer):
-            self.groups.on_peer_down(out, peer)
+            self.replicas.on_peer_down(out, peer)
         self.forwards.fail_requests_to(out, peer)
 
     def _on_heartbeat(self, out: StepOutput, frame: FrameArrived, heartbeat: NodeHeartbeat) -> None:
@@ -442,7 +442,7 @@ class Node:
         if self.liveness.on_heartbeat(sender, heartbeat, out.now) is PeerChange.RESTARTED:
             self.forwards.on_peer_restarted(out, sender)
             self.commit_backlog.on_peer_restarted(sender)
-            self.groups.on_peer_up(out, sender, restarted=True)
+            self.replicas.on_peer_up(out, sender, restarted=True)
         was_founded = self.identity.founded
         if was_founded and self.identity.members.get(sender) == heartbeat.incarnation:
             return  # the manifest has this peer
@@ -493,12 +493,12 @@ class Node:
                 continue  # replaced by an earlier alarm, which has fired
             del self._alarm_of[group]
             # If the replica has a later `wake_at`, that is set at the end of the step.
-            host = self.groups.touch(group) or self.groups.touch_hint_store(group)
+            host = self.replicas.touch(group) or self.replicas.touch_hint_store(group)
             if host is not None and host.wake_at is not None and host.wake_at <= now:
                 host.on_time(out)
         due, silent = self.liveness.check_timeouts(out.now)
         for peer in silent:
-            self.groups.on_peer_down(out, peer)
+            self.replicas.on_peer_down(out, peer)
             self.forwards.on_peer_silent(out, peer)
         if self._position_report_at <= now:
             self._position_report_at = NEVER
@@ -520,11 +520,11 @@ class Node:
         self.open_requests.clock_ahead_ms = self.liveness.clock_ahead_ms()
         self.open_requests.is_clock_replaced = self.liveness.clocks.is_replaced_by_majority
         if self.open_requests.is_clock_ahead:
-            self.groups.transfer_leaderships(out)
+            self.replicas.transfer_leaderships(out)
 
     def _set_alarms(self) -> None:
         """Record when the replicas with events in this step have to run next."""
-        groups, alarms = self.groups, self._alarms
+        groups, alarms = self.replicas, self._alarms
         groups.stepped, groups.touched = groups.touched.values(), {}
         for host in groups.stepped:
             when = host.wake_at
@@ -580,11 +580,11 @@ class Node:
     @property
     def ring(self) -> Ring | None:
         """The ring; None before this node has received one."""
-        return self.groups.ring
+        return self.replicas.ring
 
     def leader_of(self, group: GroupId) -> NodeId | None:
         """Return the leader of a partition or of group 0, as far as this node knows."""
-        host = self.groups.raft_group(group)
+        host = self.replicas.raft_group(group)
         if isinstance(host, SharedGroup) and host.group != group and not host.has_row(group):
             return None
         return None if host is None else host.raft.leader
@@ -596,11 +596,11 @@ class Node:
 
     @property
     def leads_nothing(self) -> bool:
-        return not any(host.raft.is_leader for host in self.groups.raft_groups())
+        return not any(host.raft.is_leader for host in self.replicas.raft_groups())
 
     @property
     def has_leaderships_to_transfer(self) -> bool:
-        return any(host.raft.is_leader and not host.raft.is_only_voter for host in self.groups.raft_groups())
+        return any(host.raft.is_leader and not host.raft.is_only_voter for host in self.replicas.raft_groups())
 
     @property
     def has_present_ring(self) -> bool:
@@ -608,8 +608,8 @@ class Node:
 
         Until then the ring is that of the rows, and the log may have a newer one.
         """
-        group = self.groups.metadata_group
-        if is_being_founded(self.groups.metadata) or group.raft.leader is None:
+        group = self.replicas.metadata_group
+        if is_being_founded(self.replicas.metadata) or group.raft.leader is None:
             return False
         return group.state is None or group.state.applied.term == group.raft.term
 
@@ -621,7 +621,7 @@ class Node:
     @property
     def has_its_data(self) -> bool:
         """Whether the node knows all its replicas, and none of them waits for a copy."""
-        return self.ring is not None and self.lifecycle.is_metadata_current() and not lacks_data(self.groups, self.me)
+        return self.ring is not None and self.lifecycle.is_metadata_current() and not lacks_data(self.replicas, self.me)
 
     @property
     def is_serving(self) -> bool:
@@ -631,5 +631,5 @@ class Node:
             return False
         return self.me in ring.nodes and all(
             host.raft.leader is not None and not (isinstance(host, SharedGroup) and host.waits_for_first_partition)
-            for host in self.groups.settled_raft_groups()
+            for host in self.replicas.settled_raft_groups()
         )

@@ -242,8 +242,8 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
     """Build the report of a node."""
     ring = node.ring
     groups: list[GroupStatus] = []
-    listed, unlisted, unlisted_leads = listed_partitions(node.groups.metadata), {}, 0
-    for host in node.groups.raft_groups():
+    listed, unlisted, unlisted_leads = listed_partitions(node.replicas.metadata), {}, 0
+    for host in node.replicas.raft_groups():
         status = _group_status(node, host)
         if not isinstance(host, SharedGroup):
             groups.append(status)
@@ -252,8 +252,8 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
         if rest := host.size - len(listed[host.group]):
             unlisted[int(host.group)] = rest
             unlisted_leads += rest * host.raft.is_leader
-    groups += [_leaderless_status(node, host, now) for host in node.groups.leaderless_partitions()]
-    groups += [_multileader_status(node, host) for host in node.groups.multileader_partitions()]
+    groups += [_leaderless_status(node, host, now) for host in node.replicas.leaderless_partitions()]
+    groups += [_multileader_status(node, host) for host in node.replicas.multileader_partitions()]
     problems = problems_of(node)
     return NodeStatus(
         node=node.me,
@@ -279,12 +279,12 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
                 None if peer.last_frame_at is None else now.monotonic - peer.last_frame_at,
                 peer.clock_ahead_ms,
                 round(peer.failure_detector.phi(now.monotonic), 1),
-                node.groups.hedging.delay_ms(name, now.monotonic),
+                node.replicas.hedging.delay_ms(name, now.monotonic),
             )
             for name, peer in node.liveness.peers.items()
         },
         hints=hints_status(node),
-        hedged=node.groups.hedging.counts,
+        hedged=node.replicas.hedging.counts,
         merge_functions={
             str(each.function): MergeFunctionStatus(each.merges, each.failures, each.last_failure)
             for each in node.functions
@@ -297,7 +297,7 @@ def node_status(node: "Node", now: Instant) -> NodeStatus:
         format_level=node.level_raise.status,
         unlisted=unlisted,
         warnings=node.warnings,
-        keyspaces=len(node.groups.metadata.keyspaces),
+        keyspaces=len(node.replicas.metadata.keyspaces),
         members=members_status(node),
         moves=moves_status(node),
         partitions_lacking_replicas=partitions_lacking_replicas(node),
@@ -327,9 +327,9 @@ def listed_partitions(metadata: Metadata) -> dict[GroupId, list[Place]]:
 
 def transactions_status(node: "Node") -> TransactionsStatus:
     """Sum up the transactions of all partitions that this node leads."""
-    hosts = [host for host in node.groups.leader_partitions(only_used=True) if host.admission.is_transactional]
+    hosts = [host for host in node.replicas.leader_partitions(only_used=True) if host.admission.is_transactional]
     leading = [
-        group for group in node.groups.raft_groups() if isinstance(group, PartitionGroup) and group.raft.is_leader
+        group for group in node.replicas.raft_groups() if isinstance(group, PartitionGroup) and group.raft.is_leader
     ]
     states = [group.state_of(number) for group in leading for number in group.with_open_transactions()]
     return TransactionsStatus(
@@ -344,7 +344,7 @@ def transactions_status(node: "Node") -> TransactionsStatus:
 def offline_leaders_status(node: "Node") -> list[OfflineLeaderStatus]:
     """Describe the offline leaders of all partitions on this node."""
     links: dict[tuple[str, NodeId], list[tuple[MultileaderReplica, Link]]] = {}
-    for host in node.groups.multileader_partitions():
+    for host in node.replicas.multileader_partitions():
         for link in host.replica.links.values():
             if link.offline_relation is not None:
                 links.setdefault((host.keyspace.name, link.peer), []).append((host.replica, link))
@@ -359,7 +359,7 @@ def offline_leaders_status(node: "Node") -> list[OfflineLeaderStatus]:
                 prefix=relation.prefix.decode(errors="replace") if relation is not None else "",
                 connected=any(peer not in replica.down for replica, _ in here),
                 lag=sum(lags) if lags else None,
-                heard_ms=node.groups.offline_leader_message_at.get(peer, 0),
+                heard_ms=node.replicas.offline_leader_message_at.get(peer, 0),
             )
         )
     return found
@@ -368,13 +368,13 @@ def offline_leaders_status(node: "Node") -> list[OfflineLeaderStatus]:
 def hints_status(node: "Node") -> HintsStatus:
     """Sum up the hints of all partitions."""
     waiting: Counter[str] = Counter()
-    all_hints = [host.replica.hints for host in node.groups.leaderless_partitions()]
-    for host in node.groups.leaderless_partitions():
+    all_hints = [host.replica.hints for host in node.replicas.leaderless_partitions()]
+    for host in node.replicas.leaderless_partitions():
         waiting.update({peer: host.replica.hints.count(peer) for peer in host.replica.peers})
-    budget = node.groups.hint_stores.budget
+    budget = node.replicas.hint_stores.budget
     return HintsStatus(
         waiting={peer: count for peer, count in sorted(waiting.items()) if count},
-        kept={str(owner): count for owner, count in node.groups.hint_stores.hints().items()},
+        kept={str(owner): count for owner, count in node.replicas.hint_stores.hints().items()},
         returned=budget.returned + sum(hints.returned for hints in all_hints),
         dropped=budget.dropped + sum(hints.dropped for hints in all_hints),
         refused=budget.refused + sum(hints.refused for hints in all_hints),
@@ -506,17 +506,17 @@ def disk_space_problem(node: "Node") -> str | None:
 
 def recovers_from_older_disk(node: "Node") -> bool:
     """Return whether replicas still catch up because the disk is an older copy (`storage/rollback.py`)."""
-    return any(host.group_metadata.disk == BEHIND and host.group_metadata.voter_status for host in node.groups.all())
+    return any(host.group_metadata.disk == BEHIND and host.group_metadata.voter_status for host in node.replicas.all())
 
 
 def _far_behind(node: "Node") -> Iterator[str]:
     """Describe the replicas that have kept their disk, but need a copy of the state. No other node may stop yet."""
-    for host in node.groups.raft_groups():
+    for host in node.replicas.raft_groups():
         for each in host.raft.followers():
             is_voter = each.peer not in host.raft.configuration.learners
             if each.pace == ProgressState.SNAPSHOT.value and is_voter and not (each.down or each.recovering):
                 yield f"{each.peer} is far behind in group {host.group}, and gets a snapshot"
-    replicas = (host.replica for host in node.groups.multileader_partitions())
+    replicas = (host.replica for host in node.replicas.multileader_partitions())
     if copying := sum(each.state_transfer is not None and not each.is_recovering for each in replicas):
         yield f"{copying} multileader replicas are far behind, and copy the state of another leader"
 
@@ -524,11 +524,11 @@ def _far_behind(node: "Node") -> Iterator[str]:
 def problems_of(node: "Node") -> list[str]:
     """Return what keeps a node from being healthy."""
     problems = [*map(str, node.lost_writes.losses), *node.damage, *node.refused_peers.values()]
-    if node.identity.founded and node.groups.metadata_group.damage:
-        problems.append(node.groups.metadata_group.damage)
+    if node.identity.founded and node.replicas.metadata_group.damage:
+        problems.append(node.replicas.metadata_group.damage)
     problems += [
         f"group {host.group} waits for a snapshot: its outdated rows were deleted to make room"
-        for host in node.groups.raft_groups()
+        for host in node.replicas.raft_groups()
         if host.has_discarded_rows
     ]
     problems += _far_behind(node)
@@ -539,13 +539,13 @@ def problems_of(node: "Node") -> list[str]:
         problems.append(
             f"waiting for the founding: no message of {', '.join(missing) or 'a peer that knows this node'} yet"
         )
-    elif is_being_founded(node.groups.metadata):
+    elif is_being_founded(node.replicas.metadata):
         problems.append("this node has not received the keyspaces yet, or the cluster is being founded")
     problems += [f"{name} is down" for name, peer in node.liveness.peers.items() if not peer.up]
-    without = sum(host.raft.leader is None for host in node.groups.settled_raft_groups())
+    without = sum(host.raft.leader is None for host in node.replicas.settled_raft_groups())
     if without:
         problems.append(f"{without} groups have no leader" if without > 1 else "1 group has no leader")
-    hosts = [host for host in counted_replicas(node.groups, node.me) if host.group_metadata.voter_status]
+    hosts = [host for host in counted_replicas(node.replicas, node.me) if host.group_metadata.voter_status]
     if merging := sum(isinstance(host, MultileaderPartition) for host in hosts):  # both causes have this status
         problems.append(
             f"{merging} multileader replicas are recovering from a long outage, or from the loss of this node's disk; "
@@ -553,10 +553,12 @@ def problems_of(node: "Node") -> list[str]:
         )
     if recovering := len(hosts) - merging:
         problems.append(f"{recovering} replicas are recovering from the loss of this node's disk; {RECOVERY_ADVICE}")
-    if any(host.group_metadata.voter_status and host.raft.is_only_voter for host in node.groups.settled_raft_groups()):
+    if any(
+        host.group_metadata.voter_status and host.raft.is_only_voter for host in node.replicas.settled_raft_groups()
+    ):
         problems.append("the lost disk had the only replica of some partitions: kvstore cluster recover lists them")
-    problems += incomplete_keyspaces_problems(node.groups.metadata)
-    problems += lost_partitions_problems(node.groups.metadata)
+    problems += incomplete_keyspaces_problems(node.replicas.metadata)
+    problems += lost_partitions_problems(node.replicas.metadata)
     if recovers_from_older_disk(node):
         problems.append(
             "this node's disk is an older copy, and the node catches up. If too few other nodes are up to date for "
@@ -571,7 +573,7 @@ def problems_of(node: "Node") -> list[str]:
     problems += [f"merge function {name} was not admitted: {why}" for name, why in node.functions.refused.items()]
     problems += [
         f"{keyspace.name} is not served here: there is no merge function {keyspace.settings.function}"
-        for keyspace in node.groups.metadata.keyspaces.with_own_replicas
+        for keyspace in node.replicas.metadata.keyspaces.with_own_replicas
         if keyspace.settings.function and node.functions.get(keyspace.settings.function) is None
         if any(node.me in partition.replicas for partition in keyspace.partitions)
     ]

@@ -40,7 +40,7 @@ class Exposure:
 
     def check(self, *, is_new: bool) -> None:
         """Check the node before its listeners open. Raises ConfigError or StorageFull."""
-        directory, has_users = self._runtime.directory, self._runtime.node.groups.metadata.access.enabled
+        directory, has_users = self._runtime.directory, self._runtime.node.replicas.metadata.access.enabled
         if is_new or not _missing(self._config, has_users):
             directory.mark_protected()
         if directory.is_protected:

@@ -189,7 +189,7 @@ async def _serve_once(
         await listeners.open()
         log.info("node %s of %s: clients %s, http %s", config.node.id, config.cluster.id, listen.client, listen.http)
         stopping, joining = asyncio.ensure_future(stop.wait()), asyncio.ensure_future(join_cluster(runtime))
-        freeing = asyncio.ensure_future(free_removed_replicas(runtime.node.groups))
+        freeing = asyncio.ensure_future(free_removed_replicas(runtime.node.replicas))
         returning = asyncio.ensure_future(return_freed_memory())
         await asyncio.wait([stopping, runtime.ended], return_when=asyncio.FIRST_COMPLETED)
         for task in (stopping, joining, freeing, returning):

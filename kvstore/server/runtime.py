@@ -253,7 +253,7 @@ class NodeRuntime:
         if node.ring is None:
             return False
         found = node.ring.keyspace(keyspace)
-        return can_serve(node, found) and not lacks_data(node.groups, node.me, found) and admits_clients
+        return can_serve(node, found) and not lacks_data(node.replicas, node.me, found) and admits_clients
 
     # ── effects: see `kvstore.node.environment.Environment` ───────────────────────────────────────────────────────────
 

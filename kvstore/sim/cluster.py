@@ -208,7 +208,7 @@ class Simulator:
         """The newest ring that any node knows."""
         newest = None
         for machine in self.machines.values():
-            ring = None if machine.node is None else machine.node.groups.ring
+            ring = None if machine.node is None else machine.node.replicas.ring
             if ring is not None and (newest is None or ring.epoch > newest.epoch):
                 newest = ring
         return newest
@@ -217,7 +217,7 @@ class Simulator:
         """Return the leader of a group; if several nodes have that role, the one with the latest term."""
         best: tuple[int, NodeId] | None = None
         for machine in self.up():
-            host = machine.node.groups.raft_group(group) if machine.node is not None else None
+            host = machine.node.replicas.raft_group(group) if machine.node is not None else None
             if host is not None and host.raft.is_leader and (best is None or host.raft.term > best[0]):
                 best = (host.raft.term, machine.name)
         return best[1] if best else None

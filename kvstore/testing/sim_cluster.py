@@ -165,7 +165,7 @@ class SimCluster(Cluster):
     ) -> RunningNode:
         node = Machine.make_node(config, identity, engine, now, rng, MergeFunctionRegistry(self._functions))
         if self._is_repair_paused:
-            node.groups.set_repair_paused(True)
+            node.replicas.set_repair_paused(True)
         return node
 
     def __enter__(self) -> Self:
@@ -303,7 +303,7 @@ class SimCluster(Cluster):
         self._is_repair_paused = is_paused
         for machine in self._cluster.machines.values():
             if machine.node is not None:
-                machine.node.groups.set_repair_paused(is_paused)
+                machine.node.replicas.set_repair_paused(is_paused)
 
     def kill(self, *nodes: Node) -> None:
         """Cut the power of these machines at the same time: unsynced writes may be lost."""
@@ -377,4 +377,4 @@ def _is_serving(machine: Machine) -> bool:
     if node is None or not node.is_ready or ring is None or not ring.keyspaces:
         return False
     groups = [part.group for keyspace in ring.keyspaces for part in keyspace.partitions]
-    return all(node.groups.raft_group(group) is None or node.leader_of(group) for group in groups)
+    return all(node.replicas.raft_group(group) is None or node.leader_of(group) for group in groups)

@@ -107,7 +107,7 @@ def test_a_leaderless_watch_gets_a_write_that_the_source_of_the_copy_lacks():
         (new,) = set(cluster.nodes) - {source, staying}
 
         def host(name):
-            return cluster._cluster.machines[name].node.groups.partition(partition.group)
+            return cluster._cluster.machines[name].node.replicas.partition(partition.group)
 
         with db.watch(progress=5) as watch:
             cursor = Cursor.parse(watch.cursor)
@@ -161,7 +161,7 @@ def test_a_history_is_freed_when_the_log_no_longer_continues_it(mode):
             db.put("before", b"")
         move(cluster, db)
         (place,) = db.partitions()
-        history = cluster._cluster.machines[place.replicas[0]].node.groups.partition(place.group).feed_history
+        history = cluster._cluster.machines[place.replicas[0]].node.replicas.partition(place.group).feed_history
         assert history._pages
         for _ in range(12):
             db.put_many({f"k{number}": bytes(100_000) for number in range(20)})
@@ -305,7 +305,7 @@ def test_the_merge_function_runs_for_a_watch_of_the_history_and_not_for_its_copy
         for line in (b"a", b"b", b"c"):
             db.write("list", line, context=None)
         (partition,) = db.partitions()
-        merger = cluster._cluster.machines[partition.replicas[0]].node.groups.partition(partition.group).merger
+        merger = cluster._cluster.machines[partition.replicas[0]].node.replicas.partition(partition.group).merger
         before, spare = merger.merges, set(cluster.nodes) - set(partition.replicas)
         client.cluster.move(partition.group, list(spare))
         wait_for_moves(cluster)

@@ -14,5 +14,5 @@ def test_the_leader_does_not_keep_a_write_after_its_deadline():
         with pytest.raises(DeadlineExceeded, match="for a replica that is down"):
             db.put("key", b"value")
         cluster.sleep(1)
-        groups = [machine.node.groups.raft_group(place.group) for machine in cluster._cluster.up()]
+        groups = [machine.node.replicas.raft_group(place.group) for machine in cluster._cluster.up()]
         assert not any(group.proposals.awaiting_all_replicas for group in groups)

@@ -33,7 +33,7 @@ def nodes_of(cluster):
 
 
 def revisions(cluster):
-    return {each.state.revision for node in nodes_of(cluster) for each in node.groups.leader_partitions()}
+    return {each.state.revision for node in nodes_of(cluster) for each in node.replicas.leader_partitions()}
 
 
 def test_history_and_limits_change_on_all_replicas_and_survive_hand_overs_and_restarts():
@@ -84,7 +84,7 @@ def test_replicas_have_the_same_settings_after_changes_during_moves_and_crashes(
             cluster.start(node)
         db.cluster.wait(timeout=120)
         cluster.sleep(1)
-        states = [each for node in nodes_of(cluster) for each in node.groups.leader_partitions()]
+        states = [each for node in nodes_of(cluster) for each in node.replicas.leader_partitions()]
         found = {(each.group, each.state.altered) for each in states}
         assert len(states) == 6 and [altered.revision for _, altered in found] == [6, 6]
 
@@ -100,7 +100,7 @@ def test_a_partition_with_a_group_of_its_own_is_altered_by_its_log():
     while not hasattr(cluster.answer("n1", request), "json"):
         cluster.run(10)
     cluster.run(300)
-    partitions = [each for node in cluster.nodes.values() for each in node.groups.leader_partitions()]
+    partitions = [each for node in cluster.nodes.values() for each in node.replicas.leader_partitions()]
     own = [each for each in partitions if each.carrier.group == each.group and each.state is not None]
     assert own and {each.state.revision for each in own} == {1}
     assert "came first" in cluster.answer("n1", request).message
@@ -165,7 +165,7 @@ def test_topology_and_merge_function_change_while_leaders_write():
                 db.put(f"{number}:{writer}", b"v")
             cluster.sleep(0.3)  # less than the time after which missing writes are sent again
             assert [len(list(db.scan(f"{number}:"))) for db in clients] == [3, 3, 3]
-            replicas = [each.replica for node in nodes_of(cluster) for each in node.groups.multileader_partitions()]
+            replicas = [each.replica for node in nodes_of(cluster) for each in node.replicas.multileader_partitions()]
             assert {each.log_shipper.hub for each in replicas} == {hub}
         assert {link.share.name for each in replicas for link in each.links.values()} == {"OWN"}
         clients[0].put("tags", b'["a"]')

@@ -54,7 +54,7 @@ def write(cluster: SteppedCluster, key: bytes, ttl_ms: int = 0, kind: Kind = Kin
 
 
 def hosts(cluster: SteppedCluster) -> list[LeaderPartition]:
-    found = [node.groups.get(cluster.group_of(KEY, "brief")) for node in cluster.nodes.values()]  # type: ignore[arg-type]
+    found = [node.replicas.get(cluster.group_of(KEY, "brief")) for node in cluster.nodes.values()]  # type: ignore[arg-type]
     return [host for host in found if isinstance(host, LeaderPartition)]
 
 
@@ -172,7 +172,7 @@ def put(carts: Carts, at: NodeId, value: bytes, ttl_ms: int, context: dict[int, 
 
 
 def digests(carts: Carts) -> set[bytes]:
-    found = [node.groups.get(carts.group(KEY)) for node in carts.nodes.values()]
+    found = [node.replicas.get(carts.group(KEY)) for node in carts.nodes.values()]
     return {host.state.digest(KEY) for host in found if isinstance(host, LeaderlessPartition)}
 
 

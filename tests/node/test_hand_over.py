@@ -62,11 +62,11 @@ def cluster(request):
 
 
 def metadata(cluster):
-    return max((node.groups.metadata for node in cluster.nodes.values()), key=lambda each: each.epoch)
+    return max((node.replicas.metadata for node in cluster.nodes.values()), key=lambda each: each.epoch)
 
 
 def carriers(cluster, key=KEY):
-    return {node.groups.raft_group(cluster.group_of(key)).group for node in cluster.nodes.values()}
+    return {node.replicas.raft_group(cluster.group_of(key)).group for node in cluster.nodes.values()}
 
 
 def write(cluster, request):
@@ -136,7 +136,7 @@ def assert_no_leftovers(cluster):
     assert not cluster.failures
     for name, engine in cluster.engines.items():
         groups = dict(load_all_metadata(engine))
-        assert set(groups) == {host.group for host in cluster.nodes[name].groups.all()}
+        assert set(groups) == {host.group for host in cluster.nodes[name].replicas.all()}
         rows = sorted(load_partitions(engine), key=lambda each: each[0])
         assert [number for number, _ in rows] == [
             p.group for each in metadata(cluster).keyspaces for p in each.partitions
@@ -149,9 +149,9 @@ def assert_no_leftovers(cluster):
 
 def test_the_rows_stay_where_they_are(cluster):
     partition = cluster.group_of(KEY)
-    data = [node.groups.partition(partition).data for node in cluster.nodes.values()]
+    data = [node.replicas.partition(partition).data for node in cluster.nodes.values()]
     hand_over(cluster)
-    assert [node.groups.partition(partition).data for node in cluster.nodes.values()] == data
+    assert [node.replicas.partition(partition).data for node in cluster.nodes.values()] == data
     assert [read(cluster, name) for name in cluster.names] == [b"before"] * 3
     assert_no_leftovers(cluster)
 
@@ -212,7 +212,7 @@ def test_a_new_leader_of_the_source_keeps_the_seal(cluster):
         node.metadata_leader.hand_overs.on_report = lambda *_: None  # so that the stage lasts
     cluster.run(100)
     other = next(name for name in cluster.names if name != leader)
-    source = cluster.nodes[other].groups.raft_group(partition)
+    source = cluster.nodes[other].replicas.raft_group(partition)
     seals = source.seals()
     assert cluster.answer(leader, TransferRequest(partition, other)) == AdminResult()
     cluster.run(300)
@@ -279,7 +279,7 @@ def test_a_raised_cluster_moves_each_keyspace_into_one_group():
     cluster.raise_level()
     cluster.run(5_000)
     for name, node in cluster.nodes.items():
-        assert [type(host) for host in node.groups.all() if host.group] == [SharedGroup] * 3
+        assert [type(host) for host in node.replicas.all() if host.group] == [SharedGroup] * 3
         assert [read(cluster, name, key) for key in KEYS] == KEYS
     assert sorted(group.size for group in metadata(cluster).groups) == [0, 2, 8]
     assert_no_leftovers(cluster)
@@ -294,7 +294,7 @@ def test_a_busy_keyspace_does_not_end_the_watches_of_a_quiet_one():
         )
     cluster.run(500)
     quiet = GroupId(cluster.group_of(KEY, "quiet"))
-    group = cluster.nodes[cluster.leader_of(KEY)].groups.raft_group(quiet)
+    group = cluster.nodes[cluster.leader_of(KEY)].replicas.raft_group(quiet)
     assert {group.group} == carriers(cluster)
 
     def put_quiet(sequence):
@@ -376,7 +376,7 @@ def test_prepared_replicas_keep_flushing_while_they_wait_for_a_slow_one():
     cluster.run(10_000)
     assert metadata(cluster).hand_over.stage == Stage.PREPARING
     for node in fast:
-        state = node.groups.raft_group(cluster.group_of(KEY)).state
+        state = node.replicas.raft_group(cluster.group_of(KEY)).state
         assert state.dirty_rows <= node.flush_scheduler.piece_rows and not state.is_flushing
     del slow._hand_over_member.step
     cluster.run(2_000)
@@ -436,11 +436,11 @@ def test_the_archive_has_one_piece_at_a_time_on_its_way_to_the_disk(monkeypatch)
     monkeypatch.setattr(log_retention, "ENTRIES_AT_ONCE", 1)
     begin(cluster)
     leader = cluster.nodes[cluster.leader_of(KEY)]
-    next(_ for _ in steps(cluster) if leader.groups.hand_over is not None)
+    next(_ for _ in steps(cluster) if leader.replicas.hand_over is not None)
     for _ in range(10):
         cluster.now += 10
         leader.step(cluster.instant(), [])  # its effects do not reach the disk
-    assert leader.groups.raft_group(cluster.group_of(KEY)).archive.upto(cluster.group_of(KEY)) <= 2
+    assert leader.replicas.raft_group(cluster.group_of(KEY)).archive.upto(cluster.group_of(KEY)) <= 2
 
 
 def test_a_damaged_header_of_the_archive_does_not_hold_a_hand_over_up():

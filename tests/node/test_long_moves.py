@@ -14,7 +14,7 @@ from tests.node.test_moves import begin, finish, founded, move, others, raft_of,
 
 
 def sent_bytes(cluster):
-    return sum(node.groups.factory.move_throttle.sent_bytes for node in cluster.nodes.values())
+    return sum(node.replicas.factory.move_throttle.sent_bytes for node in cluster.nodes.values())
 
 
 def stored_bytes(cluster, name):
@@ -23,7 +23,7 @@ def stored_bytes(cluster, name):
 
 
 def rolling_of(cluster):
-    return [each for node in cluster.nodes.values() for each in node.groups.snapshots.rolling.values()]
+    return [each for node in cluster.nodes.values() for each in node.replicas.snapshots.rolling.values()]
 
 
 def slow_move(*, single_groups=False):

@@ -68,7 +68,7 @@ def test_the_work_for_a_change_and_for_idling_does_not_grow_with_the_keyspaces()
 
     few, many = cluster(20, 16), cluster(250, 16)
     assert calls_of(lambda: work(many)) < 1.2 * calls_of(lambda: work(few))
-    assert not any(list(node.groups.leader_partitions(only_used=True)) for node in many.nodes.values())
+    assert not any(list(node.replicas.leader_partitions(only_used=True)) for node in many.nodes.values())
 
 
 def test_a_node_without_its_disk_gets_all_keyspaces_in_several_parts(monkeypatch):
@@ -79,7 +79,7 @@ def test_a_node_without_its_disk_gets_all_keyspaces_in_several_parts(monkeypatch
     stepped.run(10_000)
     stepped.crash("n3")
     stepped.start("n3")
-    assert stepped.nodes["n3"].groups.metadata == stepped.nodes["n1"].groups.metadata
+    assert stepped.nodes["n3"].replicas.metadata == stepped.nodes["n1"].replicas.metadata
     assert_rows_follow_the_metadata(stepped)
 
 
@@ -91,18 +91,18 @@ def test_a_leader_that_returns_drops_what_was_created_and_dropped_while_another_
     stepped.run(3_000)
     assert stepped.answer(second, CreateKeyspaceRequest(Settings("brief"))) == AdminResult()
     stepped.run(1_000)
-    carrier = stepped.nodes[second].groups.host(group.carrier)
+    carrier = stepped.nodes[second].replicas.host(group.carrier)
     assert stepped.nodes[second].ring.keyspace("brief").partitions[0].carrier == group.carrier
     for node in stepped.nodes.values():  # the drop does not reach the log under the other leader
-        node.groups.host(group.carrier)._has_left = lambda partition, row: False
+        node.replicas.host(group.carrier)._has_left = lambda partition, row: False
     assert isinstance(stepped.answer(second, DropKeyspaceRequest("brief")), AdminResult)
     for number in range(40):  # so that the returning leader needs a snapshot
         stepped.answer(second, stepped.put(b"key", b"%d" % number))
     stepped.run(6_000)
-    assert carrier.raft.log_start.index > stepped.nodes[first].groups.host(group.carrier).raft.last.index
+    assert carrier.raft.log_start.index > stepped.nodes[first].replicas.host(group.carrier).raft.last.index
     stepped.cut = set()
     stepped.run(500)
-    del stepped.nodes[first].groups.host(group.carrier)._has_left
+    del stepped.nodes[first].replicas.host(group.carrier)._has_left
     stepped.answer(carrier.raft.leader, TransferRequest(group.group, first))
     stepped.run(8_000)
     assert_rows_follow_the_metadata(stepped)
@@ -111,12 +111,12 @@ def test_a_leader_that_returns_drops_what_was_created_and_dropped_while_another_
 def test_a_partition_is_removed_if_its_keyspace_was_dropped_before_the_adoption():
     stepped = cluster(1)
     partition = stepped.nodes["n1"].ring.keyspace("k0").partitions[0]
-    groups = [host for node in stepped.nodes.values() for host in node.groups.raft_groups() if host.group]
+    groups = [host for node in stepped.nodes.values() for host in node.replicas.raft_groups() if host.group]
     for group in groups:
         group.changes._missing_adoption = lambda out, state: []
     stepped.answer("n1", HandOverRequest(partition.group, partition.replicas[1]))
     stepped.run(3_000)
-    assert stepped.nodes["n1"].groups.hand_over.stage == Stage.ADOPTING
+    assert stepped.nodes["n1"].replicas.hand_over.stage == Stage.ADOPTING
     assert isinstance(stepped.answer("n1", DropKeyspaceRequest("k0")), AdminResult)
     stepped.run(100)
     for group in groups:
@@ -143,7 +143,7 @@ def test_a_report_lists_some_partitions_of_every_group_and_counts_all(monkeypatc
 def test_a_scrub_passes_many_empty_partitions_in_a_step():
     stepped = cluster(40)
     scrubbed = msgspec.json.decode(stepped.answer("n1", ScrubRequest(""), ms=400).json)
-    assert not scrubbed["damaged"] and not list(stepped.nodes["n1"].groups.leader_partitions(only_used=True))
+    assert not scrubbed["damaged"] and not list(stepped.nodes["n1"].replicas.leader_partitions(only_used=True))
 
 
 def test_a_node_keeps_no_counts_of_a_dropped_keyspace():

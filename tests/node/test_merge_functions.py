@@ -99,7 +99,7 @@ def test_writers_without_contexts_never_run_into_the_limit_of_siblings() -> None
         carts.write(carts.names[number % 3], b"k", value)
     carts.run(500)
     assert len(carts.read(N1, b"k").siblings) == 1
-    replica = carts.nodes[N1].groups.leaderless_partition(carts.group())
+    replica = carts.nodes[N1].replicas.leaderless_partition(carts.group())
     assert replica is not None and len(replica.state.known(b"k").siblings) <= SURPLUS_SIBLINGS
     assert carts.read(N2, b"k").values == [b"".join(value + b"\n" for value in written)]
 
@@ -108,7 +108,7 @@ def test_a_write_beside_merged_siblings_replaces_nothing_that_it_has_not_seen() 
     carts = Merged()
     for number in range(SURPLUS_SIBLINGS):
         carts.write(N1, b"k", b"%d" % number)
-    replica = carts.nodes[N1].groups.leaderless_partition(carts.group())
+    replica = carts.nodes[N1].replicas.leaderless_partition(carts.group())
     assert replica is not None
     pile = replica.state.known(b"k").siblings
     seen = carts.context_after(N1, b"mine")
@@ -131,7 +131,7 @@ def test_puts_encoded_by_columns_are_merged_as_well() -> None:
     carts.run(500)
     for key in (b"a", b"b"):
         assert carts.read(N3, key).values == [b"".join(b"%02d\n" % number for number in range(40))]
-        replica = carts.nodes[N3].groups.leaderless_partition(carts.group())
+        replica = carts.nodes[N3].replicas.leaderless_partition(carts.group())
         assert replica is not None and len(replica.state.known(key).siblings) <= SURPLUS_SIBLINGS
 
 

@@ -62,7 +62,7 @@ def others(cluster):
 
 
 def raft_of(cluster, name=None):
-    return cluster.nodes[name or cluster.leader_of(KEY)].groups.raft_group(cluster.group_of(KEY)).raft
+    return cluster.nodes[name or cluster.leader_of(KEY)].replicas.raft_group(cluster.group_of(KEY)).raft
 
 
 def begin(cluster, after, group=None):
@@ -77,7 +77,7 @@ def run_until(cluster, condition):
 def finish(cluster):
     for _ in range(200):
         cluster.run(100)
-        if not any(node.groups.metadata.changes for node in cluster.nodes.values()):
+        if not any(node.replicas.metadata.changes for node in cluster.nodes.values()):
             assert not cluster.failures
             return
     raise AssertionError(waits_for(cluster))
@@ -91,7 +91,7 @@ def move(cluster, after):
 
 
 def metadata_leader(cluster):
-    return next(node for node in cluster.nodes.values() if node.groups.metadata_group.raft.is_leader)
+    return next(node for node in cluster.nodes.values() if node.replicas.metadata_group.raft.is_leader)
 
 
 def waits_for(cluster):
@@ -103,7 +103,7 @@ def set_node(cluster, name, **fields):
     cluster.run(100)
     node = metadata_leader(cluster)
     out = StepOutput(cluster.instant())
-    node.groups.touch(METADATA_GROUP).propose(out, 0, SetNode(replace(node.ring.nodes[name], **fields)))
+    node.replicas.touch(METADATA_GROUP).propose(out, 0, SetNode(replace(node.ring.nodes[name], **fields)))
     cluster._execute_effects(node.me, node._build_effects(out))
     cluster.run(100)
 
@@ -137,11 +137,11 @@ def test_a_group_grows_from_one_replica_and_shrinks_to_another_one():
     cluster = founded(3, 1)
     first, last = replicas(cluster), others(cluster)[-1]
     move(cluster, first + others(cluster))
-    assert not any(node.groups.raft_group(cluster.group_of(KEY)).is_single_replica for node in cluster.nodes.values())
+    assert not any(node.replicas.raft_group(cluster.group_of(KEY)).is_single_replica for node in cluster.nodes.values())
     written = write(cluster, replace(cluster.put(KEY, b"on three"), acks=Acks.ALL))
     assert all(raft_of(cluster, name).persisted >= written.receipt.index for name in cluster.names)
     move(cluster, [last])
-    assert cluster.nodes[last].groups.raft_group(cluster.group_of(KEY)).is_single_replica
+    assert cluster.nodes[last].replicas.raft_group(cluster.group_of(KEY)).is_single_replica
     restart_all(cluster)
     assert write(cluster, cluster.put(b"alone", b"")).receipt.node == last
     assert read(cluster, last) == b"on three"
@@ -263,7 +263,7 @@ def test_the_voters_of_group_0_change_and_the_other_nodes_are_learners():
         cluster.crash(name)
     cluster.run(2_000)
     set_node(cluster, "n2", standing=MembershipState.DEAD)
-    assert str(cluster.nodes["n3"].groups.metadata_group.raft.configuration) == "voters=n1,n4,n5 learners=n3"
+    assert str(cluster.nodes["n3"].replicas.metadata_group.raft.configuration) == "voters=n1,n4,n5 learners=n3"
     assert not cluster.nodes["n3"].ring.nodes["n2"].is_member
 
 
@@ -309,7 +309,7 @@ def test_a_new_replica_neither_votes_nor_serves_reads_before_it_has_recovered():
     cluster = founded()
     (new,) = others(cluster)
     begin(cluster, [*replicas(cluster), new])
-    run_until(cluster, lambda: cluster.nodes[new].groups.raft_group(cluster.group_of(KEY)))
+    run_until(cluster, lambda: cluster.nodes[new].replicas.raft_group(cluster.group_of(KEY)))
     assert not election.may_vote_for(raft_of(cluster, new), VoteRequest(9, LogPosition(9, 99)))
     run_until(cluster, lambda: raft_of(cluster, new).leader)
     found = cluster.answer(new, ReadRequest(cluster.group_of(KEY), [KEY], ReadLevel.FOLLOWER))

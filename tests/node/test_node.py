@@ -254,21 +254,21 @@ def test_a_node_that_lost_its_disk_recovers_before_it_votes(cluster: SteppedClus
         node.me, [FrameArrived(cluster.names[1], cluster.incarnations[cluster.names[1]], [(NODE_LEVEL, word)])]
     )
     assert node.identity.wiped
-    assert [(host.group, host.raft.voter_status) for host in node.groups.all()] == [
+    assert [(host.group, host.raft.voter_status) for host in node.replicas.all()] == [
         (METADATA_GROUP, VoterStatus.RECOVERING)
     ]
     for _ in range(20):  # with perfect links that one recovers at once, and then opens the others
-        if len(list(node.groups.all())) == 1:
+        if len(list(node.replicas.all())) == 1:
             cluster.run(10)
-    partitions = [host for host in node.groups.all() if host.group != METADATA_GROUP]
+    partitions = [host for host in node.replicas.all() if host.group != METADATA_GROUP]
     assert partitions and all(host.raft.voter_status is VoterStatus.RECOVERING for host in partitions)
     cluster.run(6_000)
-    assert all(host.raft.voter_status is VoterStatus.VOTER for host in node.groups.all())
+    assert all(host.raft.voter_status is VoterStatus.VOTER for host in node.replicas.all())
     assert node.is_ready
     cluster.crash(cluster.names[0])
     cluster.start(cluster.names[0])
     cluster.run(2_000)
-    assert all(host.raft.voter_status is VoterStatus.VOTER for host in cluster.nodes[cluster.names[0]].groups.all())
+    assert all(host.raft.voter_status is VoterStatus.VOTER for host in cluster.nodes[cluster.names[0]].replicas.all())
     for number in range(20):
         assert values(get(cluster, "n1", b"key%d" % number)) == [b"v"]
 
@@ -283,7 +283,7 @@ def test_a_keyspace_created_after_a_recovery_is_new_to_the_recovered_node(cluste
     ring = cluster.nodes[cluster.names[0]].ring
     assert ring is not None
     groups = [partition.group for partition in ring.keyspace("fresh").partitions]
-    hosts = [cluster.nodes[cluster.names[0]].groups.get(group) for group in groups]
+    hosts = [cluster.nodes[cluster.names[0]].replicas.get(group) for group in groups]
     assert all(host is not None and host.raft.voter_status is VoterStatus.VOTER for host in hosts)
 
 
@@ -301,11 +301,11 @@ def test_a_follower_far_behind_gets_a_snapshot() -> None:
         cluster.answer(leader, cluster.put(b"key", b"%d" % number * 50))
     cluster.run(2_000)  # the log is kept until the follower counts as down
     group = cluster.group_of(b"key")
-    host = cluster.nodes[leader].groups.get(group)  # type: ignore[arg-type]
+    host = cluster.nodes[leader].replicas.get(group)  # type: ignore[arg-type]
     assert host is not None and host.raft.log_start.index > 20
     cluster.start(follower)
     cluster.run(4_000)
-    caught_up = cluster.nodes[follower].groups.get(group)  # type: ignore[arg-type]
+    caught_up = cluster.nodes[follower].replicas.get(group)  # type: ignore[arg-type]
     assert caught_up is not None and caught_up.state is not None
     assert caught_up.state.applied == host.raft.last
     answer = get(cluster, follower, b"key", ReadLevel.FOLLOWER)
@@ -496,7 +496,7 @@ def test_a_lost_connection_wakes_the_quiesced_groups_that_the_peer_led(cluster: 
     cluster.answer("n1", cluster.put(b"key", b"1"))
     cluster.run(25_000)
     leader = cluster.leader_of(b"key")
-    assert all(host.raft.quiesced for host in cluster.nodes[leader].groups.all())
+    assert all(host.raft.quiesced for host in cluster.nodes[leader].replicas.all())
     others = [name for name in cluster.names if name != leader]
     cluster.crash(leader)
     for name in others:

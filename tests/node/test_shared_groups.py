@@ -49,7 +49,7 @@ def cluster() -> SteppedCluster:
 
 def group_of(cluster: SteppedCluster, key: bytes = KEYS[0], keyspace: str = "default") -> SharedGroup:
     """The group that carries the key's partition, on the leader."""
-    partition = cluster.nodes[cluster.leader_of(key, keyspace)].groups.partition(
+    partition = cluster.nodes[cluster.leader_of(key, keyspace)].replicas.partition(
         GroupId(cluster.group_of(key, keyspace))
     )
     assert partition is not None and isinstance(partition.carrier, SharedGroup)
@@ -88,23 +88,23 @@ def test_one_entry_has_what_all_partitions_get_in_a_step(cluster: SteppedCluster
 
 
 def test_a_new_keyspace_needs_no_election_and_no_group(cluster: SteppedCluster) -> None:
-    before = [sorted(host.group for host in node.groups.all()) for node in cluster.nodes.values()]
+    before = [sorted(host.group for host in node.replicas.all()) for node in cluster.nodes.values()]
     assert create(cluster, "more", 64) == AdminResult()
     cluster.run(250)
     ring = cluster.nodes[cluster.names[2]].ring
     assert ring is not None
     groups = [partition.group for partition in ring.keyspace("more").partitions]
     assert all(node.leader_of(group) for node in cluster.nodes.values() for group in groups)
-    assert [sorted(host.group for host in node.groups.all()) for node in cluster.nodes.values()] == before
+    assert [sorted(host.group for host in node.replicas.all()) for node in cluster.nodes.values()] == before
     assert group_of(cluster, KEYS[0], "more") is not group_of(cluster), "each node leads some keyspaces"
 
 
 def test_writes_to_a_partition_follow_the_entry_that_opens_it(cluster: SteppedCluster) -> None:
     """A leader accepts them as soon as it knows the partition."""
-    put, group = cluster.put(KEYS[0], b"early"), GroupId(cluster.nodes[cluster.names[0]].groups.metadata.next_group)
+    put, group = cluster.put(KEYS[0], b"early"), GroupId(cluster.nodes[cluster.names[0]].replicas.metadata.next_group)
     create(cluster, "more", 1)
     for _ in range(100):
-        partitions = {name: node.groups.partition(group) for name, node in cluster.nodes.items()}
+        partitions = {name: node.replicas.partition(group) for name, node in cluster.nodes.items()}
         leaders = [name for name, each in partitions.items() if each is not None and each.raft.is_leader]  # type: ignore[union-attr]
         if leaders:
             break
@@ -194,7 +194,7 @@ def test_a_snapshot_ends_though_the_engine_closes_its_views_and_clients_write(cl
     assert len(views) > 2 and sum(not chunk.cursor for chunk in chunks) == 1 and not held
     assert [read(cluster, away, key) for key in KEYS] == [last] * len(KEYS)
     assert (
-        cluster.nodes[away].groups.raft_group(cluster.group_of(KEYS[0])).state.applied
+        cluster.nodes[away].replicas.raft_group(cluster.group_of(KEYS[0])).state.applied
         == group_of(cluster).state.applied
     )
 
@@ -210,7 +210,7 @@ def test_a_damaged_row_on_every_node_does_not_stop_the_group(cluster: SteppedClu
     cluster.run(1_000)
     *damaged, sound = list({cluster.group_of(key): key for key in KEYS}.values())[:4]
     for name, key in zip(cluster.names, damaged, strict=True):
-        flip_bit(cluster, name, value_prefix(cluster.nodes[name].groups.partition(cluster.group_of(key)).data) + key)
+        flip_bit(cluster, name, value_prefix(cluster.nodes[name].replicas.partition(cluster.group_of(key)).data) + key)
     for name in cluster.names:
         cluster.request(name, ScrubRequest(name))
         cluster.run(3_000)
@@ -223,7 +223,7 @@ def test_a_damaged_meta_row_of_an_idle_partition_is_repaired(cluster: SteppedClu
     put_all(cluster, b"v")
     cluster.run(1_000)
     name = next(name for name in cluster.names if name != cluster.leader_of(KEYS[0]))
-    row = meta_key(cluster.nodes[name].groups.partition(cluster.group_of(KEYS[0])).data)
+    row = meta_key(cluster.nodes[name].replicas.partition(cluster.group_of(KEYS[0])).data)
     cluster.crash(name)
     if found_by == "the start":
         flip_bit(cluster, name, row)
@@ -285,7 +285,7 @@ def test_every_node_stores_a_part_of_a_keyspace(nodes: int, replicas: int, group
     cluster = SteppedCluster(nodes)
     cluster.run(FOUNDED_MS)
     assert cluster.answer(cluster.names[0], CreateKeyspaceRequest(Settings("wide", replicas=replicas))) == AdminResult()
-    metadata = cluster.nodes[cluster.names[0]].groups.metadata
+    metadata = cluster.nodes[cluster.names[0]].replicas.metadata
     partitions = metadata.ring().keyspace("wide").partitions
     assert len({each.carrier for each in partitions}) == groups
     load = Counter(node for partition in partitions for node in partition.replicas)
@@ -317,10 +317,10 @@ def test_the_rows_of_an_abandoned_snapshot_are_deleted(cluster: SteppedCluster) 
     cluster._send, before = only_a_few_chunks, data_ids()
     cluster.start(away)
     cluster.run(2_000)
-    assert data_ids() - before and cluster.nodes[away].groups.get(group).group_metadata.staging
+    assert data_ids() - before and cluster.nodes[away].replicas.get(group).group_metadata.staging
     cluster.crash(leader)
     cluster.run(8_000)
-    assert data_ids() <= before and not cluster.nodes[away].groups.get(group).group_metadata.staging
+    assert data_ids() <= before and not cluster.nodes[away].replicas.get(group).group_metadata.staging
 
 
 def test_the_leader_reports_a_voter_that_gets_a_snapshot(cluster: SteppedCluster) -> None:

@@ -32,7 +32,7 @@ def test_hints_are_delivered_over_a_slow_link():
         cluster.inject(Weather(NetworkFaults(bytes_per_s=400_000), (("n2", "n1"), ("n3", "n1"))))
         cluster.start(1, wait=False)
         cluster.sleep(30)
-        hosts = [machines[name].node.groups.host(each.group) for name in ("n2", "n3") for each in db.partitions()]
+        hosts = [machines[name].node.replicas.host(each.group) for name in ("n2", "n3") for each in db.partitions()]
         assert sum(host.replica.hints.count("n1") for host in hosts) == 0
 
 
@@ -70,7 +70,7 @@ def test_a_lost_disk_is_copied_over_a_slow_link():
         cluster.wipe(1)
         cluster.start(1, wait=False)
         cluster.sleep(15)
-        groups = cluster._cluster.machines["n1"].node.groups
+        groups = cluster._cluster.machines["n1"].node.replicas
         assert not any(groups.host(each.group).replica.is_recovering for each in db.partitions())
 
 
@@ -86,7 +86,7 @@ def test_lost_requests_do_not_slow_down_the_rest_of_a_copy():
         cluster.wipe(1)
         cluster.start(1, wait=False)
         cluster.sleep(40)
-        assert not cluster._cluster.machines["n1"].node.groups.host(place.group).replica.is_recovering
+        assert not cluster._cluster.machines["n1"].node.replicas.host(place.group).replica.is_recovering
 
 
 def test_missed_commits_are_not_repeated_while_they_cross_a_slow_link():
@@ -99,7 +99,7 @@ def test_missed_commits_are_not_repeated_while_they_cross_a_slow_link():
         cluster.inject(Weather(NetworkFaults(delay_us_min=30_000, delay_us_max=30_000, bytes_per_s=2_500_000)))
         cluster.start(1, wait=False)
         cluster.sleep(10)
-        replicas = [machines["n1"].node.groups.host(each.group).replica for each in db.partitions()]
+        replicas = [machines["n1"].node.replicas.host(each.group).replica for each in db.partitions()]
         assert all(replica.vector for replica in replicas)
         assert sum(each.repeated_commits for each in replicas) <= sum(each.applied_commits for each in replicas)
 
@@ -140,7 +140,7 @@ def test_a_raft_snapshot_crosses_a_slow_link_without_delaying_heartbeats():
         cluster.start(3, wait=False)
         cluster.sleep(2)
         node = cluster._machine("n3").node
-        assert any(machine.node.groups.snapshots.rolling for machine in cluster._cluster.machines.values())
+        assert any(machine.node.replicas.snapshots.rolling for machine in cluster._cluster.machines.values())
         for _ in range(90):
             cluster.sleep(0.1)
             assert all(peer.up for peer in node.liveness.peers.values())
@@ -170,7 +170,7 @@ def test_a_slow_disk_of_the_receiver_does_not_shrink_the_parts():
     with n3_needs_a_snapshot(rows=100, value_bytes=50_000) as cluster:
         cluster.inject(Weather(NetworkFaults(delay_us_min=20_000, delay_us_max=20_000)))
         cluster.start(3, wait=False)
-        senders = [cluster._machine(name).node.groups.snapshots for name in ("n1", "n2")]
+        senders = [cluster._machine(name).node.replicas.snapshots for name in ("n1", "n2")]
         while not any(rolling.copied_bytes for each in senders for rolling in each.rolling.values()):
             cluster.sleep(0.01)
         cluster.inject(SlowDisk("n3", 250_000, 250_000))

@@ -85,12 +85,12 @@ def test_a_node_that_is_fast_again_is_queried_as_before() -> None:
     assert carts.suspicion(n1, n2) < 1
     carts.asked.clear()
     carts.read(n1, b"k")
-    assert carts.asked == [carts.nodes[n1].groups.leaderless_partition(carts.group()).replica.peers[0]]  # type: ignore[union-attr]
+    assert carts.asked == [carts.nodes[n1].replicas.leaderless_partition(carts.group()).replica.peers[0]]  # type: ignore[union-attr]
 
 
 def test_requests_are_passed_on_to_a_replica_that_is_not_slow() -> None:
     carts = CartsWithSlowNode(4)
-    replicas = carts.nodes[carts.names[0]].groups.place_of(carts.group()).partition.replicas
+    replicas = carts.nodes[carts.names[0]].replicas.place_of(carts.group()).partition.replicas
     (outside,) = [name for name in carts.names if name not in replicas]
     carts.write(replicas[0], b"k", b"v", write_quorum=3)
     carts.slow = replicas[0]
@@ -115,7 +115,7 @@ def test_a_late_answer_is_hedged_and_counted_and_all_partitions_share_the_estima
     n1 = carts.names[0]
     carts.write(n1, b"k", b"v")
     carts.run(500)
-    host = carts.nodes[n1].groups.leaderless_partition(carts.group())
+    host = carts.nodes[n1].replicas.leaderless_partition(carts.group())
     assert host is not None
     carts.slow = host.replica.peers[0]
     before = carts.now
@@ -125,8 +125,8 @@ def test_a_late_answer_is_hedged_and_counted_and_all_partitions_share_the_estima
     assert (status.hedged.asked, status.hedged.won, status.hedged.refused) == (1, 1, 0)
     assert status.peers[carts.slow].patience_ms >= 5
     assert all(
-        host.replica.hedging is carts.nodes[n1].groups.hedging
-        for host in carts.nodes[n1].groups.leaderless_partitions()
+        host.replica.hedging is carts.nodes[n1].replicas.hedging
+        for host in carts.nodes[n1].replicas.leaderless_partitions()
     )
 
 
@@ -141,7 +141,7 @@ def test_hedged_reads_can_be_turned_off() -> None:
     n1 = carts.names[0]
     carts.write(n1, b"k", b"v")
     carts.run(500)
-    host = carts.nodes[n1].groups.leaderless_partition(carts.group())
+    host = carts.nodes[n1].replicas.leaderless_partition(carts.group())
     assert host is not None
     carts.slow = host.replica.peers[0]
     before = carts.now

@@ -90,7 +90,7 @@ class Journaled(SteppedCluster):
         for group, place in load_all_metadata(found):
             entries = entry_log.load(found, group, place.log_start.index)
             applied = load_applied(found, place.data)
-            host = self.nodes[name].groups.get(group)
+            host = self.nodes[name].replicas.get(group)
             if host is not None and host.state is not None:
                 assert place.log_start.index <= applied.index, f"group {group}: the log was cut beyond its state"
                 assert applied.index <= place.log_start.index + len(entries), f"group {group}: its log is too short"

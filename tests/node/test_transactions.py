@@ -111,7 +111,7 @@ class Bank:
 
     def open(self) -> list[str]:
         """Return the transactions that any replica still holds, or has to notify participants of."""
-        hosts = [host for node in self.cluster.nodes.values() for host in node.groups.leader_partitions()]
+        hosts = [host for node in self.cluster.nodes.values() for host in node.replicas.leader_partitions()]
         return [
             f"{host.group}: {state.open.locks.prepared or state.open.decided}"
             for host in hosts

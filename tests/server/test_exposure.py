@@ -112,7 +112,7 @@ async def test_older_data_starts_with_a_warning_until_it_is_locked(local, expose
         assert "without users" in next(runtime.exposure.warnings()) and not runtime.directory.is_protected
         await lock(runtime)
         assert not list(runtime.exposure.warnings())
-        await until(lambda: runtime.node.groups.metadata_group.state.on_disk.access.enabled, "not flushed")
+        await until(lambda: runtime.node.replicas.metadata_group.state.on_disk.access.enabled, "not flushed")
     async with started(replace(exposed, tls=authority.config())):
         pass
     with pytest.raises(ConfigError, match="has no TLS:"):

@@ -45,12 +45,12 @@ def is_flushed(cluster: InProcessCluster, name: str) -> bool:
     state = state_of(cluster, name)
     return state is not None and state.read(b"key") is not None and all(
         host.state is not None and not host.state.is_flushing and not host.state.needs_flush
-        for host in cluster.runtimes[name].node.groups.all()
+        for host in cluster.runtimes[name].node.replicas.all()
     )  # fmt: skip
 
 
 def state_of(cluster: InProcessCluster, name: str):  # type: ignore[no-untyped-def]
-    host = cluster.runtimes[name].node.groups.partition(cluster.group_of(b"key"))
+    host = cluster.runtimes[name].node.replicas.partition(cluster.group_of(b"key"))
     assert host is not None
     return host.state
 
@@ -111,7 +111,7 @@ async def test_a_damaged_value_on_a_follower_is_never_returned_and_is_repaired_b
 
 
 def damaged(cluster: InProcessCluster, name: str) -> bool:
-    host = cluster.runtimes[name].node.groups.get(cluster.group_of(b"key"))
+    host = cluster.runtimes[name].node.replicas.get(cluster.group_of(b"key"))
     assert host is not None
     return host.raft.damaged
 
@@ -164,7 +164,7 @@ async def test_damage_is_not_sent_in_a_snapshot(tmp_path: Path) -> None:
 
 def has_it(cluster: InProcessCluster, name: str) -> bool:
     node = cluster.runtimes[name].node
-    host = node.groups.partition(cluster.group_of(b"key"))
+    host = node.replicas.partition(cluster.group_of(b"key"))
     if host is None or host.state is None or host.group_metadata.voter_status:
         return False
     try:
@@ -178,17 +178,17 @@ def has_it(cluster: InProcessCluster, name: str) -> bool:
 
 @pytest.mark.parametrize("what", ["its log", "its ballot"])
 async def test_a_node_with_a_damaged_hard_state_recovers_from_the_others(cluster: InProcessCluster, what: str) -> None:
-    group = cluster.one.node.groups.raft_group(cluster.group_of(b"key")).group
+    group = cluster.one.node.replicas.raft_group(cluster.group_of(b"key")).group
     await cluster.stop("n2")
     start, end = log_range(group) if what == "its log" else (hard_state_key(group), hard_state_key(group) + b"\0")
     rot(cluster.folder / "n2", start, end)
     alone = open_runtime(cluster.config("n2"))
-    unsure = alone.node.groups.get(group)
+    unsure = alone.node.replicas.get(group)
     await alone.close()
     assert unsure is not None and unsure.raft.voter_status is VoterStatus.RECOVERING, "the damage was not noticed"
     await cluster.start("n2")
     await cluster.ready()
-    host = cluster.runtimes["n2"].node.groups.get(group)
+    host = cluster.runtimes["n2"].node.replicas.get(group)
     assert host is not None
     await until(lambda: not host.group_metadata.voter_status, "it never became a voter again")
     await cluster.kv().Put(pb.PutRequest(key=b"key", value=b"new", acks=pb.ACKS_ALL))
@@ -197,7 +197,7 @@ async def test_a_node_with_a_damaged_hard_state_recovers_from_the_others(cluster
 
 
 async def test_a_node_that_cannot_read_its_metadata_gets_it_from_a_peer(cluster: InProcessCluster) -> None:
-    host = cluster.runtimes["n2"].node.groups.get(METADATA_GROUP)
+    host = cluster.runtimes["n2"].node.replicas.get(METADATA_GROUP)
     assert host is not None
     row = meta_key(host.group_metadata.data)
     await cluster.stop("n2")
@@ -211,7 +211,7 @@ async def test_a_single_node_that_cannot_read_its_metadata_does_not_start_and_re
     tmp_path: Path,
 ) -> None:
     async with running_cluster(tmp_path, 1, storage=StorageConfig(flush_interval_ms=10)) as cluster:
-        host = cluster.runtimes["n1"].node.groups.metadata_group
+        host = cluster.runtimes["n1"].node.replicas.metadata_group
         await until(lambda: host.state.flushed.index > 0, "the metadata is flushed")
         row = meta_key(host.group_metadata.data)
         await cluster.stop("n1")
@@ -262,7 +262,7 @@ async def test_a_full_cluster_accepts_only_deletes_reports_that_and_recovers(tmp
 
 def facts(runtime: NodeRuntime) -> tuple[object, ...]:
     """Return the state of a full node, for the message of a failed test."""
-    node, groups = runtime.node, list(runtime.node.groups.all())
+    node, groups = runtime.node, list(runtime.node.replicas.all())
     behind = [(host.group, host.raft.last.index - host.raft.commit) for host in groups if host.raft.is_leader]
     size = runtime.engine.size_bytes(), runtime.engine.is_full()
     return (

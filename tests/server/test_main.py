@@ -61,7 +61,7 @@ async def test_the_data_of_another_cluster_is_refused(tmp_path: Path) -> None:
 async def test_a_cluster_is_not_changed_by_editing_the_list_of_nodes(tmp_path: Path, listed: list[str]) -> None:
     """The nodes listed vote on what the cluster is: another list would be another majority."""
     async with running_cluster(tmp_path, 3, storage=StorageConfig(flush_interval_ms=20)) as cluster:
-        host = cluster.one.node.groups.get(METADATA_GROUP)
+        host = cluster.one.node.replicas.get(METADATA_GROUP)
         await until(lambda: host is not None and host.state is not None and host.state.flushed.index > 1, "no flush")
         await cluster.stop("n1")
         members = {member.id: member for member in (*cluster.members, *members_on(free_ports(12))[3:])}

@@ -18,7 +18,7 @@ VALUES = {f"key {number}".encode(): b"%d" % number for number in range(10)}
 
 
 def groups_of(cluster, name):
-    return cluster._machine(name).node.groups
+    return cluster._machine(name).node.replicas
 
 
 async def until(condition):

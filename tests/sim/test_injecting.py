@@ -157,7 +157,7 @@ def test_a_follower_with_a_full_disk_takes_no_majority_down_and_catches_up(lab: 
 def lag_of(lab: Lab, follower: Machine) -> int:
     """Entries of the leader that a follower has not on disk."""
     assert lab.leader.node is not None
-    host = lab.leader.node.groups.raft_group(lab.group)
+    host = lab.leader.node.replicas.raft_group(lab.group)
     assert host is not None
     return host.raft.last.index - next(each.match for each in host.raft.followers() if each.peer == follower.name)
 

@@ -35,7 +35,7 @@ def wait(sim, holds):
 
 def serves(machine):
     node = machine.node
-    return node is not None and node.is_ready and not node.groups.metadata_group.group_metadata.voter_status
+    return node is not None and node.is_ready and not node.replicas.metadata_group.group_metadata.voter_status
 
 
 def started(nodes=3, seed=0):
@@ -67,10 +67,10 @@ def remove(sim, name, standing=MembershipState.DEAD):
     node = sim.machines[sim.leader_of(METADATA_GROUP)].node
 
     def propose(out):
-        if node.groups.metadata_group.can_propose:
+        if node.replicas.metadata_group.can_propose:
             del node.member_tracker.follow_metadata
             removed = msgspec.structs.replace(node.ring.nodes[name], standing=standing)
-            node.groups.touch(METADATA_GROUP).propose(out, 0, SetNode(removed))
+            node.replicas.touch(METADATA_GROUP).propose(out, 0, SetNode(removed))
 
     node.member_tracker.follow_metadata = propose
     wait(sim, lambda: not sim.ring.nodes[name].is_member)
@@ -136,7 +136,7 @@ def test_a_founder_without_disk_takes_its_peers_from_the_cluster(joins):
         keep_joining(sim, machine)
     wait(sim, lambda: serves(machine))
     assert machine.node.identity.wiped and "n1" in peers_up(machine)
-    assert machine.node.groups.metadata_group.raft.configuration.is_voter("n1")
+    assert machine.node.replicas.metadata_group.raft.configuration.is_voter("n1")
 
 
 def test_the_only_founder_ends_if_it_founds_another_cluster_on_an_empty_disk():
@@ -159,7 +159,7 @@ def test_the_only_founder_recovers_from_the_others_if_it_joins_with_an_empty_dis
     reconfigure(machine, join=("n2:1",))
     machine.start()
     keep_joining(sim, machine)
-    wait(sim, lambda: machine.node.ring and machine.node.groups.metadata_group.raft.recovery is None)
+    wait(sim, lambda: machine.node.ring and machine.node.replicas.metadata_group.raft.recovery is None)
     assert machine.node.identity.wiped and machine.node.ring.timeline == timeline
 
 

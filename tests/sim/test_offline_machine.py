@@ -72,7 +72,7 @@ class Bond:
         node = machine.node
         if node is None or node.ring is None:
             return []
-        hosts = [node.groups.multileader_partition(part.group) for part in node.ring.keyspace("notes").partitions]
+        hosts = [node.replicas.multileader_partition(part.group) for part in node.ring.keyspace("notes").partitions]
         return [dict(host.state.page(b"", b"", 10_000, 1 << 30)[0]) for host in hosts if host is not None]
 
     def is_even(self) -> bool:

@@ -20,7 +20,7 @@ def short_windows(monkeypatch):
 
 def metadata_of(cluster):
     nodes = [machine.node for machine in cluster._cluster.up()]
-    return max((node.groups.metadata for node in nodes), key=lambda metadata: metadata.epoch)
+    return max((node.replicas.metadata for node in nodes), key=lambda metadata: metadata.epoch)
 
 
 def leaders_of(cluster):

@@ -279,7 +279,7 @@ def test_a_replaced_leader_of_the_metadata_does_not_deny_a_keyspace() -> None:
         old = simulator.leader_of(METADATA_GROUP)
         new = next(node for node in cluster.nodes if node != old)
         cluster.inject(LeaderTransfer(METADATA_GROUP, new))
-        replica = simulator.machines[new].node.groups.metadata_group.raft
+        replica = simulator.machines[new].node.replicas.metadata_group.raft
         term = replica.term
         assert simulator.run_for(SECOND, lambda: replica.term > term)
         cluster.partition([old])

@@ -23,7 +23,7 @@ def test_a_batch_with_unknown_fields_reaches_every_log_as_it_was_sent() -> None:
     follower = next(name for name in cluster.names if name != cluster.leader_of(b"key"))
     assert isinstance(cluster.answer(NodeId(follower), forward.request), Written)
     cluster.run(1_000)
-    group = cluster.nodes[follower].groups.raft_group(request.group).group
+    group = cluster.nodes[follower].replicas.raft_group(request.group).group
     for engine in cluster.engines.values():
         entries = load(engine, group, 0)
         assert newer in [batch for entry in entries if entry.payload for batch in batches_of(entry.payload)]

@@ -120,7 +120,7 @@ class KeyCounter:
             await asyncio.sleep(min(PAUSE_S_MAX, is_repeated * PAUSE_FACTOR * (time.monotonic() - began)))
 
     async def _count(self, subject: Subject, client: AsyncClient) -> KeyCount | None:
-        keyspace = self._runtime.node.groups.metadata.keyspaces.by_id(subject.keyspace)
+        keyspace = self._runtime.node.replicas.metadata.keyspaces.by_id(subject.keyspace)
         if keyspace is None:
             return None
         limit = SEARCHED_KEYS_MAX if keeps_siblings(keyspace) else SCANNED_KEYS_MAX
@@ -133,7 +133,7 @@ class KeyCounter:
     async def _estimate(self, keyspace: Keyspace) -> KeyCount:
         """Extrapolate from the rows on this node's disk. They include tombstones, and lack the latest writes."""
         node, rows, size, estimate = self._runtime.node, 0, 0, NO_KEYS
-        found = (data_of(node.groups, partition.group) for partition in keyspace.partitions)
+        found = (data_of(node.replicas, partition.group) for partition in keyspace.partitions)
         for measured, data in enumerate(
             islice((data for data in found if data is not None), SAMPLED_PARTITIONS_MAX), 1
         ):

@@ -74,13 +74,13 @@ class KeyspaceSource:
 
     async def describe(self, caller: Caller, client: AsyncClient, name: str) -> KeyspaceRow:
         """Raises UnknownKeyspace, also for a keyspace in which the caller has no right."""
-        keyspace = self._runtime.node.groups.metadata.keyspaces.get(name)
+        keyspace = self._runtime.node.replicas.metadata.keyspaces.get(name)
         if keyspace is None or not caller.sees(name):
             raise UnknownKeyspace(f"there is no keyspace {quoted(name)} that you have rights in", keyspace=name)
         return (await self._rows(caller, client, [keyspace]))[0]
 
     def _visible(self, caller: Caller) -> Sequence[Keyspace]:
-        table = self._runtime.node.groups.metadata.keyspaces
+        table = self._runtime.node.replicas.metadata.keyspaces
         if table is not self._table:
             self._table, self._sorted = table, sorted(table, key=attrgetter("settings.name"))
         return self._sorted if caller.sees_all else [each for name in caller.keyspaces if (each := table.get(name))]

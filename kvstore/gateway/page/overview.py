@@ -163,7 +163,7 @@ class OverviewSource:
     async def _unserved(self) -> list[str]:
         """Return the keyspaces that this node cannot serve. Reports lack partitions whose replicas are all down."""
         node, found, checked = self._runtime.node, [], 0
-        for keyspace in node.groups.metadata.keyspaces:
+        for keyspace in node.replicas.metadata.keyspaces:
             if not can_serve(node, keyspace):
                 found.append(keyspace.name)
             checked += len(keyspace.partitions)
@@ -173,7 +173,7 @@ class OverviewSource:
         return found
 
     async def _moves(self, admin: AdminApi) -> Moves | None:
-        metadata = self._runtime.node.groups.metadata
+        metadata = self._runtime.node.replicas.metadata
         if not (metadata.changes or metadata.plan.activity):
             return None
         try:

@@ -101,7 +101,7 @@ class Overview(msgspec.Struct, frozen=True, kw_only=True):
 async def get_overview(call: Call) -> Overview:
     runtime, config, caller = call.runtime, call.runtime.config, call.caller
     cluster = await _sources_of(runtime).overview.get(caller) if caller.allows(Right.READ) else None
-    nodes = [node for node in runtime.node.groups.metadata.nodes if node.is_member]
+    nodes = [node for node in runtime.node.replicas.metadata.nodes if node.is_member]
     seeds = [node.client_address for node in nodes if node.client_address][:SEEDS_MAX]
     secure = "s" * runtime.tls.is_enabled
     redis = config.listen.redis if config.listen is not None else ""

@@ -75,7 +75,7 @@ class BackupService:
 
     def _execute(self, out: StepOutput, request: BackupRequest) -> BackupAnswer:
         node = self._node
-        place, host = node.groups.place_of(request.group), node.groups.partition(request.group)
+        place, host = node.replicas.place_of(request.group), node.replicas.partition(request.group)
         if host is None:
             raise NotReady(f"{node.me} holds no replica of partition {place.number} of {place.keyspace.name}")
         source = source_of(host, node.me, place, self._reader_of)
@@ -99,6 +99,6 @@ class BackupService:
                 source.check_applied(request.after)
                 node.disk_space.check_write(len(request.rows), frees_space=False, place=place)
                 load(out, host, place, request.rows)
-                node.groups.touch(request.group)
+                node.replicas.touch(request.group)
                 self.bytes["restored"] += len(request.rows)
                 return source.mark()

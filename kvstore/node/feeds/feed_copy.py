@@ -30,11 +30,11 @@ COPY_MS_MAX: Final = 30_000
 
 
 def _feed_of(node: "Node", group: GroupId) -> ReplicaFeed | VectorFeed | None:
-    host = node.groups.partition(group)
+    host = node.replicas.partition(group)
     if isinstance(host, LeaderlessPartition):
-        return ReplicaFeed(host, node.me, node.groups.place_of(group), is_copy=True)
+        return ReplicaFeed(host, node.me, node.replicas.place_of(group), is_copy=True)
     if isinstance(host, MultileaderPartition):
-        return VectorFeed(host, node.me, node.groups.place_of(group), is_copy=True)
+        return VectorFeed(host, node.me, node.replicas.place_of(group), is_copy=True)
     return None
 
 

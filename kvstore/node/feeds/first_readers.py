@@ -25,7 +25,7 @@ class FirstReaders:
 
     def start_retention(self, out: StepOutput, host: LeaderPartition) -> None:
         """Propose it for the partition's keyspace, or request that from the leader. Raises KvError."""
-        groups, carrier = self._node.groups, host.carrier
+        groups, carrier = self._node.replicas, host.carrier
         assert isinstance(carrier, SharedGroup), "a group with a single partition always retains its feed"
         if carrier.raft.is_leader:
             carrier.changes.retain_feeds(groups.place_of(host.group).keyspace)
@@ -43,5 +43,5 @@ class FirstReaders:
         return [(handle, self.waiting.pop(handle)) for handle in ready]
 
     def _must_wait(self, handle: int, request: FeedRequest) -> bool:
-        host = self._node.groups.partition(request.group)
+        host = self._node.replicas.partition(request.group)
         return lacks_retention(host) and host.raft.is_leader and self._node.open_requests.is_open(handle)

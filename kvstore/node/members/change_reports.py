@@ -19,16 +19,16 @@ if TYPE_CHECKING:
 
 def change_reports(node: "Node", out: StepOutput) -> Iterator[ChangeReport]:
     """Yield the reports of this node. They are repeated at every heartbeat, because they may be lost."""
-    group = node.groups.metadata_group
+    group = node.replicas.metadata_group
     if group.state is None:
         return
     on_disk = {(change.number, change.step) for change in group.state.on_disk.changes}
     for change in group.metadata.changes:
         if (change.number, change.step) not in on_disk:
-            node.groups.touch(METADATA_GROUP)
+            node.replicas.touch(METADATA_GROUP)
             node.flush_scheduler.flush_now(group)
             continue
-        source = node.groups.leaderless_partition(change.group)
+        source = node.replicas.leaderless_partition(change.group)
         if source is not None and source.state.flushed.index < source.replica.awaited_flush:
             node.flush_scheduler.flush_now(source)
         if node.me in change.confirmers and (progress := _progress(node, out, change)) is not None:
@@ -36,7 +36,7 @@ def change_reports(node: "Node", out: StepOutput) -> Iterator[ChangeReport]:
 
 
 def _progress(node: "Node", out: StepOutput, change: ReplicaChange) -> Progress | None:
-    host = node.groups.touch(change.group)
+    host = node.replicas.touch(change.group)
     if host is not None and host.replica_set.change == change:
         progress = host.change_progress(out, change)
         if progress is not None and progress.is_done and (waits_for := feed_copy_waits_for(node, out, change)):

@@ -37,7 +37,7 @@ NEEDS_LEVEL = "a recovery needs format level 2: restore a copy of the lost data 
 
 
 def inventory_of(node: "Node") -> Inventory:
-    return Inventory(node.groups.metadata.epoch, {host.group: _state_of(host) for host in node.groups.all()})
+    return Inventory(node.replicas.metadata.epoch, {host.group: _state_of(host) for host in node.replicas.all()})
 
 
 def _state_of(host: Host) -> ReplicaState:
@@ -103,7 +103,7 @@ def on_force_request(node: "Node", out: StepOutput, handle: int, request: ForceV
     if _is_superseded(node, request):
         out.reply(handle, AdminResult())
         return
-    host = node.groups.touch(request.target)
+    host = node.replicas.touch(request.target)
     if host is None:
         raise NotReady(f"{node.me} has not opened group {request.target} yet")
     version = configuration_version(request.change, is_last_step=True)
@@ -126,7 +126,7 @@ def on_force_request(node: "Node", out: StepOutput, handle: int, request: ForceV
 
 def _is_superseded(node: "Node", request: ForceVoterRequest) -> bool:
     """Return whether a group was removed since the recovery, or has got other replicas: the repair begins at once."""
-    metadata = node.groups.metadata
+    metadata = node.replicas.metadata
     if request.target == METADATA_GROUP or metadata.next_change <= request.change:
         return False
     replicas = metadata.ring().replica_set(request.target)

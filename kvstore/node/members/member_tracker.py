@@ -75,7 +75,7 @@ class MemberTracker:
     def join_request(self) -> JoinRequest | None:
         """Return the request for a member at `cluster.join`; None while a founded node does not know its timeline."""
         node = self._node
-        timeline = node.groups.metadata.timeline
+        timeline = node.replicas.metadata.timeline
         if self._identity.founded and not timeline:
             return None
         return JoinRequest(
@@ -88,7 +88,7 @@ class MemberTracker:
         )
 
     def follow_metadata(self, out: StepOutput) -> None:
-        listed = self._node.groups.metadata.member_list
+        listed = self._node.replicas.metadata.member_list
         if listed is not None and listed.epoch > self._identity.members_epoch:
             self._adopt(out, listed)
 
@@ -153,7 +153,7 @@ class MemberTracker:
     @property
     def _timeline(self) -> TimelineId:
         listed = self._identity.member_list
-        return self._node.groups.metadata.timeline if listed is None else listed.timeline
+        return self._node.replicas.metadata.timeline if listed is None else listed.timeline
 
     def _is_foreign(self, timeline: TimelineId) -> bool:
         """Return whether a timeline is of another founding. False as long as this node has none."""
@@ -184,7 +184,7 @@ class MemberTracker:
             out.effects.founding = ClusterFormation(identity.members, listed)
         self._end_if_removed(out)
         for peer in self._liveness.follow(listed):
-            node.groups.on_peer_down(out, peer)
+            node.replicas.on_peer_down(out, peer)
             node.forwards.fail_requests_to(out, peer)
         node.refused_peers.clear()
         if not was_founded:
@@ -209,9 +209,9 @@ class MemberTracker:
         if not moved:
             return
         report = AddressReport(moved[0])
-        group = node.groups.metadata_group
+        group = node.replicas.metadata_group
         if group.raft.is_leader:
-            node.groups.touch(METADATA_GROUP)
+            node.replicas.touch(METADATA_GROUP)
             on_address_report(out, group, report)
         elif group.raft.leader is not None:
             node.forwards.notify(out, report, group.raft.leader)

@@ -62,7 +62,7 @@ class NodeReporter:
 
     def on_heartbeat(self, now: Millis) -> NodeReport | None:
         """Read a slice, and return a report if one is due."""
-        node, metadata = self._node, self._node.groups.metadata
+        node, metadata = self._node, self._node.replicas.metadata
         is_changing = _is_changing(metadata)
         if metadata.level < GROUPS_LEVEL or not (is_changing or self._has_usage):
             return None
@@ -74,9 +74,9 @@ class NodeReporter:
             node.me,
             self._sizes,
             self._load,
-            leads=sum(host.raft.is_leader for host in node.groups.raft_groups()),
+            leads=sum(host.raft.is_leader for host in node.replicas.raft_groups()),
             is_leaving=me.standing is MembershipState.LEAVING,
-            hint_stores=sum(1 for _ in node.groups.hint_stores),
+            hint_stores=sum(1 for _ in node.replicas.hint_stores),
             ledger_entries=0 if node.ledger_hand_over.is_complete else node.ledger.entries,
         )
         if not self._is_due and now < self._report_at and report == self._last:
@@ -118,7 +118,7 @@ class NodeReporter:
 
     def _data_ids(self, keyspace: Keyspace) -> Iterator[int]:
         here = (each.group for each in keyspace.partitions if self._node.me in each.replicas)
-        return (data for partition in here if (data := data_of(self._node.groups, partition)) is not None)
+        return (data for partition in here if (data := data_of(self._node.replicas, partition)) is not None)
 
     def _read(self, data: int) -> Iterator[tuple[int, int]]:
         for table in (VALUE, HISTORY):

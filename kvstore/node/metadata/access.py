@@ -41,7 +41,7 @@ def known_access(node: "Node", *, has_caught_up: bool = False) -> Access | None:
     A node that joins, or has lost its disk, applies old entries first. They may be from before the cluster was locked.
     So its recovery must be complete, unless it `has_caught_up` with its peers.
     """
-    metadata = node.groups.metadata
+    metadata = node.replicas.metadata
     if not metadata.epoch or node.ring is None or node.me not in node.ring.nodes:
         return None
-    return metadata.access if has_caught_up or not node.groups.metadata_group.group_metadata.voter_status else None
+    return metadata.access if has_caught_up or not node.replicas.metadata_group.group_metadata.voter_status else None

@@ -441,8 +441,8 @@ def reaches_majority(replicas: Collection[NodeId], liveness: Liveness) -> bool:
 
 
 def _is_served(node: "Node", keyspace: Keyspace, partition: Partition) -> bool:
-    settings, host = keyspace.settings, node.groups.raft_group(partition.carrier or partition.group)
-    if host is not None and node.groups.is_settled(host):
+    settings, host = keyspace.settings, node.replicas.raft_group(partition.carrier or partition.group)
+    if host is not None and node.replicas.is_settled(host):
         return host.raft.leader is not None
     up = sum(replica == node.me or node.liveness.is_up(replica) for replica in partition.replicas)
     if settings.mode == "leader":

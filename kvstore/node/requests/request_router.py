@@ -146,7 +146,7 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
                 out, handle, request, node.open_requests.deadline_of(handle)
             )
         case WhyNotGcRequest():
-            leader = node.groups.multileader_partition(request.group)
+            leader = node.replicas.multileader_partition(request.group)
             if leader is not None:
                 out.reply(handle, leader.why_not_gc(request.key, out.now.wall))
             else:
@@ -156,15 +156,15 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
         case BackupMarkRequest() | BackupPageRequest() | BackupLogRequest() | RestorePageRequest():
             node.backups.on_request(out, handle, request)
         case KeyCopyRequest():
-            copy = read_key_copy(node.groups, request.group, request.key, out.now.wall)
+            copy = read_key_copy(node.replicas, request.group, request.key, out.now.wall)
             out.reply(handle, AdminResult(msgspec.msgpack.encode(copy)))
         case ScrubRequest():
             _check_founded(node)
             node.scrubber.request_pass(handle)
         case RingRequest(epoch=epoch) if epoch == LEADERS_EPOCH:
             _check_founded(node)
-            node.groups.touch(METADATA_GROUP)
-            node.groups.metadata_group.read_epoch(out, handle)
+            node.replicas.touch(METADATA_GROUP)
+            node.replicas.metadata_group.read_epoch(out, handle)
         case RingRequest(epoch=epoch, is_stored=is_stored):
             (node.stored_epoch_waiters if is_stored else node.epoch_waiters).add(handle, epoch)
         case HoldLevelRequest(held=held):
@@ -198,8 +198,8 @@ def _check_founded(node: "Node") -> None:
 
 
 def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, forwarded: bool) -> None:
-    place = node.groups.place_of(request.group)
-    host = node.groups.partition(request.group)
+    place = node.replicas.place_of(request.group)
+    host = node.replicas.partition(request.group)
     if host is None or (isinstance(host, LeaderPartition) and not host.carrier.raft.is_leader):
         leader = host.raft.leader if host is not None else None
         _forward(node, out, handle, request, leader or _find_replica(node, out, place), forwarded)
@@ -208,7 +208,7 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
         request = with_default_ttl(request, place.keyspace.settings.ttl_ms)
     batch = node.open_requests.check_write(request, place)
     if type(batch) is not PutBatch:
-        check_edits(batch, node.groups.metadata.level)
+        check_edits(batch, node.replicas.metadata.level)
     if isinstance(batch, CommitBatch):
         assert isinstance(host, LeaderPartition), "`check_write` refuses transactions in this mode"
         _commit_all(node, out, handle, request, host, batch)
@@ -225,15 +225,15 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
         raise
     if isinstance(host, LeaderPartition):
         host.write(out, handle, request, batch)
-        node.groups.touch(host.carrier.group)
+        node.replicas.touch(host.carrier.group)
     elif not forwarded and _forward_if_recovering(node, out, handle, request, host):
         return
     else:
         assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses transactions in this mode"
         host.write(out, handle, request, batch, node.open_requests.deadline_of(handle))
-        node.groups.touch(host.group)
+        node.replicas.touch(host.group)
     count = len(batch)
-    node.groups.gathering.commands += count
+    node.replicas.gathering.commands += count
     node.operations["write"] += count
     node.usage.operations[place.keyspace.id] += count
 
@@ -255,7 +255,7 @@ def _on_transaction(
         node.transaction_coordinators.begin(out, handle, host, batch, node.open_requests.deadline_of(handle), acks)
         return
     host.release(out, TransactionId(batch.client, batch.sequence))
-    node.groups.touch_partition(host.group)
+    node.replicas.touch_partition(host.group)
     out.reply(handle, Written(msgspec.msgpack.encode([]), host.receipt()))
 
 
@@ -265,7 +265,7 @@ def _commit_together(node: "Node", out: StepOutput, handle: int, host: LeaderPar
     Return False if that is not so. Raises the errors of `check_write`, ClockTooFarAhead or OperationExpired.
     """
     group = host.carrier
-    found = {GroupId(number): node.groups.partition(GroupId(number)) for number, _ in commit.shares}
+    found = {GroupId(number): node.replicas.partition(GroupId(number)) for number, _ in commit.shares}
     partitions = {n: each for n, each in found.items() if isinstance(each, LeaderPartition) and each.carrier is group}
     if not isinstance(group, SharedGroup) or len(partitions) < len(found):
         return False
@@ -274,15 +274,15 @@ def _commit_together(node: "Node", out: StepOutput, handle: int, host: LeaderPar
     node.open_requests.check_clock()
     shares = {GroupId(number): share for number, share in Coordinator.of(host.group, commit).shares.items()}
     for number, share in shares.items():
-        place = node.groups.place_of(number)
+        place = node.replicas.place_of(number)
         node.open_requests.check_transaction(share, place, len(msgspec.msgpack.encode(share)))
         shares[number] = share_with_ttl(share, place.keyspace.settings.ttl_ms)
     try:
         group.joints.add(JointCommit.of_one(out, handle, shares, partitions))
     except TransactionConflict:
         host.abort(out, handle, shares[host.group])
-    node.groups.touch(group.group)
-    node.groups.gathering.commands += 1
+    node.replicas.touch(group.group)
+    node.replicas.gathering.commands += 1
     return True
 
 
@@ -300,8 +300,8 @@ def _commit_all(
         joint.reply(out, Index(0))
         return
     group.joints.add(joint)
-    node.groups.touch(group.group)
-    node.groups.gathering.commands += len(batch.transactions)
+    node.replicas.touch(group.group)
+    node.replicas.gathering.commands += len(batch.transactions)
     node.operations["write"] += joint.stamps
     node.usage.operations[keyspace] += len(batch.transactions)
 
@@ -312,16 +312,16 @@ def _partitions_beside(
     """Return those of the partitions that have the keyspace and the group of `host`."""
     partitions, keyspace = {}, host.settings.keyspace
     for number in dict.fromkeys(numbers):
-        each = node.groups.partition(number)
+        each = node.replicas.partition(number)
         if isinstance(each, LeaderPartition) and each.carrier is host.carrier and each.settings.keyspace == keyspace:
             partitions[number] = each
     return partitions
 
 
 def _read(node: "Node", out: StepOutput, handle: int, request: AnyRead, forwarded: bool) -> None:
-    place = node.groups.place_of(request.group)
+    place = node.replicas.place_of(request.group)
     node.open_requests.check_read(request, place)
-    host = node.groups.partition(request.group)
+    host = node.replicas.partition(request.group)
     if host is None:
         _forward(node, out, handle, request, _find_replica(node, out, place), forwarded)
         return
@@ -342,18 +342,18 @@ def _read(node: "Node", out: StepOutput, handle: int, request: AnyRead, forwarde
         case OutcomeRequest():
             node.operations["outcome"] += 1
     if isinstance(host, LeaderPartition):
-        node.groups.touch(host.carrier.group)
+        node.replicas.touch(host.carrier.group)
         if type(request) is ReadRequest and request.spans and request.lock and host.raft.is_leader:
             host.carrier.active.update(_partitions_beside(node, host, groups_of(place.keyspace, request.keys)))
         host.read(out, handle, request, forwarded=forwarded)
     else:
         assert not isinstance(request, HistoryRequest), "`check_read` refuses it in this mode"
-        node.groups.touch(host.group)
+        node.replicas.touch(host.group)
         host.read(out, handle, request, node.open_requests.deadline_of(handle))
 
 
 def _feed(node: "Node", out: StepOutput, handle: int, request: FeedRequest, forwarded: bool) -> None:
-    place, host = node.groups.place_of(request.group), node.groups.partition(request.group)
+    place, host = node.replicas.place_of(request.group), node.replicas.partition(request.group)
     check_bound(request.prefix)
     if host is None and request.after and place.keyspace.settings.mode == "leaderless":
         raise NotReady(f"{node.me} has no replica of this partition, and each replica has a feed of its own")
@@ -396,8 +396,8 @@ def _forward_feed(node: "Node", out: StepOutput, handle: int, request: FeedReque
 
 def _leaderless_partition(node: "Node", group: GroupId) -> LeaderlessPartition:
     """Return this node's leaderless replica of the group. Raises WrongMode or InvalidRequest if there is none."""
-    place = node.groups.place_of(group)
-    host = node.groups.touch(group)
+    place = node.replicas.place_of(group)
+    host = node.replicas.touch(group)
     if place.keyspace.settings.mode != "leaderless":
         raise WrongMode(
             f"{place.keyspace.name} is in {place.keyspace.settings.mode} mode: its replicas follow logs, and "
@@ -460,9 +460,9 @@ def _change(
 ) -> None:
     if isinstance(request, CreateKeyspaceRequest) and request.settings.function:
         node.functions.check(request.settings.function, node.me)
-    host = node.groups.touch_partition(request.group)
+    host = node.replicas.touch_partition(request.group)
     if host is None and request.group != METADATA_GROUP:
-        replicas = node.groups.place_of(request.group).partition.replicas
+        replicas = node.replicas.place_of(request.group).partition.replicas
         _forward(node, out, handle, request, _preferred_replica(node, out, replicas), forwarded)
         return
     if host is None:
@@ -488,7 +488,7 @@ def read_key(node: "Node", group: GroupId, key: bytes, now: Millis) -> bytes | N
     Raises NotReady if only a request can find out: in other modes, without a lease, if a prepared transaction may have
     written the key, and for a value that may have expired. Raises Corruption for a damaged row.
     """
-    partition = node.groups.partition(group)
+    partition = node.replicas.partition(group)
     if not isinstance(partition, LeaderPartition) or node.open_requests.stopping:
         raise NotReady("this replica does not serve direct reads")
     state = partition.state

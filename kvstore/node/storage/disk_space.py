@@ -63,7 +63,7 @@ class DiskSpace:
         node = self._node
         engine, flusher = node.engine, node.flush_scheduler
         free_bytes = engine.free_bytes()
-        waiting_bytes, flushing_bytes = flusher.unflushed_bytes(node.groups)
+        waiting_bytes, flushing_bytes = flusher.unflushed_bytes(node.replicas)
         may_wait_bytes = flusher.may_wait_bytes(waiting_bytes, flushing_bytes, more_bytes)
         # small rows take up to about twice their size in the pages of a B-tree
         accepted_bytes = 2 * (waiting_bytes + flushing_bytes)
@@ -91,17 +91,17 @@ class DiskSpace:
 
     def drops_for_flush(self, group: GroupId, message: PeerMessage) -> bool:
         """Return whether a message is dropped while the node `exceeds_unflushed_limit`, and count it."""
-        return needs_disk_space(message) and self._waits_for_flush(self._node.groups.host(group))
+        return needs_disk_space(message) and self._waits_for_flush(self._node.replicas.host(group))
 
     def drops_page(self, group: GroupId, page: PageFetched) -> bool:
         """Return whether a page is dropped that a leaderless replica would store. Pages of scans never are."""
         node = self._node
-        host = node.groups.host(group)
+        host = node.replicas.host(group)
         if not (page.records and isinstance(host, LeaderlessPartition) and host.replica.would_store(page)):
             return False
         # All partitions may copy at the same time, and their pages are in the log before they become rows.
         size_bytes = WRITES_PER_BYTE * sum(len(key) + len(record) for key, record in page.records)
-        lacks_room = self.lacks_room(size_bytes + sum(node.flush_scheduler.unflushed_bytes(node.groups)))
+        lacks_room = self.lacks_room(size_bytes + sum(node.flush_scheduler.unflushed_bytes(node.replicas)))
         return lacks_room or (self.exceeds_unflushed_limit and self._waits_for_flush(host))
 
     def _waits_for_flush(self, host: "Host | None") -> bool:
@@ -113,7 +113,7 @@ class DiskSpace:
     def lacks_room(self, more_bytes: int) -> bool:
         """Return whether more data would reach the half of the disk's reserve that is kept for votes and deletes."""
         node = self._node
-        return node.engine.is_exhausted(more_bytes + sum(node.flush_scheduler.unflushed_bytes(node.groups)))
+        return node.engine.is_exhausted(more_bytes + sum(node.flush_scheduler.unflushed_bytes(node.replicas)))
 
     def check_write(self, size_bytes: int, frees_space: bool, place: Place) -> None:
         """Check that the disk has space for a write, together with all accepted writes that still wait in memory.

@@ -53,7 +53,7 @@ def _status(caller: Caller, node: Node, request: pb.StatusRequest) -> None:
 
 
 def _create_keyspace(caller: Caller, node: Node, request: pb.CreateKeyspaceRequest) -> None:
-    keyspaces = node.groups.metadata.keyspaces
+    keyspaces = node.replicas.metadata.keyspaces
     if request.if_absent and keyspaces.get(request.name) is not None and caller.sees(request.name):
         return
     if request != CREATE_WATCH_GROUPS or not any(caller.sees(keyspace.name) for keyspace in keyspaces):
@@ -72,7 +72,7 @@ def _accept_keyspace(caller: Caller, node: Node, request: pb.AcceptKeyspaceReque
 
 def _drop_keyspace(caller: Caller, node: Node, request: pb.DropKeyspaceRequest) -> None:
     caller.require(ADMIN, request.name)
-    keyspace = node.groups.metadata.keyspaces.get(request.name)
+    keyspace = node.replicas.metadata.keyspaces.get(request.name)
     if keyspace is not None and keyspace.settings.quota_bytes:
         caller.require(ADMIN)  # it could be created again without the quota
 
@@ -90,7 +90,7 @@ def _partition_admin(caller: Caller, node: Node, request: Any) -> None:
         return
     caller.check()
     group = GroupId(request.group)
-    if group == METADATA_GROUP or not caller.allows(ADMIN, node.groups.place_of(group).keyspace.name):
+    if group == METADATA_GROUP or not caller.allows(ADMIN, node.replicas.place_of(group).keyspace.name):
         raise caller.denied(f"admin on the keyspace of partition {group}")
 
 
@@ -103,7 +103,7 @@ def _restore_page(caller: Caller, node: Node, request: pb.RestorePageRequest) ->
 
 def _backup_mark(caller: Caller, node: Node, request: pb.BackupMarkRequest) -> None:
     """For group 0 the call returns only the time, which every backup needs."""
-    keyspaces = node.groups.metadata.keyspaces
+    keyspaces = node.replicas.metadata.keyspaces
     if request.group != METADATA_GROUP or caller.allows(ADMIN):
         _partition_admin(caller, node, request)
     elif not any(caller.allows(ADMIN, keyspace.name) for keyspace in keyspaces):
@@ -148,7 +148,7 @@ def _change_access(caller: Caller, node: Node, request: access_pb2.ChangeAccessR
         case "create_token":
             is_own = has_password and request.create_token.user in ("", caller.name)
         case "delete_token":
-            token = node.groups.metadata.access.tokens.get(request.delete_token)
+            token = node.replicas.metadata.access.tokens.get(request.delete_token)
             is_own = token is not None and token.user == caller.name
         case _:
             is_own = False

@@ -63,7 +63,7 @@ class DataRules:
     __slots__ = ("_caller", "_groups", "_rights", "_runtime")
 
     def __init__(self, caller: Caller, runtime: "NodeRuntime") -> None:
-        self._caller, self._runtime, self._groups, self._rights = caller, runtime, runtime.node.groups, caller.rights
+        self._caller, self._runtime, self._groups, self._rights = caller, runtime, runtime.node.replicas, caller.rights
 
     def check(self, request: DataRequest) -> None:
         if self._rights is ALL_RIGHTS:

@@ -56,9 +56,9 @@ class Freshness:
     def refresh(self) -> None:
         """Send the queries that are needed. The gate calls this several times a second."""
         node = self._runtime.node
-        if not node.groups.metadata.epoch:
+        if not node.replicas.metadata.epoch:
             return
-        if node.groups.metadata_group.group_metadata.voter_status and not self._has_caught_up:
+        if node.replicas.metadata_group.group_metadata.voter_status and not self._has_caught_up:
             self._compare_with_peers()
         if self.bound_ms and (leader := node.leader_of(METADATA_GROUP)) is not None:
             on_epoch = partial(self._on_epoch, self._runtime.now().monotonic + self.bound_ms)
@@ -76,7 +76,7 @@ class Freshness:
     def _compare_with_peers(self) -> None:
         node, epochs = self._runtime.node, self._peer_epochs
         reachable = [peer for peer in node.liveness.peers if not node.liveness.is_down(peer)]
-        if epochs.keys() >= set(reachable) and 0 < max(epochs.values(), default=0) <= node.groups.metadata.epoch:
+        if epochs.keys() >= set(reachable) and 0 < max(epochs.values(), default=0) <= node.replicas.metadata.epoch:
             self._has_caught_up = True
             return
         for peer in reachable:

@@ -43,12 +43,12 @@ async def admit_sync_messages(caller: Caller, runtime: "NodeRuntime", messages: 
     """
     while True:
         try:
-            siblings = [one for each in messages for one in _checked_siblings(caller, runtime.node.groups, *each)]
+            siblings = [one for each in messages for one in _checked_siblings(caller, runtime.node.replicas, *each)]
         except Corruption as error:
             raise MalformedFrame(str(error)) from error
         ahead_ms = ms_ahead(runtime.node, runtime.now().wall, max((each.stamp for each in siblings), default=0))
         if not ahead_ms or caller.rights is ALL_RIGHTS:
-            return [(group, _with_own_ids(caller, runtime.node.groups, group, each)) for group, each in messages]
+            return [(group, _with_own_ids(caller, runtime.node.replicas, group, each)) for group, each in messages]
         await asyncio.sleep(ahead_ms / 1000)
 
 

@@ -112,7 +112,7 @@ class AdminApi(AccessApi, BackupApi):
                 return await getattr(self, name)(request, deadline_ms) or reply_type()
         with audited(name, request, caller.name):
             check_admin_call(caller, self._host.node, request)
-            if name not in WITH_KNOWN_RIGHTS and self._host.node.groups.metadata.access.users:
+            if name not in WITH_KNOWN_RIGHTS and self._host.node.replicas.metadata.access.users:
                 deadline_ms -= await self._catch_up(name, deadline_ms)
                 check_admin_call(caller, self._host.node, request)
             try:
@@ -137,7 +137,7 @@ class AdminApi(AccessApi, BackupApi):
     async def get_ring(self, request: pb.GetRingRequest, deadline_ms: int) -> ring_pb2.Ring:
         if request.latest:
             await self._wait_for_latest_ring(deadline_ms)
-            check_founded(self._host.node.groups.metadata)
+            check_founded(self._host.node.replicas.metadata)
         encode = encode_compact if request.compact else encode_ring
         ring = self._host.node.member_tracker.addresses.for_clients(self._ring())
         return encode(ring, self._host.node.leader_of, visible_keyspaces(self._caller))
@@ -150,11 +150,11 @@ class AdminApi(AccessApi, BackupApi):
 
     def _settled_level(self) -> int:
         """Return the format level. Raises NotReady during the founding, in which it rises."""
-        check_founded(self._host.node.groups.metadata)
+        check_founded(self._host.node.replicas.metadata)
         return self._ring().level
 
     async def create_keyspace(self, request: pb.CreateKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
-        check_founded(self._host.node.groups.metadata)
+        check_founded(self._host.node.replicas.metadata)
         settings = _decode_settings(
             request, tuple(node for node in self._ring().nodes.values() if node.may_hold_replicas)
         )
@@ -191,7 +191,7 @@ class AdminApi(AccessApi, BackupApi):
         return self._ring()
 
     async def drop_keyspace(self, request: pb.DropKeyspaceRequest, deadline_ms: int) -> None:
-        check_founded(self._host.node.groups.metadata)
+        check_founded(self._host.node.replicas.metadata)
         ends_at = now() + deadline_ms / 1000
         await self._wait_for_latest_ring(deadline_ms)
         keyspace = self._ring().keyspace(request.name)
@@ -220,7 +220,7 @@ class AdminApi(AccessApi, BackupApi):
         if self._settled_level() < GROUPS_LEVEL:
             raise InvalidRequest("a hand-over needs format level 2: `kvstore cluster level` shows what it waits for")
         epoch = int(await self._submit(HandOverRequest(partition, to), deadline_ms))
-        groups = self._host.node.groups
+        groups = self._host.node.replicas
 
         def has_ended(ring: Ring) -> bool:
             hand_over = groups.metadata.hand_over
@@ -311,7 +311,7 @@ class AdminApi(AccessApi, BackupApi):
         """Return whether each partition of a keyspace that has a replica on this node has a leader."""
         node, keyspace = self._host.node, ring.keyspaces.get(name)
         partitions = () if keyspace is None else keyspace.partitions
-        return all(node.groups.raft_group(part.group) is None or node.leader_of(part.group) for part in partitions)
+        return all(node.replicas.raft_group(part.group) is None or node.leader_of(part.group) for part in partitions)
 
     async def wait_for_ring(self, is_reached: Callable[[Ring], bool], deadline_ms: int) -> None:
         """Wait until this node's ring satisfies `is_reached`. The leader of group 0 has applied the change before.

@@ -60,7 +60,7 @@ class BackupApi:
     async def backup_mark(self, request: pb.BackupMarkRequest, deadline_ms: int) -> pb.BackupReply:
         group, node = GroupId(request.group), self._host.node
         check_level(node.ring)
-        if group != METADATA_GROUP and node.groups.place_of(group).keyspace.settings.mode == "leader":
+        if group != METADATA_GROUP and node.replicas.place_of(group).keyspace.settings.mode == "leader":
             return await self._mark_at_leader(group, request.closes, deadline_ms)
         return await self._at_replica(
             cluster_requests.BackupMarkRequest(group, request.node, request.closes), deadline_ms

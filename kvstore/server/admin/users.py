@@ -54,16 +54,16 @@ class AccessApi:
     async def _wait_for_latest_ring(self, deadline_ms: int) -> None: ...
 
     async def who_am_i(self, request: pb.WhoAmIRequest, deadline_ms: int) -> pb.WhoAmIReply:
-        identity = identity_of(self._host.node.groups.metadata.access, self._caller.login if self._caller else None)
+        identity = identity_of(self._host.node.replicas.metadata.access, self._caller.login if self._caller else None)
         return pb.WhoAmIReply(identity_json=msgspec.json.encode(identity))
 
     async def list_access(self, request: pb.ListAccessRequest, deadline_ms: int) -> pb.ListAccessReply:
         only_user = None if self._caller is None or self._caller.allows(Right.ADMIN) else self._caller.name
-        report = report_of(self._host.node.groups.metadata.access, only_user)
+        report = report_of(self._host.node.replicas.metadata.access, only_user)
         return pb.ListAccessReply(access_json=msgspec.json.encode(report))
 
     async def backup_access(self, request: pb.BackupAccessRequest, deadline_ms: int) -> pb.BackupAccessReply:
-        return pb.BackupAccessReply(access=msgspec.msgpack.encode(self._host.node.groups.metadata.access))
+        return pb.BackupAccessReply(access=msgspec.msgpack.encode(self._host.node.replicas.metadata.access))
 
     async def change_access(self, request: pb.ChangeAccessRequest, deadline_ms: int) -> pb.ChangeAccessReply:
         if self._caller is None:
@@ -91,8 +91,8 @@ class AccessChange:
         otherwise add a user.
         """
         ends_at = self._runtime.now().monotonic + deadline_ms
-        check_founded(self._runtime.node.groups.metadata)
-        if self._runtime.node.groups.metadata.level < GROUPS_LEVEL:  # the leader may be a version that drops it
+        check_founded(self._runtime.node.replicas.metadata)
+        if self._runtime.node.replicas.metadata.level < GROUPS_LEVEL:  # the leader may be a version that drops it
             raise NotYetAvailable(ACCESS_NEEDS_LEVEL)
         token = format_token(secrets.token_bytes(RANDOM_BYTES)) if request.HasField("create_token") else ""
         action = await self._action_of(request, token)

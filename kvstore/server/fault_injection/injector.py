@@ -73,7 +73,7 @@ class NodeFaultInjector(Collector):
         self._disk.set_fsync_delay(faults.fsync_us_min, faults.fsync_us_max)
         self._disk.fail_next(faults.failing_fsync)
         self._disk.set_full(faults.disk_full)
-        self._runtime.node.groups.set_repair_paused(faults.pauses_repair)
+        self._runtime.node.replicas.set_repair_paused(faults.pauses_repair)
         clocks = (faults.wall_offset_ms, faults.clock_rate or _TRUE_RATE)
         if clocks != self._clocks:
             self._clocks = clocks

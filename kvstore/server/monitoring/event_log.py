@@ -71,7 +71,7 @@ class ClusterEventLog:
 
     def log_changes(self, node: "Node") -> None:
         """Log keyspaces that were created or dropped, and moves that have begun or ended, since the node was ready."""
-        keyspaces = node.groups.metadata.keyspaces
+        keyspaces = node.replicas.metadata.keyspaces
         if self._keyspaces is not None and self._keyspaces is not keyspaces:
             changes = keyspaces.changes_since(self._keyspaces)
             if created := [after.name for before, after in changes if after and not before]:
@@ -80,7 +80,7 @@ class ClusterEventLog:
                 self._log(INFO, "keyspace dropped: %s", format_names(dropped))
         if self._keyspaces is not None or node.is_serving:
             self._keyspaces = keyspaces
-        moves = {move.group: move for move in moves_status(node)} if node.groups.metadata.changes else {}
+        moves = {move.group: move for move in moves_status(node)} if node.replicas.metadata.changes else {}
         for group in sorted(self._moves.keys() - moves.keys()):
             self._log(INFO, "the move of %s has ended", self._moves.pop(group))
         for group in sorted(moves.keys() - self._moves.keys()):
@@ -92,7 +92,7 @@ class ClusterEventLog:
         """Log the number of groups that this node leads. Called periodically only, as an election changes it many
         times.
         """
-        hosts = list(node.groups.raft_groups())
+        hosts = list(node.replicas.raft_groups())
         leads = sum(host.raft.is_leader for host in hosts)
         if leads != self._leader_count:
             self._leader_count = leads
@@ -105,8 +105,8 @@ class ClusterEventLog:
         if state != self._disk_state:
             self._disk_state = state
             self._log(WARNING, "%s", problem or "the disk has free space again")
-        if node.groups.discards > self._discards:
-            self._discards = node.groups.discards
+        if node.replicas.discards > self._discards:
+            self._discards = node.replicas.discards
             self._log(WARNING, "the outdated rows of a group were deleted to make room for its snapshot")
 
     def log_stall(self, is_stalled: bool) -> None:
@@ -124,7 +124,7 @@ class ClusterEventLog:
         if self._is_recovering and node.has_its_data:
             self._is_recovering = False
             self._log(INFO, "all replicas have recovered: this node has its data again")
-        elif not self._is_recovering and node.identity.wiped and node.groups.metadata_group.raft.recovery is not None:
+        elif not self._is_recovering and node.identity.wiped and node.replicas.metadata_group.raft.recovery is not None:
             self._is_recovering = True
             self._log(WARNING, "this node lacks the data of its last disk, and is not ready until it has copied it")
 
@@ -136,14 +136,14 @@ class ClusterEventLog:
 
     def log_metadata(self, node: "Node") -> None:
         """Log that the metadata on disk is damaged, and that a peer has replaced it."""
-        damage = node.groups.metadata_group.damage if node.identity.founded else ""
+        damage = node.replicas.metadata_group.damage if node.identity.founded else ""
         if damage != self._metadata_damage:
             self._metadata_damage = damage
             self._log(WARNING, "%s", damage or "the damaged metadata was replaced by a copy")
 
     def log_siblings(self, node: "Node") -> None:
         """Log keys that have reached the warning level of siblings, each once."""
-        for host in node.groups.leaderless_partitions():
+        for host in node.replicas.leaderless_partitions():
             for key, count in host.replica.sibling_counter.keys.items():
                 if (host.group, key) not in self._reported_keys:
                     self._reported_keys.add((host.group, key))

@@ -236,7 +236,7 @@ def raft_group_metrics(replicas: Replicas) -> Iterator[Metric]:
 
 def plan_metrics(node: "Node") -> Iterator[Metric]:
     """Return the metrics of members and moves. Only the leader of group 0 counts pending and ended moves."""
-    metadata, coordinator = node.groups.metadata, node.metadata_leader.plans
+    metadata, coordinator = node.replicas.metadata, node.metadata_leader.plans
     members = GaugeMetricFamily("kvstore_members", "Nodes of the cluster, by their state.", labels=["state"])
     for state in MembershipState:
         members.add_metric([state], sum(each.standing is state for each in metadata.nodes))
@@ -445,12 +445,12 @@ class NodeCollector(Collector):
         yield from conflict_metrics(conflicts_status(node))
         yield from transaction_metrics(transactions_status(node))
         yield from self._groups()
-        yield from raft_group_metrics(node.groups)
+        yield from raft_group_metrics(node.replicas)
         yield from plan_metrics(node)
         yield from keyspace_metrics(node)
-        yield from leaderless_metrics(node.groups.leaderless_partitions())
-        yield from hedging_metrics(node.groups.hedging.counts)
-        yield from multileader_metrics(node.groups.multileader_partitions())
+        yield from leaderless_metrics(node.replicas.leaderless_partitions())
+        yield from hedging_metrics(node.replicas.hedging.counts)
+        yield from multileader_metrics(node.replicas.multileader_partitions())
         yield from self._merges()
 
     def _peers(self) -> Iterator[Metric]:
@@ -470,7 +470,7 @@ class NodeCollector(Collector):
             "kvstore_peer_patience_seconds", "Delay before a read is also sent to another replica.", labels=["peer"]
         )
         for name in node.liveness.peers:
-            delays.add_metric([name], node.groups.hedging.delay_ms(name, now) / 1_000)
+            delays.add_metric([name], node.replicas.hedging.delay_ms(name, now) / 1_000)
         yield delays
         refused = GaugeMetricFamily(
             "kvstore_peer_refused", "1 if the peer's configuration does not match.", labels=["peer"]
@@ -516,7 +516,7 @@ class NodeCollector(Collector):
         )
         flush_lag = GaugeMetricFamily("kvstore_flush_lag", "Entries applied, not flushed.", labels=labels)
         expired = CounterMetricFamily("kvstore_expired_rows", "Expired values removed from the disk.", labels=labels)
-        for host in self._node.groups.raft_groups():
+        for host in self._node.replicas.raft_groups():
             name = [str(host.group)]
             state = host.state
             applied = state.applied.index if state is not None else 0

@@ -352,7 +352,9 @@ class HomeClusterClient:
         A folder that has writes already does not wait: commit 2c0d979 did not, and its folders must open offline.
         """
         keyspace, _ = self._keyspace(name)
-        hosts = [self._runtime.node.groups.multileader_partition(partition.group) for partition in keyspace.partitions]
+        hosts = [
+            self._runtime.node.replicas.multileader_partition(partition.group) for partition in keyspace.partitions
+        ]
         if keyspace.settings.conflicts != "lww" or any(host and any(host.replica.vector.values()) for host in hosts):
             return
         ends_at = self._runtime.loop.time() + WELCOME_S_MAX
@@ -378,7 +380,9 @@ class HomeClusterClient:
         if isinstance(self.refused.get(name), Unauthenticated | PermissionDenied):  # the user may have changed
             await self._restart(name)
         keyspace, _ = self._keyspace(name)
-        hosts = [self._runtime.node.groups.multileader_partition(partition.group) for partition in keyspace.partitions]
+        hosts = [
+            self._runtime.node.replicas.multileader_partition(partition.group) for partition in keyspace.partitions
+        ]
         barriers = [SyncBarrier(host.replica) for host in hosts if host is not None]
         self._sync_waiting.set()
         try:

@@ -269,7 +269,7 @@ class ServerSession:
     def _on_ring(self) -> None:
         if not self._is_welcomed:
             return
-        keyspaces = 0 if self._rings.wants_deltas else len(self._runtime.node.groups.metadata.keyspaces)
+        keyspaces = 0 if self._rings.wants_deltas else len(self._runtime.node.replicas.metadata.keyspaces)
         extra_intervals = keyspaces // KEYSPACES_PER_INTERVAL
         self._must_send_ring |= not extra_intervals  # it goes with the next reply
         if self._ring_timer is None:

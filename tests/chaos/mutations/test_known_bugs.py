@@ -76,11 +76,11 @@ def snapshot_during_compaction():
         cluster.answer(leader, cluster.put(key, bytes(300)))
     cluster.run(2_000)
     cluster.start(follower)
-    host = cluster.nodes[follower].groups.raft_group(cluster.group_of(b"0"))
+    host = cluster.nodes[follower].replicas.raft_group(cluster.group_of(b"0"))
     old_data, written, flushed = host.group_metadata.data, {}, set()
     while host.group_metadata.data == old_data or host.state is None:
         if host.group_metadata.staging:
-            flushed.add(cluster.nodes[leader].groups.raft_group(host.group).state.flushed.index)
+            flushed.add(cluster.nodes[leader].replicas.raft_group(host.group).state.flushed.index)
             if len(written) < 30:
                 key = keys[39 - len(written)]
                 written[key] = cluster.request(leader, cluster.put(key, b"later"))
@@ -91,7 +91,7 @@ def snapshot_during_compaction():
             name, event = cluster.inbox.popleft()
             cluster.step(name, [event])
     assert len(flushed) > 1
-    state = cluster.nodes[follower].groups.get(cluster.group_of(b"0")).state
+    state = cluster.nodes[follower].replicas.get(cluster.group_of(b"0")).state
     for key, handle in written.items():
         is_applied = handle in cluster.answers and cluster.answers[handle].receipt.index <= state.applied.index
         assert (state.read(key)[1] == b"later") == is_applied, "the snapshot mixes two instants"
@@ -104,7 +104,7 @@ def damage_on_a_minority():
     damaged, behind = (name for name in cluster.names if name != leader)
     cluster.crash(behind)
     assert isinstance(cluster.answer(leader, cluster.put(b"k", b"v")), Written)
-    raft = cluster.nodes[damaged].groups.raft_group(group).raft
+    raft = cluster.nodes[damaged].replicas.raft_group(group).raft
     cluster.crash(leader)
     cluster.crash(damaged)
     key, batch = log_key(raft.group, raft.last.index), DiskBatch()
@@ -114,7 +114,7 @@ def damage_on_a_minority():
     for name in (damaged, behind, leader):
         cluster.start(name)
         cluster.run(3_000)
-    assert all(node.groups.get(group).state.read(b"k") for node in cluster.nodes.values()), "the write is lost"
+    assert all(node.replicas.get(group).state.read(b"k") for node in cluster.nodes.values()), "the write is lost"
 
 
 def power_cut_of_all_nodes():

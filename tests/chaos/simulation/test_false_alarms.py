@@ -81,7 +81,7 @@ def test_a_node_that_counts_as_wiped_may_recover_on_an_intact_disk():
     cluster, machine = run.cluster, run.machines[0]
 
     def is_recovering():
-        return any(each.raft.voter_status is not VoterStatus.VOTER for each in machine.node.groups.raft_groups())
+        return any(each.raft.voter_status is not VoterStatus.VOTER for each in machine.node.replicas.raft_groups())
 
     cluster.inject(WipeDisk(machine.name))
     cluster.inject(Restart((machine.name,)))
@@ -100,7 +100,7 @@ def test_a_coordinator_with_a_damaged_row_may_return_that_of_other_replicas():
     run.call(machine, run.write(1))
     run.cluster.run_for(SECOND)
     answer = run.call(machine, read)
-    state = machine.node.groups.leaderless_partition(run.group).state
+    state = machine.node.replicas.leaderless_partition(run.group).state
     with pytest.raises(Corruption):
         for _ in range(100):
             machine.flip_bit(b"v")
@@ -116,7 +116,7 @@ def test_a_delete_was_on_the_disks_that_have_collected_its_tombstone():
     answer = run.call(run.machines[0], delete)
 
     def with_record():
-        return [each for each in run.machines if each.node.groups.leaderless_partition(run.group).state.record(b"k")]
+        return [each for each in run.machines if each.node.replicas.leaderless_partition(run.group).state.record(b"k")]
 
     assert run.cluster.run_for(60 * SECOND, lambda: len(with_record()) == 1)
     (late,) = with_record()

@@ -69,7 +69,7 @@ def test_only_the_watched_keyspace_gets_an_archive():
             fill(cluster, db.keyspace(name))
         assert table_bytes(cluster._cluster.machines["n1"], b"w") < 10_000
         assert keys_after(db, cursor, 1) == [b"watched"]
-        metrics = {each.name: each for each in raft_group_metrics(cluster._cluster.machines["n1"].node.groups)}
+        metrics = {each.name: each for each in raft_group_metrics(cluster._cluster.machines["n1"].node.replicas)}
         assert [sample.value for sample in metrics["kvstore_group_retained_feeds"].samples] == [8]
 
 
@@ -110,7 +110,7 @@ def test_a_cursor_of_format_level_1_stays_valid_after_the_migration():
     cluster.run(3_000)
     partition = cluster.group_of(KEY)
     for node in cluster.nodes.values():
-        assert partition in node.groups.raft_group(partition).state.partitions.retained
+        assert partition in node.replicas.raft_group(partition).state.partitions.retained
     write(cluster, cluster.put(KEY, b"after"))
     assert changes(cluster, cursor)[0] == [b"after"]
 
@@ -186,7 +186,7 @@ def test_a_position_from_before_the_retention_is_refused_if_writes_are_missing()
         db.create_keyspace("other")
         fill(cluster, db.keyspace("other"))
         partition = db.where("k").group
-        group = cluster._cluster.machines["n1"].node.groups.raft_group(partition)
+        group = cluster._cluster.machines["n1"].node.replicas.raft_group(partition)
         with pytest.raises(FeedCompacted):
             list(log_retention.archived_writes_after(group, partition, 0))
 
@@ -252,5 +252,5 @@ def test_a_snapshot_spends_its_history_on_watched_keyspaces(monkeypatch):
         cluster.sleep(3)
         db.transfer_leader(place.group, away)
         cluster.sleep(0.2)
-        assert cluster._machine(away).node.groups.raft_group(place.group).raft.is_leader
+        assert cluster._machine(away).node.replicas.raft_group(place.group).raft.is_leader
         assert keys_after(db, cursor, 1) == [b"k"]

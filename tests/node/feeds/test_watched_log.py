@@ -137,7 +137,7 @@ def test_a_request_outlasts_the_log_that_other_partitions_fill(wide, monkeypatch
     for _ in range(200):
         wide.put(busy)
         wide.cluster.run(20)
-    assert wide.cluster.nodes[wide.leader].groups.partition(wide.group_of(busy)).raft.log_start.index > 100
+    assert wide.cluster.nodes[wide.leader].replicas.partition(wide.group_of(busy)).raft.log_start.index > 100
     entries_of, read = decoded_entries.LogReader.entries_of, []
     monkeypatch.setattr(
         decoded_entries.LogReader, "entries_of", lambda *span: read.append(span[4] - span[3]) or entries_of(*span)

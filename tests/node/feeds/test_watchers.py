@@ -144,7 +144,7 @@ def test_crdts_are_delivered_with_their_new_state(watched: Watched) -> None:
     for sequence in (500, 501):
         watched.write(Command(sequence, UPDATE, b"visits", add))
     (first, second) = [change.value for change in changes(watched.request(watched.position))]
-    state = watched.cluster.nodes[watched.leader].groups.get(watched.group).state  # type: ignore[union-attr]
+    state = watched.cluster.nodes[watched.leader].replicas.get(watched.group).state  # type: ignore[union-attr]
     assert first != second and state.read(b"visits")[1] == second  # type: ignore[union-attr, index]
 
 
@@ -171,7 +171,7 @@ def test_a_leader_with_a_damaged_state_delivers_nothing(watched: Watched) -> Non
         )
         for wait_ms in (500, 2_500)
     ]
-    host = cluster.nodes[watched.leader].groups.partition(watched.group)
+    host = cluster.nodes[watched.leader].replicas.partition(watched.group)
     assert isinstance(host, LeaderPartition)
     host.carrier._drop_state()
     cluster.run(2_000)

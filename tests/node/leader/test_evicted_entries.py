@@ -35,7 +35,7 @@ class Trial:
         return self.cluster._machine(name)
 
     def group(self, name):
-        return self.machine(name).node.groups.partition(self.partition).carrier
+        return self.machine(name).node.replicas.partition(self.partition).carrier
 
     def write(self, space, count):
         """Write an entry for each of these keys, and wait for their flush."""

@@ -63,7 +63,7 @@ def test_a_partition_with_many_queued_reads_does_not_starve_the_others():
     cluster = cluster_with_a_large_value()
     busy, node = cluster.group_of(KEY), cluster.nodes[cluster.leader_of(KEY)]
     other = next(group for group in map(cluster.group_of, (b"%d" % each for each in range(9))) if group != busy)
-    assert node.groups.partition(other).carrier is node.groups.partition(busy).carrier
+    assert node.replicas.partition(other).carrier is node.replicas.partition(busy).carrier
     submit(cluster, PageRequest(busy, b""), range(1_000, 1_200))
     submit(cluster, PageRequest(other, b""), [2_000])
     cluster.step(node.me, [])
@@ -75,7 +75,7 @@ def test_queued_reads_are_dropped_at_their_deadline():
     submit(cluster, PageRequest(cluster.group_of(KEY), b""), range(1_000, 4_000), deadline_ms=10)
     cluster.run(220)
     assert cluster.answers[3_999].code == "DeadlineExceeded"
-    assert cluster.nodes[cluster.leader_of(KEY)].groups.partition(cluster.group_of(KEY)).is_idle
+    assert cluster.nodes[cluster.leader_of(KEY)].replicas.partition(cluster.group_of(KEY)).is_idle
 
 
 @pytest.mark.parametrize("spans", [False, True])

@@ -34,7 +34,7 @@ def refused_keys(cluster):
 
 
 def locks_of(cluster, key):
-    return cluster.nodes[cluster.leader].groups.partition(cluster.group_of(key)).admission.locks
+    return cluster.nodes[cluster.leader].replicas.partition(cluster.group_of(key)).admission.locks
 
 
 def alone(cluster, key, request):

@@ -53,7 +53,7 @@ class Moving:
         return machine.node
 
     def host(self, name):
-        return self.node(name).groups.causal_partition(self.group)
+        return self.node(name).replicas.causal_partition(self.group)
 
     def values_on(self, name, key):
         record = self.host(name).state.record(key.encode())
@@ -64,11 +64,11 @@ class Moving:
 
     def leader(self):
         nodes = [machine.node for machine in self.simulator.up() if not machine.paused]
-        return next((node for node in nodes if node.groups.metadata_group.raft.is_leader), None)
+        return next((node for node in nodes if node.replicas.metadata_group.raft.is_leader), None)
 
     def waits_for(self):
         node = self.leader()
-        metadata = node.groups.metadata
+        metadata = node.replicas.metadata
         return [why for change in metadata.changes for why in node.metadata_leader.changes.waits_for(metadata, change)]
 
     def request(self, request):

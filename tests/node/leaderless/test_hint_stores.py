@@ -33,12 +33,12 @@ class CartsOnFiveNodes(Carts):
     def __init__(self, *, guest_hints_max: int = 1_000, partitions: int = 1, **settings: object) -> None:
         self.leaderless = LeaderlessConfig(guest_hints_max=guest_hints_max)
         super().__init__(5, partitions, exchange_ms=3_600_000, **settings)
-        place = self.nodes[self.names[0]].groups.place_of(self.group())
+        place = self.nodes[self.names[0]].replicas.place_of(self.group())
         self.a, self.b, self.c = place.partition.replicas
         self.others = [name for name in self.names if name not in place.partition.replicas]
 
     def hint_store(self, name: NodeId, key: bytes = b"k") -> HintStoreHost | None:
-        return self.nodes[name].groups.hint_stores.get(self.group(key))
+        return self.nodes[name].replicas.hint_stores.get(self.group(key))
 
     def kept(self, owner: NodeId, key: bytes = b"k") -> int:
         """Hints for a replica, on all nodes together."""
@@ -160,16 +160,16 @@ def test_a_fallback_node_keeps_hints_of_a_keyspace_that_its_metadata_on_disk_lac
     name = five.others[0]
     partitions = five.nodes[name].ring.keyspace("young").partitions
     group = next(each.group for each in partitions if five.c in each.replicas and name not in each.replicas)
-    sender = next(each for each in five.nodes[name].groups.place_of(group).partition.replicas if each != five.c)
+    sender = next(each for each in five.nodes[name].replicas.place_of(group).partition.replicas if each != five.c)
     hint = Store(1, [(b"k", RECORD)], owner=five.c)
     five.step(
         name, [FrameArrived(sender, five.incarnations[sender], [(group, hint)], five.nodes[sender].identity.boot)]
     )
     five.settle()
-    assert five.nodes[name].groups.hint_stores.hints() == {five.c: 1}
+    assert five.nodes[name].replicas.hint_stores.hints() == {five.c: 1}
     five.crash(name)
     five.start(name)
-    stores = five.nodes[name].groups.hint_stores
+    stores = five.nodes[name].replicas.hint_stores
     assert five.nodes[name].ring.keyspaces.get("young") is None
 
     out = StepOutput(five.instant())
@@ -232,7 +232,7 @@ def test_a_dropped_keyspace_drops_its_hint_stores() -> None:
     assert isinstance(five.answer(five.a, DropKeyspaceRequest("carts"), 5_000), AdminResult)
     five.run(1_000)
     for name in five.others:
-        assert five.nodes[name].groups.hint_stores.get(group) is None
+        assert five.nodes[name].replicas.hint_stores.get(group) is None
         assert load_metadata(five.engines[name], group) is None
         assert not list(five.engines[name].scan(*log_range(group)))
         assert hints_status(five.nodes[name]).kept == {}
@@ -250,7 +250,7 @@ def test_a_keyspace_dropped_while_the_fallback_node_was_down_drops_its_hints_too
     five.start(hint_store)
     five.run(3_000)
     assert (
-        five.nodes[hint_store].groups.hint_stores.get(group) is None
+        five.nodes[hint_store].replicas.hint_stores.get(group) is None
         and load_metadata(five.engines[hint_store], group) is None
     )
 
@@ -281,7 +281,7 @@ def test_hints_for_an_unknown_partition_are_refused() -> None:
     assert "has no leaderless partition with group 4000" in refusal.why
     assert hints_status(five.nodes[five.others[0]]).refused == 1
     in_leader_mode = GroupId(five.group_of(b"k", "default"))
-    outside = next(name for name in five.names if five.nodes[name].groups.get(in_leader_mode) is None)
+    outside = next(name for name in five.names if five.nodes[name].replicas.get(in_leader_mode) is None)
     refusal = refusal_of(five, outside, in_leader_mode, Store(6, [(b"k", RECORD)], five.c))
     assert "no leaderless partition" in refusal.why
 

@@ -87,7 +87,7 @@ def test_a_node_with_hints_returns_them_before_it_becomes_a_replica():
         assert moving.host(new) is None and f"{away} is down" in moving.waits_for()
         moving.cluster.start(away)
         moving.finish()
-        assert moving.node(new).groups.hint_stores.budget.returned == 1
+        assert moving.node(new).replicas.hint_stores.budget.returned == 1
         assert moving.values_on(new, "k") == moving.values_on(away, "k") == [b"v"]
 
 
@@ -120,12 +120,12 @@ def test_hints_for_a_replica_that_has_left_go_to_the_present_ones():
         moving.cluster.kill(leaving)
         moving.cluster.sleep(2)
         moving.db.put("k", b"v")
-        (holder,) = (name for name in moving.spare if moving.node(name).groups.hint_stores.hints())
+        (holder,) = (name for name in moving.spare if moving.node(name).replicas.hint_stores.hints())
         moving.cluster.kill(holder)
         moving.cluster.start(leaving)
         moving.move(*(name for name in moving.cluster.nodes if name not in (leaving, holder)))
         moving.cluster.start(holder)
-        stores = moving.node(holder).groups.hint_stores
+        stores = moving.node(holder).replicas.hint_stores
         moving.wait(lambda: stores.budget.returned == 3 and not stores.hints())
 
 
@@ -226,7 +226,7 @@ def test_a_hint_from_before_a_move_does_not_restore_a_deleted_value():
         assert "n2 is down" in str(db.why_not_gc("other"))  # n1 votes in a round that fails
         cluster.sleep(0.1)
         db.put("k", b"old")
-        assert moving.node("n3").groups.hint_stores.hints() == {"n2": 1}
+        assert moving.node("n3").replicas.hint_stores.hints() == {"n2": 1}
         cluster.kill("n3")
         cluster.start("n2")
         moving.move("n4", "n5")  # n1 and n2 are the fallback nodes now
@@ -234,7 +234,7 @@ def test_a_hint_from_before_a_move_does_not_restore_a_deleted_value():
         db.why_not_gc("k")
         moving.wait(lambda: not moving.host("n5").state.record(b"k"))
         cluster.start("n3")
-        moving.wait(lambda: not moving.node("n3").groups.hint_stores.hints())
+        moving.wait(lambda: not moving.node("n3").replicas.hint_stores.hints())
         assert db.get("k", read="all") is None
 
 

@@ -86,7 +86,7 @@ class Carts(SteppedCluster):
         return decode(record) if record else EMPTY_VERSIONS
 
     def records(self, name: NodeId, key: bytes = b"k") -> bytes:
-        host = self.nodes[name].groups.leaderless_partition(self.group(key))
+        host = self.nodes[name].replicas.leaderless_partition(self.group(key))
         assert host is not None, f"{name} holds no replica"
         return host.state.record(key)
 
@@ -117,7 +117,7 @@ def test_a_put_with_the_context_of_a_read_replaces_what_was_read() -> None:
 def test_a_node_without_a_replica_passes_requests_on() -> None:
     carts = Carts(4)
     group = carts.group()
-    outside = next(name for name in carts.names if carts.nodes[name].groups.leaderless_partition(group) is None)
+    outside = next(name for name in carts.names if carts.nodes[name].replicas.leaderless_partition(group) is None)
     carts.write(outside, b"k", b"v")
     assert carts.read(outside, b"k").values == [b"v"]
 
@@ -148,7 +148,7 @@ def test_replicas_that_missed_writes_detect_and_repair_that() -> None:
     carts.start(N3)
     carts.run(12_000)
     assert all(carts.records(N3, b"k%d" % n) == carts.records(N1, b"k%d" % n) != b"" for n in range(300))
-    reported = carts.nodes[N1].groups.leaderless_partition(carts.group()).replica.anti_entropy.counts  # type: ignore[union-attr]
+    reported = carts.nodes[N1].replicas.leaderless_partition(carts.group()).replica.anti_entropy.counts  # type: ignore[union-attr]
     assert reported.pushed == 60 and reported.false_repairs == 0
 
 
@@ -238,7 +238,9 @@ def test_a_comparison_that_takes_too_long_is_reported_in_time() -> None:
 
 def test_what_cannot_be_compared_is_refused() -> None:
     carts = Carts(4)
-    outside = next(name for name in carts.names if carts.nodes[name].groups.leaderless_partition(carts.group()) is None)
+    outside = next(
+        name for name in carts.names if carts.nodes[name].replicas.leaderless_partition(carts.group()) is None
+    )
     failure = carts.answer(N1, RepairRequest(carts.group(), outside, [N1]))
     assert isinstance(failure, Failure) and "holds no replica of partition 0 of carts" in failure.message
     failure = carts.answer(N1, RepairRequest(GroupId(carts.group_of(b"k")), N1, [N2]))
@@ -296,7 +298,7 @@ def test_a_wiped_node_is_filled_again_and_does_not_count_before() -> None:
     carts.run(500)
     carts.start(N2)
     carts.run(5_000)
-    host = carts.nodes[N2].groups.leaderless_partition(carts.group())
+    host = carts.nodes[N2].replicas.leaderless_partition(carts.group())
     assert host is not None and not host.replica.is_recovering
     assert all(carts.records(N2, b"k%d" % n) == carts.records(N1, b"k%d" % n) for n in range(40))
 
@@ -395,7 +397,7 @@ def test_conditional_puts_and_leaders_are_refused() -> None:
 
 def test_writes_of_one_step_share_a_message_and_are_answered_separately() -> None:
     carts = Carts()
-    host = carts.nodes[N1].groups.leaderless_partition(carts.group())
+    host = carts.nodes[N1].replicas.leaderless_partition(carts.group())
     assert host is not None
     before = host.replica.last.index
     senseless = {host.replica.actor: 1 << 40}
@@ -426,7 +428,7 @@ def put_of(carts: Carts, client: int, key: bytes) -> WriteRequest:
 
 def test_the_writes_in_one_message_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     carts = Carts()
-    host = carts.nodes[N1].groups.leaderless_partition(carts.group())
+    host = carts.nodes[N1].replicas.leaderless_partition(carts.group())
     assert host is not None
     before = host.replica.last.index
     monkeypatch.setattr("kvstore.node.causal.causal_partition.BATCH_BYTES_MAX", 1)
@@ -442,7 +444,7 @@ def test_the_writes_in_one_message_are_bounded(monkeypatch: pytest.MonkeyPatch) 
 
 def test_collected_writes_of_a_dropped_keyspace_are_not_applied() -> None:
     carts = Carts()
-    host = carts.nodes[N1].groups.leaderless_partition(carts.group())
+    host = carts.nodes[N1].replicas.leaderless_partition(carts.group())
     assert host is not None
     out, request = StepOutput(carts.instant()), put_of(carts, 80, b"k")
     host.write(out, 1_000, request, decode_batch(request.commands), Millis(1 << 40))

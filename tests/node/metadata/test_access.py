@@ -26,7 +26,7 @@ def test_a_change_reaches_all_nodes_and_their_disks_at_once():
     epoch = int(cluster.answer(follower, LOCK).json)
     cluster.run(50)
     for name in cluster.names:
-        assert cluster.nodes[name].groups.stored_epoch == epoch
+        assert cluster.nodes[name].replicas.stored_epoch == epoch
         cluster.crash(name)
     for name in cluster.names:
         cluster.start(name)
@@ -40,9 +40,9 @@ def test_ring_and_status_have_no_users_and_a_refusal_is_not_logged():
     assert "lovelace" in known_access(node).users
     public = encode_ring(node.ring, node.leader_of).SerializeToString()
     assert b"lovelace" not in public + cluster.answer(follower, StatusRequest(follower)).json
-    last = node.groups.metadata_group.raft.last
+    last = node.replicas.metadata_group.raft.last
     assert cluster.answer(follower, AccessRequest(DeleteUser("bob"))).code == "InvalidRequest"
-    assert node.groups.metadata_group.raft.last == last
+    assert node.replicas.metadata_group.raft.last == last
 
 
 @pytest.mark.parametrize("raft", [RaftConfig(append_bytes_max=1024), RaftConfig(log_entries_max=16)])

@@ -33,17 +33,17 @@ def test_the_node_keeps_its_replicas_and_serves_again(table: bytes, count: int) 
     assert isinstance(cluster.answer("n1", cluster.put(b"k", b"v")), Written)
     cluster.run(500)
     name = cluster.nodes[cluster.names[0]].leader_of(METADATA_GROUP)
-    before = {host.group: host.group_metadata for host in cluster.nodes[name].groups.all() if host.group}
+    before = {host.group: host.group_metadata for host in cluster.nodes[name].replicas.all() if host.group}
     restart_damaged(cluster, name, table)
     node = cluster.nodes[name]
     assert not node.is_ready and any("waits for a copy" in problem for problem in problems_of(node))
     cluster.run(4_000)
     assert node.is_ready and problems_of(node) == []
-    assert {host.group: host.group_metadata for host in node.groups.all() if host.group} == before
+    assert {host.group: host.group_metadata for host in node.replicas.all() if host.group} == before
     assert isinstance(cluster.answer(name, cluster.put(b"k", b"w")), Written)
     cluster.crash(name)
     cluster.start(name)
-    assert all(each.groups.metadata == cluster.nodes[name].groups.metadata for each in cluster.nodes.values())
+    assert all(each.groups.metadata == cluster.nodes[name].replicas.metadata for each in cluster.nodes.values())
 
 
 def test_the_copy_is_not_older_than_the_damaged_rows() -> None:
@@ -64,7 +64,7 @@ def test_the_copy_is_not_older_than_the_damaged_rows() -> None:
     assert cluster.nodes[name].ring is None
 
     del scheduler.step
-    cluster.nodes[leader].groups.touch(METADATA_GROUP)
+    cluster.nodes[leader].replicas.touch(METADATA_GROUP)
     cluster.run(2_000)
     assert cluster.nodes[name].is_ready and load_metadata(cluster.engines[name], group) is None
 

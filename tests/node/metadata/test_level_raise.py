@@ -40,7 +40,7 @@ def release(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
 
 
 def levels(cluster: SteppedCluster) -> list[int]:
-    return [node.groups.metadata.level for node in cluster.nodes.values()]
+    return [node.replicas.metadata.level for node in cluster.nodes.values()]
 
 
 def waits_for(cluster: SteppedCluster, name: NodeId = N1) -> list[str]:
@@ -148,7 +148,7 @@ def test_the_manifest_rises_before_a_row_of_the_level_is_written(
     early: list[str] = []
     for name, engine in cluster.engines.items():
         _check_rows(cluster, name, engine.commit, early)
-    hosts = [node.groups.raft_group(METADATA_GROUP) for node in cluster.nodes.values()]
+    hosts = [node.replicas.raft_group(METADATA_GROUP) for node in cluster.nodes.values()]
     for host in hosts:
         assert host is not None
         host.compaction.limits.entries_max = 0

@@ -100,7 +100,7 @@ def test_a_leader_keeps_its_hash_tree_while_the_source_builds_one_and_is_not_hea
             patch.setattr(HashTreeBuild, "on_fetch_tree", lambda *args: None)
             cluster.start("n3")
             cluster.sleep(2)
-            (host,) = cluster._machine("n3").node.groups.multileader_partitions()
+            (host,) = cluster._machine("n3").node.replicas.multileader_partitions()
             tree, near = host.state.tree, cluster.client(near="n3")
             for number in range(40):
                 near.put(f"own{number}", b"")

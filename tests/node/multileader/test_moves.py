@@ -157,7 +157,7 @@ def test_an_offline_leader_that_was_away_finds_the_new_replica():
         moving.move(*moving.spare)
         moving.db.put("k", b"v")
         laptop.is_offline = False
-        moving.wait(lambda: laptop.node.groups.causal_partition(laptop.own_group(0)).state.record(b"k"), 10)
+        moving.wait(lambda: laptop.node.replicas.causal_partition(laptop.own_group(0)).state.record(b"k"), 10)
 
 
 def test_writes_to_all_leaders_go_on_while_a_keyspace_gets_more_of_them():
@@ -200,7 +200,7 @@ def test_a_leader_that_lacks_the_admission_of_an_offline_leader_keeps_its_tombst
         moving.wait(lambda: laptop.node.is_ready)
         laptop.join("moving")
         moving.wait(lambda: laptop.has_joined)
-        moving.wait(lambda: laptop.node.groups.causal_partition(laptop.own_group(0)).state.record(b"k"))
+        moving.wait(lambda: laptop.node.replicas.causal_partition(laptop.own_group(0)).state.record(b"k"))
         laptop.is_offline = True
         moving.cluster.sleep(0.1)
         moving.db.delete("k")

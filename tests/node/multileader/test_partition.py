@@ -72,7 +72,7 @@ def known(cluster: SteppedCluster, node: NodeId, group: GroupId, key: bytes = b"
 
 
 def host(cluster: SteppedCluster, node: NodeId, group: GroupId) -> MultileaderPartition:
-    found = cluster.nodes[node].groups.multileader_partition(group)
+    found = cluster.nodes[node].replicas.multileader_partition(group)
     assert found is not None
     return found
 
@@ -297,14 +297,14 @@ def test_status_shows_the_hub() -> None:
     assert {hub(N1), hub(N2), hub(N3)} == {"star n2"}
     cluster.crash(N2)
     cluster.run(2_000)
-    place = cluster.nodes[N1].groups.place_of(group)
+    place = cluster.nodes[N1].replicas.place_of(group)
     first = next(node for node in place.partition.replicas if node != N2)
     assert {hub(N1), hub(N3)} == {f"star {first}"}
 
 
 def test_a_node_without_a_replica_forwards_to_its_own_zone() -> None:
     cluster, group = made(4)  # n1 and n4 are in one zone
-    replicas = cluster.nodes[N1].groups.place_of(group).partition.replicas
+    replicas = cluster.nodes[N1].replicas.place_of(group).partition.replicas
     (alone,) = set(cluster.names) - set(replicas)
     assert alone in (N1, "n4"), "one leader in each zone"
     answer = cluster.answer(alone, put(cluster, group, b"v"))

@@ -36,7 +36,7 @@ def cluster() -> SteppedCluster:
 
 
 def data_of(cluster: SteppedCluster, name: NodeId, group: int) -> int:
-    host = cluster.nodes[name].groups.get(GroupId(group))
+    host = cluster.nodes[name].replicas.get(GroupId(group))
     assert host is not None
     return host.group_metadata.data
 
@@ -89,7 +89,7 @@ def test_a_damaged_row_is_not_sent_in_a_snapshot(cluster: SteppedCluster, table:
 
 
 def test_a_damaged_row_of_the_metadata_is_written_again_from_memory(cluster: SteppedCluster) -> None:
-    leader = next(name for name in cluster.names if cluster.nodes[name].groups.get(METADATA_GROUP).raft.is_leader)  # type: ignore[union-attr]
+    leader = next(name for name in cluster.names if cluster.nodes[name].replicas.get(METADATA_GROUP).raft.is_leader)  # type: ignore[union-attr]
     follower = next(name for name in cluster.names if name != leader)
     cluster.crash(follower)
     for number in range(30):
@@ -114,7 +114,7 @@ def test_entries_that_are_committed_while_a_snapshot_is_written_are_applied(clus
         cluster.answer(leader, cluster.put(b"quiet", b"%d" % number))
     cluster.run(3_000)
     cluster.start(follower)
-    replica, step, held = cluster.nodes[follower].groups.get(group).raft, cluster.step, []
+    replica, step, held = cluster.nodes[follower].replicas.get(group).raft, cluster.step, []
 
     def step_with_stalled_disk(name, events):
         if name == follower and replica.installing and events and isinstance(events[0], Persisted):

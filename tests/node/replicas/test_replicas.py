@@ -63,11 +63,11 @@ def test_a_node_that_dies_right_after_a_metadata_snapshot_opens_its_groups_after
     assert known == [METADATA_GROUP], "the snapshot is on disk, and no metadata of another group"
     cluster.crash(name)
     cluster.start(name)
-    opened = {host.group for host in cluster.nodes[name].groups.all()}
+    opened = {host.group for host in cluster.nodes[name].replicas.all()}
     assert opened == {METADATA_GROUP, *groups_of(cluster, "default", cluster.names[0])}
-    assert all(host.raft.voter_status is VoterStatus.RECOVERING for host in cluster.nodes[name].groups.all())
+    assert all(host.raft.voter_status is VoterStatus.RECOVERING for host in cluster.nodes[name].replicas.all())
     cluster.run(6_000)
-    assert all(host.raft.voter_status is VoterStatus.VOTER for host in cluster.nodes[name].groups.all())
+    assert all(host.raft.voter_status is VoterStatus.VOTER for host in cluster.nodes[name].replicas.all())
     assert cluster.nodes[name].is_ready
 
 
@@ -76,7 +76,7 @@ def test_a_group_that_may_be_older_than_a_disk_loss_recovers_even_if_newer_chang
     cluster = SteppedCluster(single_groups=True)
     cluster.run(FOUNDED_MS)
     name, other, _ = cluster.names
-    host = cluster.nodes[name].groups.get(METADATA_GROUP)
+    host = cluster.nodes[name].replicas.get(METADATA_GROUP)
     assert host is not None
     floor = DiskBatch()
     put_floor(floor, Index(host.raft.last.index + 1))
@@ -88,8 +88,8 @@ def test_a_group_that_may_be_older_than_a_disk_loss_recovers_even_if_newer_chang
     (old,) = groups_of(cluster, "old", other)
     cluster.start(name)
     node = cluster.nodes[name]
-    step_until(cluster, lambda: node.groups.get(old) is not None)
-    replica = node.groups.get(old)
+    step_until(cluster, lambda: node.replicas.get(old) is not None)
+    replica = node.replicas.get(old)
     assert replica is not None and replica.raft.voter_status is VoterStatus.RECOVERING
     cluster.run(3_000)
     assert replica.raft.voter_status is VoterStatus.VOTER
@@ -111,7 +111,7 @@ def test_a_replica_with_a_damaged_hard_state_drops_its_log_and_records_that_it_m
     assert metadata is not None and metadata.voter_status == VoterStatus.RECOVERING
     assert not list(cluster.engines[name].scan(*log_range(group)))
     cluster.run(4_000)
-    replica = cluster.nodes[name].groups.get(group)
+    replica = cluster.nodes[name].replicas.get(group)
     assert replica is not None and replica.raft.voter_status is VoterStatus.VOTER
     assert replica.state is not None and replica.state.applied == replica.raft.last
 
@@ -122,7 +122,7 @@ def dropped(cluster: SteppedCluster) -> GroupId:
     cluster.run(1_000)
     (group,) = groups_of(cluster, "gone", cluster.names[0])
     assert isinstance(cluster.answer("n1", DropKeyspaceRequest("gone")), AdminResult)
-    step_until(cluster, lambda: all(node.groups.get(group) is None for node in cluster.nodes.values()))
+    step_until(cluster, lambda: all(node.replicas.get(group) is None for node in cluster.nodes.values()))
     return group
 
 
@@ -133,7 +133,7 @@ def test_a_node_keeps_no_archive_header_of_a_dropped_group() -> None:
     cluster.run(10_000)
     for name, node in cluster.nodes.items():
         assert group_metadata.load_metadata(cluster.engines[name], group) is None
-        assert group not in node.groups.factory._archives.headers
+        assert group not in node.replicas.factory._archives.headers
 
 
 @pytest.mark.usefixtures("late_keyspace_flush")
@@ -144,12 +144,12 @@ def test_a_group_whose_drop_is_not_on_disk_yet_is_reopened_with_its_hard_state_a
     group, name = dropped(cluster), cluster.names[1]
     cluster.crash(name)
     cluster.start(name)
-    opened = cluster.nodes[name].groups.get(group)
+    opened = cluster.nodes[name].replicas.get(group)
     assert opened is None or opened.raft.term > 0
     metadata = group_metadata.load_metadata(cluster.engines[name], group)
     assert metadata is not None and cluster.engines[name].get(hard_state_key(group)) is not None
     cluster.run(3_000)
-    assert cluster.nodes[name].groups.get(group) is None
+    assert cluster.nodes[name].replicas.get(group) is None
 
 
 @pytest.mark.usefixtures("late_keyspace_flush")

@@ -50,7 +50,7 @@ def test_a_request_is_not_held_for_long():
 def test_an_answer_is_delivered_after_the_first_heartbeat_of_its_sender():
     cluster = restarted()
     node = cluster.nodes["n1"]
-    node.groups.metadata_group.raft.leader = "n2"
+    node.replicas.metadata_group.raft.leader = "n2"
     handle = cluster.request("n1", PlanRequest(ShowPlan()))
     sent = [message for _, event in cluster.inbox for _, message in getattr(event, "messages", ())]
     (forward,) = [message for message in sent if isinstance(message, Forward)]

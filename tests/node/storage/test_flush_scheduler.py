@@ -62,7 +62,7 @@ class SlowDisks(SteppedCluster):
 
 
 def host_of(nodes: SteppedCluster, name: NodeId, key: bytes, keyspace: str = "default") -> LeaderPartition:
-    host = nodes.nodes[name].groups.get(GroupId(nodes.group_of(key, keyspace)))
+    host = nodes.nodes[name].replicas.get(GroupId(nodes.group_of(key, keyspace)))
     assert isinstance(host, LeaderPartition)
     return host
 
@@ -115,7 +115,7 @@ def step_with_reply(nodes):
     """Step only the scheduler, as if a request was answered. Return its slice."""
     node, out = nodes.nodes[N1], StepOutput(nodes.instant())
     out.reply(1, AdminResult())
-    return node.flush_scheduler.step(out, node.groups)
+    return node.flush_scheduler.step(out, node.replicas)
 
 
 def test_a_reply_does_not_wait_for_a_piece_and_constant_replies_stop_no_flush(alone):
@@ -128,7 +128,7 @@ def test_a_reply_does_not_wait_for_a_piece_and_constant_replies_stop_no_flush(al
 def test_the_slice_of_a_dropped_group_is_written_in_the_same_step(alone, monkeypatch):
     alone.answer(N1, alone.batch(many(alone, 60)))
     assert step_with_reply(alone) is None
-    monkeypatch.setattr(alone.nodes[N1].groups, "host", lambda group: None)
+    monkeypatch.setattr(alone.nodes[N1].replicas, "host", lambda group: None)
     assert step_with_reply(alone) is not None
 
 
@@ -225,7 +225,7 @@ def test_a_replica_with_a_slow_disk_takes_writes_only_as_fast_as_it_flushes_them
             nodes.answer(writer, replace(nodes.put(b"%d" % number, bytes(200_000)), group=group)), Written
         )
         nodes.run(100)
-    assert 2 << 20 < sum(slow.flush_scheduler.unflushed_bytes(slow.groups)) < 4 << 20
+    assert 2 << 20 < sum(slow.flush_scheduler.unflushed_bytes(slow.replicas)) < 4 << 20
     assert slow.disk_space.dropped_for_flush
     nodes.release()
     nodes.run(15_000)
@@ -254,10 +254,10 @@ def test_a_leaderless_replica_that_lost_its_disk_copies_only_as_fast_as_it_flush
 
     monkeypatch.setattr(nodes, "step", step_and_measure)
     nodes.run(8_000)
-    assert 2 << 20 < sum(slow.flush_scheduler.unflushed_bytes(slow.groups)) < 4 << 20
+    assert 2 << 20 < sum(slow.flush_scheduler.unflushed_bytes(slow.replicas)) < 4 << 20
     nodes.release()
     nodes.run(20_000)
-    assert not slow.groups.host(group).replica.is_recovering
+    assert not slow.replicas.host(group).replica.is_recovering
     assert sum(len(row) > 200_000 for _, row in slow.engine.scan(VALUE, bytes([VALUE[0] + 1]))) == 50
 
 
@@ -267,7 +267,7 @@ def test_a_replica_that_cannot_flush_yet_takes_further_entries(monkeypatch: pyte
     nodes.run(FOUNDED_MS)
     leader = nodes.leader_of(b"key")
     follower = next(node for name, node in nodes.nodes.items() if name != leader)
-    state = follower.groups.raft_group(nodes.group_of(b"key")).state
+    state = follower.replicas.raft_group(nodes.group_of(b"key")).state
     monkeypatch.setattr(state, "_redo_until", state.applied.index + 20)
     for _ in range(20):
         assert isinstance(nodes.answer(leader, nodes.put(b"key", bytes(10_000))), Written)
@@ -307,7 +307,7 @@ def test_a_keyspace_dropped_during_its_flush_stops_no_other_flushes() -> None:
         nodes.run(10)
     assert isinstance(nodes.answer(nodes.names[1], DropKeyspaceRequest("brief")), AdminResult)
     nodes.run(100)
-    assert nodes.nodes[N1].groups.get(host.group) is None, "n1 received it while its own disk was stalled"
+    assert nodes.nodes[N1].replicas.get(host.group) is None, "n1 received it while its own disk was stalled"
     nodes.release()
     nodes.run(100)
     assert isinstance(nodes.answer(N1, nodes.put(b"key", b"v")), Written)
@@ -356,7 +356,7 @@ def test_half_a_slice_of_a_state_that_is_gone_does_not_outlive_it() -> None:
     nodes.run(FOUNDED_MS)
     host = half_a_slice(nodes)
     doomed, batch = host.group_metadata.data, DiskBatch()
-    nodes.nodes[N1].groups.snapshots.schedule_deletion(batch, doomed)  # as when a snapshot replaces it
+    nodes.nodes[N1].replicas.snapshots.schedule_deletion(batch, doomed)  # as when a snapshot replaces it
     nodes.engines[N1].commit(batch)
     host.carrier._drop_state()
     nodes.now += 1_000  # a heartbeat, with which doomed states are removed

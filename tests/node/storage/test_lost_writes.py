@@ -59,7 +59,7 @@ def missing(cluster, written):
     cluster.sleep(3)
     found = []
     for machine in cluster._cluster.machines.values():
-        states = [each.state for each in machine.node.groups.leader_partitions()]
+        states = [each.state for each in machine.node.replicas.leader_partitions()]
         found.append({key: value for key, value in written.items() if not any(each.read(key) for each in states)})
     assert all(each == found[0] for each in found)
     return found[0]

@@ -32,12 +32,12 @@ def test_a_majority_of_older_disks_waits_until_they_are_accepted() -> None:
     cluster.run(5_000)
     assert set(cluster.behind) == {N2, N3}
     group = cluster.group_of(b"k")
-    assert all(cluster.nodes[name].groups.get(group).group_metadata.voter_status for name in copies)  # type: ignore[union-attr]
+    assert all(cluster.nodes[name].replicas.get(group).group_metadata.voter_status for name in copies)  # type: ignore[union-attr]
     cluster.crash(N2)  # one is enough: it votes for the node that has everything, and the other one recovers
     assert group in accept(cluster.engines[N2])
     cluster.start(N2)
     cluster.run(8_000)
-    assert not any(cluster.nodes[name].groups.get(group).group_metadata.voter_status for name in cluster.names)  # type: ignore[union-attr]
+    assert not any(cluster.nodes[name].replicas.get(group).group_metadata.voter_status for name in cluster.names)  # type: ignore[union-attr]
     answer = cluster.answer(cluster.leader_of(b"k"), ReadRequest(group, [b"k"]))
     assert isinstance(answer, Found) and b"old" in answer.versions
 
@@ -97,4 +97,4 @@ def test_a_write_to_an_older_disk_does_not_undo_a_later_delete(monkeypatch: pyte
         cluster.sleep(20)
         assert [each.get_many(["k", "unsent"]) for each in clients] == [{"unsent": b"v"}] * 3
         group = db.partitions()[0].group
-        assert not any(each.node.groups.causal_partition(group).state.record(b"k") for each in cluster._cluster.up())
+        assert not any(each.node.replicas.causal_partition(group).state.record(b"k") for each in cluster._cluster.up())

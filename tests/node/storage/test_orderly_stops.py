@@ -13,7 +13,7 @@ def actor_of_write(cluster, value):
     cluster.sleep(2)
     with cluster.client(near=1) as db:
         assert db.write("k", value, write=2).receipt.node == "n1"
-        host = cluster._cluster.machines["n1"].node.groups.partition(db.where("k").group)
+        host = cluster._cluster.machines["n1"].node.replicas.partition(db.where("k").group)
     return host.replica.actor
 
 

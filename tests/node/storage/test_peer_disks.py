@@ -245,11 +245,11 @@ def test_a_cluster_that_was_founded_without_the_volumes_does_not_mix_with_the_fi
 def test_a_node_knows_its_cluster_after_a_restart_soon_after_the_founding() -> None:
     cluster = SteppedCluster()
     cluster.run(3_000)
-    before = cluster.nodes[N1].groups.metadata
+    before = cluster.nodes[N1].replicas.metadata
     for name in cluster.names:
         cluster.crash(name)
     cluster.start(N1)
-    after = cluster.nodes[N1].groups.metadata
+    after = cluster.nodes[N1].replicas.metadata
     assert (after.timeline, after.level, after.next_keyspace) == (before.timeline, 2, 2)
 
 
@@ -268,4 +268,4 @@ def test_a_node_is_not_ready_with_the_ring_of_its_rows_after_a_restart_of_all() 
             cluster.now += 10
             for name in cluster.names:
                 cluster.step(name, [])
-        assert all(node.groups.metadata.next_keyspace == 3 for node in cluster.nodes.values() if node.is_ready)
+        assert all(node.replicas.metadata.next_keyspace == 3 for node in cluster.nodes.values() if node.is_ready)

@@ -31,7 +31,7 @@ def state(cluster: SteppedCluster, name: NodeId) -> ScrubStatus:
 
 def flip(cluster: SteppedCluster, name: NodeId, group: GroupId, table: bytes, end: bytes = b"") -> bytes:
     """Flip a bit in a row whose key ends so; its key in the engine."""
-    host = cluster.nodes[name].groups.get(group)
+    host = cluster.nodes[name].replicas.get(group)
     assert host is not None
     data = host.data if isinstance(host, LeaderPartition) else host.group_metadata.data
     rows = [row for row in cluster.engines[name].scan(*table_range(table, data)) if row[0].endswith(end)]
@@ -103,7 +103,7 @@ def test_a_state_that_waits_for_a_snapshot_is_not_read_again() -> None:
         assert isinstance(done, AdminResult) and msgspec.json.decode(done.json, type=Scrubbed).damaged == expected
     cluster.cut = set()
     cluster.run(8_000)
-    host = cluster.nodes[N2].groups.get(group)
+    host = cluster.nodes[N2].replicas.get(group)
     assert host is not None and host.state is not None
     assert scrubbed(cluster, N2).damaged == 0
 
@@ -208,7 +208,7 @@ def test_what_is_committed_beyond_a_snapshot_is_applied_to_it(single_groups: boo
     cluster.answer(N1, cluster.put(b"key", b"only in the log"))
     cluster.run(300)
     flip(cluster, follower, group, VALUE, b"key")
-    raft, step, held = cluster.nodes[follower].groups.partition(group).raft, cluster.step, []
+    raft, step, held = cluster.nodes[follower].replicas.partition(group).raft, cluster.step, []
 
     def with_slow_disk(name, events):
         if name == follower and raft.installing and events and isinstance(events[0], Persisted):
@@ -223,4 +223,4 @@ def test_what_is_committed_beyond_a_snapshot_is_applied_to_it(single_groups: boo
     cluster.step = step
     step(follower, held)
     cluster.run(300)
-    assert cluster.nodes[follower].groups.partition(group).state.read(b"key")[1] == b"only in the log"
+    assert cluster.nodes[follower].replicas.partition(group).state.read(b"key")[1] == b"only in the log"

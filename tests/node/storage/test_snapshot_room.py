@@ -27,7 +27,7 @@ class Outdated:
         cluster.run(3_000)
         self.put_all(OLD)
         self.leader = cluster.leader_of(KEYS[0])
-        self.group = cluster.nodes[self.leader].groups.partition(GroupId(cluster.group_of(KEYS[0]))).carrier.group
+        self.group = cluster.nodes[self.leader].replicas.partition(GroupId(cluster.group_of(KEYS[0]))).carrier.group
         self.name = next(name for name in cluster.names if name != self.leader)
         cluster.crash(self.name)
         for engine in cluster.engines.values():  # so little that no older versions are kept
@@ -44,7 +44,7 @@ class Outdated:
 
     @property
     def host(self):
-        return self.cluster.nodes[self.name].groups.get(self.group)
+        return self.cluster.nodes[self.name].replicas.get(self.group)
 
     def start_until_discarded(self):
         self.cluster.start(self.name)
@@ -115,7 +115,7 @@ def test_it_keeps_the_rows_until_a_quorum_of_others_is_up():
     cluster.run(3_000)
     cluster.start(outdated.name)
     cluster.run(10_000)
-    assert chunks and not cluster.nodes[outdated.name].groups.discards
+    assert chunks and not cluster.nodes[outdated.name].replicas.discards
     cluster.start(other)
     cluster.run(15_000)
     assert outdated.values() == {NEW}

@@ -209,7 +209,7 @@ async def test_an_offline_leader_exchanges_only_the_keys_of_its_prefix(cluster):
     )
     assert set((await anext(pages)).keys) - {b"mine:lost"} == {b"mine:note"}
     stream.cancel()
-    actor = cluster.one.node.groups.multileader_partition(cluster.group_of(b"k", "multileader")).replica.actor
+    actor = cluster.one.node.replicas.multileader_partition(cluster.group_of(b"k", "multileader")).replica.actor
     for message in (
         commit(b"theirs:key", 101),
         commit(b"mine:note", origin=actor),
@@ -254,7 +254,7 @@ async def test_an_offline_leader_cannot_use_up_the_operation_ids_of_another_user
     key = next(key for n in range(99) if cluster.group_of(key := b"mine:%d" % n, "multileader") == group)
     forged = commit(key, 302, stamp=cluster.one.node.clock.latest, client=client_id_of(other.name, 7), sequence=1)
     stream = await lead(user, b"mine:", forged)
-    replica = cluster.one.node.groups.multileader_partition(group).replica
+    replica = cluster.one.node.replicas.multileader_partition(group).replica
     await until(lambda: actor_of(302) in replica.vector, "it is not applied")
     await other.write(group, PutBatch(7, 0, 1, [b"theirs:new"], [b"kept"]))
     assert await cluster.root.keyspace("multileader").get("theirs:new") == b"kept"
@@ -285,7 +285,7 @@ async def test_a_node_that_lags_changes_no_user_for_a_deleted_administrator(clus
     monkeypatch.setattr(AdminApi, "_wait_for_latest_ring", catch_up)
     async with refused(Unauthenticated, grpc.StatusCode.UNAUTHENTICATED):
         await user.admin.ChangeAccess(access_pb2.ChangeAccessRequest(add_role="too-late"))
-    assert "too-late" not in cluster.one.node.groups.metadata.access.roles
+    assert "too-late" not in cluster.one.node.replicas.metadata.access.roles
 
 
 @pytest.mark.parametrize(("rights", "prefix"), [("rw", b""), ("r", b"mine:"), ("w", b"mine:")])

@@ -277,7 +277,7 @@ async def test_the_locks_of_another_user_cannot_be_released(cluster, spans):
     group = cluster.group_of(b"locked", "leader")
     lock = LockRequest(CLIENT, 1, 1, True, 60_000)
     await ann.call(group, read=pb.Read(keys=[b"locked"], lock=encode([lock] if spans else lock), spans=spans))
-    locks = cluster.runtimes[cluster.one.node.leader_of(group)].node.groups.partition(group).admission.locks
+    locks = cluster.runtimes[cluster.one.node.leader_of(group)].node.replicas.partition(group).admission.locks
     for known in (CLIENT, client_id_of(ann.name, CLIENT)):
         await bob.write(group, Release(known, 1))
     assert len(locks) == 1

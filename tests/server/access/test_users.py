@@ -72,7 +72,7 @@ async def test_an_open_cluster_is_locked_on_all_nodes_and_stays_locked_after_a_r
         ada = client(ADA)
         await ada.put("anything", b"before the lock")
         assert await anonymous.access.enable() == []
-        assert all(each.node.groups.metadata_group.state.on_disk.access.enabled for each in cluster.runtimes.values())
+        assert all(each.node.replicas.metadata_group.state.on_disk.access.enabled for each in cluster.runtimes.values())
         await ada.put("cart:1", b"milk")
         with pytest.raises(PermissionDenied):
             await ada.get("anything")

@@ -28,7 +28,7 @@ def replica(cluster: InProcessCluster, name: str) -> tuple[int, bytes]:
     """Return the data id of the replica of carts on a node, and its record of the key."""
     node = cluster.runtimes[name].node
     assert node.ring is not None
-    host = node.groups.leaderless_partition(node.ring.keyspace("carts").partitions[0].group)
+    host = node.replicas.leaderless_partition(node.ring.keyspace("carts").partitions[0].group)
     assert host is not None
     return host.group_metadata.data, host.state.record(b"key")
 

@@ -15,14 +15,14 @@ def node(up: dict[str, bool], leads: list[bool]) -> Node:
     peers = {name: SimpleNamespace(up=is_up) for name, is_up in up.items()}
     hosts = [SimpleNamespace(raft=SimpleNamespace(is_leader=is_leader)) for is_leader in leads]
     groups = SimpleNamespace(raft_groups=lambda: iter(hosts))
-    whole: Any = SimpleNamespace(liveness=SimpleNamespace(peers=peers), groups=groups)
+    whole: Any = SimpleNamespace(liveness=SimpleNamespace(peers=peers), replicas=groups)
     return cast(Node, whole)
 
 
 def node_with_disk(free_bytes: int, is_full: bool = False, discards: int = 0) -> Node:
     space = SimpleNamespace(free_bytes=free_bytes, is_full=is_full)
     engine, groups = SimpleNamespace(size_bytes=lambda: 9 << 30), SimpleNamespace(discards=discards)
-    return cast(Node, SimpleNamespace(disk_space=space, engine=engine, groups=groups))
+    return cast(Node, SimpleNamespace(disk_space=space, engine=engine, replicas=groups))
 
 
 @pytest.fixture(autouse=True)
@@ -55,7 +55,7 @@ def test_damaged_metadata_is_logged_and_so_is_its_repair(caplog: pytest.LogCaptu
     event_log, founded = ClusterEventLog(), SimpleNamespace(founded=True)
     for damage in ("a row fails its checksum", "a row fails its checksum", "", ""):
         groups = SimpleNamespace(metadata_group=SimpleNamespace(damage=damage))
-        event_log.log_metadata(cast(Node, SimpleNamespace(identity=founded, groups=groups)))
+        event_log.log_metadata(cast(Node, SimpleNamespace(identity=founded, replicas=groups)))
     assert caplog.messages == ["a row fails its checksum", "the damaged metadata was replaced by a copy"]
 
 
@@ -80,7 +80,7 @@ def test_rows_deleted_for_a_snapshot_are_logged_once(caplog: pytest.LogCaptureFi
 def test_keys_with_many_siblings_are_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     event_log, crowding = ClusterEventLog(), SiblingCounter()
     host = SimpleNamespace(group=7, replica=SimpleNamespace(sibling_counter=crowding))
-    whole = cast(Node, SimpleNamespace(groups=SimpleNamespace(leaderless_partitions=lambda: iter([host]))))
+    whole = cast(Node, SimpleNamespace(replicas=SimpleNamespace(leaderless_partitions=lambda: iter([host]))))
     for count in range(2, 40):
         crowding.observe(b"cart:42", count)
         event_log.log_siblings(whole)

@@ -51,10 +51,10 @@ async def remove(cluster, name):
     node = cluster.one.node
 
     def propose(out):
-        if node.groups.metadata_group.can_propose:
+        if node.replicas.metadata_group.can_propose:
             del node.member_tracker.follow_metadata
             removed = msgspec.structs.replace(node.ring.nodes[name], standing=MembershipState.DEAD)
-            node.groups.touch(METADATA_GROUP).propose(out, 0, SetNode(removed))
+            node.replicas.touch(METADATA_GROUP).propose(out, 0, SetNode(removed))
 
     node.member_tracker.follow_metadata = propose
     await until(lambda: name not in node.liveness.peers, "the node is still a peer")

@@ -25,7 +25,7 @@ async def test_the_replicas_of_a_dropped_keyspace_are_freed(tmp_path: Path, monk
     async with running_cluster(tmp_path, 2) as cluster:
         gc.collect()
         others = count_replicas()
-        freeing = asyncio.create_task(garbage.free_removed_replicas(cluster.one.node.groups))
+        freeing = asyncio.create_task(garbage.free_removed_replicas(cluster.one.node.replicas))
         gc.disable()
         try:
             request = admin_pb2.CreateKeyspaceRequest(name="x", mode="leaderless", partitions=1, replicas=2)

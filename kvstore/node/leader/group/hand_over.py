@@ -68,7 +68,7 @@ class HandOverMember:
             self._stage, self._is_reported, self._flush_until = (hand_over.number, hand_over.stage), False, None
             self._rounds = 0
         node, self.wake_at = self._node, NEVER
-        source, target = node.groups.host(hand_over.source), node.groups.host(hand_over.target)
+        source, target = node.replicas.host(hand_over.source), node.replicas.host(hand_over.target)
         may_report = repeat or not self._is_reported
         if not isinstance(target, SharedGroup) or not (may_report or hand_over.stage == Stage.PREPARING):
             return

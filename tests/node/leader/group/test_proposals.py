@@ -21,7 +21,7 @@ def test_copies_of_a_write_that_follows_another(settings, acks, copies):
         assert isinstance(cluster.answer(leader, request), Written)
 
     def logs_with_the_write():
-        ends = [node.groups.raft_group(group).raft.last for node in cluster.nodes.values()]
+        ends = [node.replicas.raft_group(group).raft.last for node in cluster.nodes.values()]
         return ends.count(max(ends))
 
     assert (logs_with_the_write(), cluster.now) == (copies, began)

@@ -97,7 +97,7 @@ def test_a_leader_that_is_catching_up_treats_no_operation_as_new(cluster: Steppe
     while new is None:
         cluster.run(10)
         new = next(
-            (name for name in others if cluster.nodes[name].groups.get(cluster.group_of(KEY)).raft.is_leader), None
+            (name for name in others if cluster.nodes[name].replicas.get(cluster.group_of(KEY)).raft.is_leader), None
         )  # type: ignore[arg-type, union-attr]
     retried = cluster.answer(new, put(cluster, [500], Acks.LEADER))
     assert results(cluster.answer(new, put(cluster, [500], Acks.MAJORITY))) == results(retried)
@@ -153,7 +153,7 @@ def test_no_early_answer_if_a_transaction_of_an_earlier_leader_may_delay_the_wri
                 to, event = cluster.inbox.popleft()
                 if to in cluster.nodes:
                     cluster.step(to, [event])
-                new = next((name for name in others if cluster.nodes[name].groups.get(group).raft.is_leader), None)  # type: ignore[union-attr]
+                new = next((name for name in others if cluster.nodes[name].replicas.get(group).raft.is_leader), None)  # type: ignore[union-attr]
     written = cluster.request(new, put(cluster, [500], Acks.LEADER), deadline_ms=20_000)
     cluster.run(5_000)
     assert results(cluster.answers[written])[0][0] == Status.WRITTEN

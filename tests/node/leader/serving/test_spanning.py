@@ -84,13 +84,13 @@ def from_node(cluster, batch, key):
     """Append what only a coordinator may send, without waiting for its answer."""
     node, cluster.handles = cluster.nodes[cluster.leader], cluster.handles + 1
     node.open_requests.admit_internal(cluster.handles, cluster.now + 5_000)
-    node.groups.partition(cluster.group_of(key)).write(
+    node.replicas.partition(cluster.group_of(key)).write(
         type("Out", (), {"now": cluster.instant()}),
         cluster.handles,
         WriteRequest(0, encode(batch), Acks.MAJORITY),
         batch,
     )
-    node.groups.touch_partition(cluster.group_of(key))
+    node.replicas.touch_partition(cluster.group_of(key))
 
 
 def prepare(cluster, key):
@@ -157,7 +157,7 @@ def test_a_watch_gets_the_writes_of_its_partition(cluster, entries_after):
         batch = encode(batch_of(77, 0, puts(cluster, b"x", [b"k"])))
         cluster.answer(cluster.leader, WriteRequest(cluster.group_of(b"k", "busy"), batch))
         cluster.run(50)
-    partition = cluster.nodes[cluster.leader].groups.partition(group)
+    partition = cluster.nodes[cluster.leader].replicas.partition(group)
     assert (partition.carrier.archive.upto(group) > 0) == bool(entries_after)
     found = cluster.answer(cluster.leader, FeedRequest(group, position))
     keys = [change.key for _, changes in decode_changes(found.feed) for change in changes]
@@ -270,8 +270,8 @@ def test_a_snapshot_does_not_cover_a_keyspace_with_a_two_phase_commit(cluster):
 
 
 def test_a_snapshot_does_not_cover_a_keyspace_from_the_proposal_of_a_seal_on(cluster, monkeypatch):
-    group, found = cluster.nodes[cluster.leader].groups.partition(cluster.group_of(KEYS[0])).carrier, []
-    keyspace, step = cluster.nodes[cluster.leader].groups.place_of(cluster.group_of(KEYS[0])).keyspace, cluster.step
+    group, found = cluster.nodes[cluster.leader].replicas.partition(cluster.group_of(KEYS[0])).carrier, []
+    keyspace, step = cluster.nodes[cluster.leader].replicas.place_of(cluster.group_of(KEYS[0])).keyspace, cluster.step
 
     def observed_step(*arguments):
         step(*arguments)
@@ -324,7 +324,7 @@ def test_a_few_writes_in_each_of_many_partitions_wait_longer_for_their_flush(par
     keys, anchor = [b"%04d" % i for i in range(1_000)], cluster.group_of(b"0", "wide")
     batch = encode(batch_of(77, 0, puts(cluster, b"v", keys)))
     assert isinstance(cluster.answer("n1", WriteRequest(anchor, batch, spans=True)), Written)
-    state = cluster.nodes["n1"].groups.partition(anchor).carrier.state
+    state = cluster.nodes["n1"].replicas.partition(anchor).carrier.state
     assert (state.dirty_rows, state.dirty_bytes) == (1_000, 1_000 * (5 + ROW_OVERHEAD_BYTES))
     cluster.run(1_000)
     assert state.dirty_rows == 1_000 * waits
@@ -335,7 +335,7 @@ def test_a_few_writes_in_each_of_many_partitions_wait_longer_for_their_flush(par
 def test_a_partition_that_is_being_sealed_refuses_writes(cluster):
     other = next(name for name in cluster.names if name != cluster.leader)
     cluster.request("n1", HandOverRequest(cluster.group_of(cluster.other_key), other))
-    group = cluster.nodes[cluster.leader].groups.partition(cluster.group_of(KEYS[0])).carrier
+    group = cluster.nodes[cluster.leader].replicas.partition(cluster.group_of(KEYS[0])).carrier
     for _ in steps(cluster):
         if group.changes._sealing is not None:
             break
@@ -440,7 +440,7 @@ def test_the_log_has_the_writes_of_a_repeated_decision_once(cluster, in_one_step
     prepare(cluster, key)
     cluster.run(20)
     node = cluster.nodes[cluster.leader]
-    raft, decision = node.groups.raft_group(cluster.group_of(key)).raft, Decision(9, 1, node.clock.latest)
+    raft, decision = node.replicas.raft_group(cluster.group_of(key)).raft, Decision(9, 1, node.clock.latest)
     before = raft.last.index
     from_node(cluster, decision, key)
     if not in_one_step:

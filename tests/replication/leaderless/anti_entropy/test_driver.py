@@ -20,7 +20,7 @@ LATER_MS = 12_000
 
 
 def host(carts: Carts, name: NodeId) -> LeaderlessPartition:
-    found = carts.nodes[name].groups.leaderless_partition(carts.group())
+    found = carts.nodes[name].replicas.leaderless_partition(carts.group())
     assert found is not None
     return found
 
