@@ -14,6 +14,7 @@ import msgspec
 
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState, LogPosition
+from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.raft.configuration import Membership
 from kvstore.replication.raft.effects import (
     ChangeRequested,
@@ -27,7 +28,6 @@ from kvstore.replication.raft.effects import (
     Received,
     SnapshotChunkRequest,
     TimePassed,
-    VoterStatus,
 )
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica, RaftSettings

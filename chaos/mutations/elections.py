@@ -8,8 +8,9 @@ import msgspec
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
 from kvstore.core.ids import Index, Millis
 from kvstore.core.log_entries import HardState
+from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.raft import append, election, follower, quiesce, read_index
-from kvstore.replication.raft.effects import Effects, VoterStatus
+from kvstore.replication.raft.effects import Effects
 from kvstore.replication.raft.follower import FollowerState
 from kvstore.replication.raft.leader import ReadRequester
 from kvstore.replication.raft.messages import AppendRequest, Heartbeat

@@ -5,6 +5,7 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.core.ids import Millis, NodeId
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.leader.group.member_changes import MemberChanges
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.storage.snapshot_parts import HistoryReader
@@ -13,7 +14,7 @@ from kvstore.replication.quorum import reached_by_majority
 from kvstore.replication.raft import election, membership, quiesce, recovery
 from kvstore.replication.raft.configuration import Configuration
 from kvstore.replication.raft.configuration_log import ConfigurationLog
-from kvstore.replication.raft.effects import Effects, VoterStatus
+from kvstore.replication.raft.effects import Effects
 from kvstore.replication.raft.leader import LeaderState
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.group_metadata import GroupMetadata

@@ -4,6 +4,7 @@ from typing import Any
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true
 from kvstore.core.ids import Index, Millis
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node import node
 from kvstore.node.members import liveness
 from kvstore.node.members.liveness import Identity, Liveness
@@ -11,7 +12,7 @@ from kvstore.node.members.member_tracker import MemberTracker
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.replication.raft import election, lease, recovery, snapshot
-from kvstore.replication.raft.effects import Effects, VoterStatus
+from kvstore.replication.raft.effects import Effects
 from kvstore.replication.raft.replica import RaftReplica
 
 

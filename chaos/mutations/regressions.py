@@ -10,6 +10,7 @@ from chaos.simulation.leaderless_invariants import LeaderlessInvariants
 from chaos.simulation.oracle import Violation
 from kvstore.core.errors import NotReady, UnknownKeyspace
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.leader.serving.reads import LeaderPartitionReads
 from kvstore.node.leader.state.mvcc_store import PartitionRows
 from kvstore.node.leaderless.hint_stores import HintStores
@@ -18,7 +19,6 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.raft import commitment
-from kvstore.replication.raft.effects import VoterStatus
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine

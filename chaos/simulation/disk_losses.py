@@ -7,8 +7,8 @@ from chaos.nemesis.limits import has_all_replicas
 from chaos.simulation.oracle import Violation
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation, NodeId
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.requests.messages import Answer, Failure
-from kvstore.replication.raft.effects import VoterStatus
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import MILLI, Micros

@@ -46,6 +46,7 @@ from kvstore.core.transaction_messages import (
     Release,
     decode_any,
 )
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.effects import Effects
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.state.flush import load_meta
@@ -70,7 +71,6 @@ from kvstore.node.requests.messages import (
 from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.quorum import majority
-from kvstore.replication.raft.effects import VoterStatus
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
@@ -92,7 +92,7 @@ class ObservedReplica:
     __slots__ = ("applied", "consistent_from", "data", "joined", "state", "term")
 
     def __init__(self, stored: GroupMetadata, state: object, applied: int) -> None:
-        self.data, self.joined, self.state, self.applied = stored.data, stored.joined, state, applied
+        self.data, self.joined, self.state, self.applied = stored.data_id, stored.joined, state, applied
         self.consistent_from = 0
         """From this applied index on, its rows match the index."""
         self.term = 0
@@ -214,7 +214,7 @@ class Invariants:
         if last is not None:
             self.installs += 1
         oracle = self.oracle.log(host.group)
-        begun = state.flushed.index if last is None or last.data != host.group_metadata.data else last.applied
+        begun = state.flushed.index if last is None or last.data != host.group_metadata.data_id else last.applied
         if begun > oracle.length:
             raise Violation(
                 "state is within the committed log",
@@ -230,7 +230,7 @@ class Invariants:
             seen.consistent_from = max(begun, load_meta(machine.disk.engine, state.data).redo_until)
         if isinstance(state, SharedState) and not machine.has_bit_rot:
             until = [
-                (load_meta(machine.disk.engine, row.data).redo_until, row.offset)
+                (load_meta(machine.disk.engine, row.data_id).redo_until, row.offset)
                 for row in state.partitions.rows.values()
             ]
             redone = [position - offset for position, offset in until if position]
@@ -573,7 +573,7 @@ def check_partitions(oracle: GroupOracle, state: SharedState, name: str) -> None
 def _partition_states(state: SharedState) -> Iterator[tuple[GroupId, PartitionState]]:
     """Yield the partitions of a group. Those that the node has not opened yet are opened for the check only."""
     for partition, row in state.partitions.rows.items():
-        if row.dropped_at or row.data == NO_DATA:
+        if row.dropped_at or row.data_id == NO_DATA:
             continue
         known = state.partitions.states.get(partition)
         found = state.partitions._load(row) if known is None else state.partition(partition)
@@ -633,4 +633,4 @@ def _is_stored(machine: Machine, group: GroupId, index: int, term: int) -> bool:
     stored = group_metadata.load_metadata(engine, group)
     if stored is None and machine.node is not None and machine.node.replicas.get(group) is not None:
         return machine.node.replicas.host(group) is None  # its partition was handed over, which needed every disk
-    return stored is not None and (stored.log_start.index >= index or stored.voter_status == group_metadata.EMPTIED)
+    return stored is not None and (stored.log_start.index >= index or stored.voter_status == VoterStatus.EMPTIED)

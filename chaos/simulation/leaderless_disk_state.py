@@ -1,10 +1,10 @@
 """Reads a leaderless group from a machine's disk: rows and log merged, as its node would load them at a start."""
 
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode, joined, merged
-from kvstore.core.checksummed import unseal
+from kvstore.core.checksummed import verified_body
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, NodeId
-from kvstore.node.leaderless.hint_stores import HINTS_ONLY
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.leaderless.log import read_step
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.machine import Machine
@@ -38,11 +38,11 @@ class DiskView:
     def _read_new_entries(self) -> None:
         machine = self._machine
         stored = group_metadata.load_metadata(machine.disk.engine, self._group)
-        replica = (machine.wipes, stored.data if stored else 0, stored.joined if stored else 0)
+        replica = (machine.wipes, stored.data_id if stored else 0, stored.joined if stored else 0)
         if replica != self._replica:
             self._replica, self._upto = replica, Index(0)
             self._logged.clear()
-        if stored is not None and stored.voter_status == HINTS_ONLY:
+        if stored is not None and stored.voter_status == VoterStatus.HINTS_ONLY:
             return
         end = log_range(self._group)[1]
         for key, row in machine.disk.engine.scan(log_key(self._group, Index(self._upto + 1)), end):
@@ -59,13 +59,13 @@ class DiskView:
         prefix = self._prefix()
         row = self._machine.disk.engine.get(prefix + key) if prefix else None
         try:
-            return decode(unseal(row)) if row is not None else EMPTY_VERSIONS
+            return decode(verified_body(row)) if row is not None else EMPTY_VERSIONS
         except Corruption:
             return EMPTY_VERSIONS
 
     def _prefix(self) -> bytes:
         stored = group_metadata.load_metadata(self._machine.disk.engine, self._group)
-        return value_prefix(stored.data) if stored is not None else b""
+        return value_prefix(stored.data_id) if stored is not None else b""
 
 
 def _prefix_end(prefix: bytes) -> bytes:
@@ -86,7 +86,7 @@ def others_have_all(cluster: Simulator, node: NodeId) -> bool:
     if all(keyspace.settings.mode != "leaderless" for keyspace in ring.keyspaces):
         return True
     if any(
-        stored.voter_status == HINTS_ONLY
+        stored.voter_status == VoterStatus.HINTS_ONLY
         for _, stored in group_metadata.load_all_metadata(cluster.machines[node].disk.engine)
     ):
         return False

@@ -12,14 +12,14 @@ from typing import Final, NamedTuple
 
 from chaos.simulation.oracle import Violation
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.node.leaderless.hint_stores import HINTS_ONLY
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.replica_change import ReplicaSet
 from kvstore.placement.ring import Ring
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import Micros
-from kvstore.storage.group_metadata import EMPTIED, KEPT, load_all_metadata, load_partitions
+from kvstore.storage.group_metadata import load_all_metadata, load_partitions
 from kvstore.storage.keys import log_range
 
 ONE_OWNER: Final = "one owner for each hash"
@@ -132,7 +132,11 @@ def rows_of_removed_replicas(ring: Ring, machine: Machine) -> list[str]:
     for group in is_here:
         if group == METADATA_GROUP or is_here[group]:
             continue
-        if group in stored and stored[group].voter_status in (HINTS_ONLY, KEPT, EMPTIED):
+        if group in stored and stored[group].voter_status in (
+            VoterStatus.HINTS_ONLY,
+            VoterStatus.KEPT,
+            VoterStatus.EMPTIED,
+        ):
             continue
         has_log = any(True for _ in engine.scan(*log_range(group)))
         found = {"the row": group in stored, "log entries": has_log, "partitions": group in carriers}

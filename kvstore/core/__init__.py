@@ -9,6 +9,7 @@ causality.py              dots, contexts and siblings of a key
 vector_clocks.py          contexts as people read them, with the names of nodes
 dropped_values.py         values that lost against a concurrent write, or were refused
 versions.py               version tokens, for compare-and-set and as context
+voter_status.py           whether a replica is complete, or has to recover first
 session_token.py          the writes that a session has seen, as a token
 token_text.py             the text form of tokens and cursors
 commands.py               writes of clients to a partition, their results, and log entries

@@ -15,12 +15,12 @@ _CHECKSUM = Struct(">I")
 CHECKSUM_BYTES = _CHECKSUM.size
 
 
-def seal(body: bytes) -> bytes:
+def with_checksum(body: bytes) -> bytes:
     """Return the body with its checksum in front."""
     return _CHECKSUM.pack(crc32(body)) + body
 
 
-def unseal(record: bytes | memoryview, what: str = "record") -> bytes:
+def verified_body(record: bytes | memoryview, what: str = "record") -> bytes:
     """Verify the checksum and return the body. Raises Corruption naming `what`."""
     body = bytes(record[CHECKSUM_BYTES:])
     if len(record) < CHECKSUM_BYTES or _CHECKSUM.unpack_from(record)[0] != crc32(body):

@@ -28,4 +28,4 @@ def lacks_data(replicas: Replicas, me: str, keyspace: Keyspace | None = None) ->
 
 
 def _is_incomplete(host: Host) -> bool:
-    return bool(host.group_metadata.voter_status) or (isinstance(host, RaftGroup) and host.raft.damaged)
+    return bool(host.group_metadata.is_recovering) or (isinstance(host, RaftGroup) and host.raft.damaged)

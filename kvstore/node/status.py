@@ -406,7 +406,7 @@ def _group_status(node: "Node", host: RaftGroup) -> GroupStatus:
         applied=state.applied.index if state is not None else 0,
         last=host.raft.last.index,
         log_start=host.raft.log_start.index,
-        standing="recovering" if host.group_metadata.voter_status else "voter",
+        standing="recovering" if host.group_metadata.is_recovering else "voter",
         quiesced=host.raft.quiesced,
         unflushed_rows=state.dirty_rows if isinstance(state, PartitionState) else 0,
         raft_group=host.group,
@@ -506,7 +506,7 @@ def disk_space_problem(node: "Node") -> str | None:
 
 def recovers_from_older_disk(node: "Node") -> bool:
     """Return whether replicas still catch up because the disk is an older copy (`storage/rollback.py`)."""
-    return any(host.group_metadata.disk == BEHIND and host.group_metadata.voter_status for host in node.replicas.all())
+    return any(host.group_metadata.disk == BEHIND and host.group_metadata.is_recovering for host in node.replicas.all())
 
 
 def _far_behind(node: "Node") -> Iterator[str]:
@@ -545,7 +545,7 @@ def problems_of(node: "Node") -> list[str]:
     without = sum(host.raft.leader is None for host in node.replicas.settled_raft_groups())
     if without:
         problems.append(f"{without} groups have no leader" if without > 1 else "1 group has no leader")
-    hosts = [host for host in counted_replicas(node.replicas, node.me) if host.group_metadata.voter_status]
+    hosts = [host for host in counted_replicas(node.replicas, node.me) if host.group_metadata.is_recovering]
     if merging := sum(isinstance(host, MultileaderPartition) for host in hosts):  # both causes have this status
         problems.append(
             f"{merging} multileader replicas are recovering from a long outage, or from the loss of this node's disk; "
@@ -554,7 +554,7 @@ def problems_of(node: "Node") -> list[str]:
     if recovering := len(hosts) - merging:
         problems.append(f"{recovering} replicas are recovering from the loss of this node's disk; {RECOVERY_ADVICE}")
     if any(
-        host.group_metadata.voter_status and host.raft.is_only_voter for host in node.replicas.settled_raft_groups()
+        host.group_metadata.is_recovering and host.raft.is_only_voter for host in node.replicas.settled_raft_groups()
     ):
         problems.append("the lost disk had the only replica of some partitions: kvstore cluster recover lists them")
     problems += incomplete_keyspaces_problems(node.replicas.metadata)

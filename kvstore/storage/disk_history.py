@@ -17,7 +17,7 @@ from struct import Struct
 
 import msgspec
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation
 from kvstore.storage.engine import DiskBatch, Reader
@@ -78,10 +78,10 @@ class DiskHistory:
     def advance(self, batch: DiskBatch) -> None:
         """Assign the next position to a batch that is about to be written."""
         self._assigned += 1
-        batch.put_log(POSITION, seal(_POSITION.pack(self._assigned)))
+        batch.put_log(POSITION, with_checksum(_POSITION.pack(self._assigned)))
         if not self._is_marked:
             self._is_marked = True
-            batch.put_log(STARTS, seal(_ENCODER.encode((self.incarnation, self.starts))))
+            batch.put_log(STARTS, with_checksum(_ENCODER.encode((self.incarnation, self.starts))))
 
     def on_persisted(self, batches: int) -> None:
         """Record that this many batches of this start are on disk."""
@@ -99,14 +99,14 @@ def owner_of(reader: Reader) -> int:
 
 def claim(reader: Reader, batch: DiskBatch, incarnation: Incarnation) -> None:
     """Record that another incarnation of the node continues the disk. Raises Corruption."""
-    batch.put(STARTS, seal(_ENCODER.encode((incarnation, _load(reader)[2]))))
+    batch.put(STARTS, with_checksum(_ENCODER.encode((incarnation, _load(reader)[2]))))
 
 
 def _load(reader: Reader) -> tuple[int, int, list[Start]]:
     """Return position, incarnation and starts; zeros for a new disk, or one of a release that kept no history."""
     position, starts = reader.get(POSITION), reader.get(STARTS)
     try:
-        end = 0 if position is None else _POSITION.unpack(unseal(position, "the position of the disk"))[0]
-        return (end, 0, []) if starts is None else (end, *_DECODER.decode(unseal(starts, "the list of starts")))
+        end = 0 if position is None else _POSITION.unpack(verified_body(position, "the position of the disk"))[0]
+        return (end, 0, []) if starts is None else (end, *_DECODER.decode(verified_body(starts, "the list of starts")))
     except (ValueError, msgspec.DecodeError) as error:
         raise Corruption(f"the history of the disk cannot be decoded: {error}") from error

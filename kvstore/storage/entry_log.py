@@ -14,7 +14,7 @@ from math import inf
 from struct import Struct
 from struct import error as StructError
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, NodeId, Term
 from kvstore.core.log_entries import INITIAL_HARD_STATE, Entry, HardState
@@ -30,7 +30,7 @@ def append(batch: DiskBatch, group: GroupId, entries: Iterable[Entry], truncate_
     if truncate_from is not None:
         batch.delete_log(log_key(group, truncate_from), log_range(group)[1])
     for entry in entries:
-        batch.put_log(log_key(group, entry.index), seal(_TERM.pack(entry.term) + entry.payload))
+        batch.put_log(log_key(group, entry.index), with_checksum(_TERM.pack(entry.term) + entry.payload))
 
 
 def compact(batch: DiskBatch, group: GroupId, upto: Index) -> None:
@@ -89,7 +89,7 @@ def decode_row(key: bytes, row: bytes) -> Entry:
     index = _index_of(key)
     what = f"group {group}: log entry {index}"
     try:
-        body = unseal(row, what)
+        body = verified_body(row, what)
     except Corruption as error:
         error.facts.update(group=group, index=index)
         raise
@@ -104,7 +104,9 @@ _HEAD = Struct(">QB")
 def put_hard_state(batch: DiskBatch, group: GroupId, hard_state: HardState) -> None:
     """Add the hard state to a batch. It must be on disk before any message that depends on it is sent (Raft §5.2)."""
     name = (hard_state.voted_for or "").encode()
-    batch.put_log(hard_state_key(group), seal(_HEAD.pack(hard_state.term, hard_state.voted_for is not None) + name))
+    batch.put_log(
+        hard_state_key(group), with_checksum(_HEAD.pack(hard_state.term, hard_state.voted_for is not None) + name)
+    )
 
 
 def load_hard_state(reader: Reader, group: GroupId) -> HardState:
@@ -120,7 +122,7 @@ def load_hard_state(reader: Reader, group: GroupId) -> HardState:
 def decode_hard_state(group: GroupId, row: bytes) -> HardState:
     """Decode the hard state from its row. Raises Corruption naming the group."""
     what = f"group {group}: its hard state"
-    body = unseal(row, what)
+    body = verified_body(row, what)
     try:
         term, voted = _HEAD.unpack_from(body)
         name = body[_HEAD.size :].decode()

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption, FeedCompacted, NotReady
 from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import Share
@@ -101,7 +101,7 @@ class FeedArchive:
         rows, size_bytes = header.rows, header.size_bytes
         for position, first_stamp, shares in writes:
             if position > header.upto:
-                row = seal(_ENCODER.encode((first_stamp, shares)))
+                row = with_checksum(_ENCODER.encode((first_stamp, shares)))
                 batch.put(archive_key(partition, position), row)
                 rows, size_bytes = rows + 1, size_bytes + len(row)
         self._put_header(batch, partition, _Header(self._group, header.after, upto, rows, size_bytes))
@@ -143,7 +143,7 @@ class FeedArchive:
             raise NotReady("older changes of the partition are being written to disk")
         for key, row in self._engine.scan(archive_key(partition, after + 1), archive_key(partition, upto + 1)):
             try:
-                yield LoggedWrites(_position_of(key), *_ROWS.decode(unseal(row, "an archived write")))
+                yield LoggedWrites(_position_of(key), *_ROWS.decode(verified_body(row, "an archived write")))
             except Corruption as error:
                 raise FeedCompacted(f"changes after the cursor are lost on this node: {error}") from error
 
@@ -165,7 +165,7 @@ class FeedArchive:
         for key, row in self._engine.scan(*rows, reverse=True):
             position = _position_of(key)
             try:
-                writes = LoggedWrites(position, *_ROWS.decode(unseal(row, "an archived write")))
+                writes = LoggedWrites(position, *_ROWS.decode(verified_body(row, "an archived write")))
             except Corruption:
                 yield position, None
                 return
@@ -188,7 +188,7 @@ class FeedArchive:
 
     def _put_header(self, batch: DiskBatch, partition: GroupId, header: _Header) -> None:
         self._headers[partition] = header
-        batch.put(archive_key(partition), seal(_ENCODER.encode(header)))
+        batch.put(archive_key(partition), with_checksum(_ENCODER.encode(header)))
 
     def _belongs_to_later_group(self, partition: GroupId) -> bool:
         header, hand_over_to = self._any_header(partition), self._node.hand_over_to
@@ -206,7 +206,7 @@ class FeedArchive:
     def _stored_header(self, partition: GroupId) -> _Header | None:
         row = self._engine.get(archive_key(partition))
         try:
-            return None if row is None else _HEADERS.decode(unseal(row))
+            return None if row is None else _HEADERS.decode(verified_body(row))
         except Corruption:
             return None
 

@@ -1,6 +1,6 @@
 """Metadata of a group on this node: the data id of its state, the start of its log, and a snapshot being received.
 
-    row g(group) := record(msgpack [data, [term, index], voter_status, staging, [term, index], cursor, disk, joined,
+    row g(group) := record(msgpack [data_id, [term, index], voter_status, staging, [term, index], cursor, disk, joined,
                                     configuration, missing_keys, collected_stamp, stop_mark])
 
 A snapshot is received under a new data id (`staging`, 0: none). When it is complete, one small write points the group
@@ -9,8 +9,8 @@ continues at its cursor. It is dropped if it has none, as only those of moves do
 
 The partitions that a Raft group carries on this node have rows of their own, and so have their seals:
 
-    row s(group, partition) := record(msgpack [group, data, settings, dropped_at, adopted_at, offset, hand_over])
-    row m(data) s           := record(msgpack Seal)
+    row s(group, partition) := record(msgpack [group, data_id, settings, dropped_at, adopted_at, offset, hand_over])
+    row m(data_id) s           := record(msgpack Seal)
 
 A group with a single partition has no row `s`: its metadata names the partition's data. A row is written when the entry
 that opens or adopts the partition is applied. It is deleted with the data, once the group's rows on disk include the
@@ -24,10 +24,11 @@ from typing import NamedTuple
 
 import msgspec
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, NodeId
 from kvstore.core.log_entries import LOG_START, LogPosition, PartitionSettings, Seal
+from kvstore.core.voter_status import VoterStatus
 from kvstore.storage.engine import DiskBatch, Reader
 from kvstore.storage.keys import (
     DELETING,
@@ -49,7 +50,7 @@ class PartitionRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Where a partition's rows are, and what its state machine needs."""
 
     group: GroupId
-    data: int
+    data_id: int
     settings: PartitionSettings
     dropped_at: int = 0
     """Index of the entry that dropped it; 0: none."""
@@ -60,8 +61,8 @@ class PartitionRow(msgspec.Struct, array_like=True, frozen=True, gc=False):
     hand_over: int = 0
     """The number of the hand-over that brought it."""
 
-    def with_data(self, data: int) -> "PartitionRow":
-        return msgspec.structs.replace(self, data=data)
+    def with_data(self, data_id: int) -> "PartitionRow":
+        return msgspec.structs.replace(self, data_id=data_id)
 
     def as_dropped(self, index: Index) -> "PartitionRow":
         return msgspec.structs.replace(self, dropped_at=index)
@@ -80,14 +81,14 @@ def delete_partition(batch: DiskBatch, partition: GroupId, row: PartitionRow) ->
 
 
 def encode_partition(row: PartitionRow) -> bytes:
-    return seal(_ENCODER.encode(row))
+    return with_checksum(_ENCODER.encode(row))
 
 
 def decode_partition(partition: GroupId, row: bytes) -> PartitionRow:
     """Raises Corruption naming the partition."""
     what = f"partition {partition}: its row"
     try:
-        return _PARTITIONS.decode(unseal(row, what))
+        return _PARTITIONS.decode(verified_body(row, what))
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise Corruption(f"{what} cannot be decoded: {error}", group=partition) from error
 
@@ -103,32 +104,31 @@ def partition_of(key: bytes) -> GroupId:
     return GroupId(int.from_bytes(key[-4:], "big"))
 
 
-def put_seal(batch: DiskBatch, data: int, sealed: Seal | None) -> None:
+def put_seal(batch: DiskBatch, data_id: int, seal: Seal | None) -> None:
     """Write the seal of a state, or delete it."""
-    if sealed is None:
-        batch.delete(seal_key(data))
+    if seal is None:
+        batch.delete(seal_key(data_id))
     else:
-        batch.put(seal_key(data), seal(_ENCODER.encode(sealed)))
+        batch.put(seal_key(data_id), with_checksum(_ENCODER.encode(seal)))
 
 
-def load_seal(reader: Reader, data: int) -> Seal | None:
+def load_seal(reader: Reader, data_id: int) -> Seal | None:
     """Return the seal of a state; None if it has none. Raises Corruption."""
-    row = reader.get(seal_key(data))
-    return None if row is None else _SEALS.decode(unseal(row, "the seal of a partition"))
+    row = reader.get(seal_key(data_id))
+    return None if row is None else _SEALS.decode(verified_body(row, "the seal of a partition"))
 
 
-def put_retained_feed(batch: DiskBatch, data: int) -> None:
-    batch.put(retained_feed_key(data), seal(b""))
+def put_retained_feed(batch: DiskBatch, data_id: int) -> None:
+    batch.put(retained_feed_key(data_id), with_checksum(b""))
 
 
-def has_retained_feed(reader: Reader, data: int) -> bool:
-    return reader.get(retained_feed_key(data)) is not None
+def has_retained_feed(reader: Reader, data_id: int) -> bool:
+    return reader.get(retained_feed_key(data_id)) is not None
 
 
 FIRST_DATA_ID = 1
 BEHIND = "behind"
 """Stored instead of a disk's name: the rows are older than those that this node had."""
-KEPT, EMPTIED = 3, 4
 KEPT_BIT = 1 << 31
 
 
@@ -149,13 +149,9 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     `log_start`.
     """
 
-    data: int
+    data_id: int
     log_start: LogPosition = LOG_START
-    voter_status: int = 0
-    """0: a voter. 1: recovering: its vote or part of its log may be lost. 2: no replica, but a store of hints for
-    others. 3: kept under another number until the replica of the group is complete (see `node/storage/rollback.py`).
-    4: no replica any more, because its partition was handed over (see `node/leader/group/hand_over.py`).
-    """
+    voter_status: VoterStatus = VoterStatus.VOTER
     staging: int = 0
     staging_mark: LogPosition = LOG_START
     """The log position of the snapshot being received."""
@@ -175,15 +171,19 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     """Multileader mode: the largest stamp of a collected tombstone (`replication/multileader/kept_log.py`)."""
     stop_mark: StopMark | None = None
 
-    def with_voter_status(self, voter_status: int) -> "GroupMetadata":
-        return msgspec.structs.replace(self, voter_status=int(voter_status))
+    @property
+    def is_recovering(self) -> bool:
+        return self.voter_status == VoterStatus.RECOVERING
+
+    def with_voter_status(self, voter_status: VoterStatus) -> "GroupMetadata":
+        return msgspec.structs.replace(self, voter_status=voter_status)
 
     def as_behind(self) -> "GroupMetadata":
         """Return the metadata of a replica whose disk is an older copy: it recovers, and keeps its rows."""
-        return msgspec.structs.replace(self, voter_status=1, disk=BEHIND)
+        return msgspec.structs.replace(self, voter_status=VoterStatus.RECOVERING, disk=BEHIND)
 
     def without_data(self) -> "GroupMetadata":
-        return msgspec.structs.replace(self, data=NO_DATA)
+        return msgspec.structs.replace(self, data_id=NO_DATA)
 
     def with_disk(self, disk: str) -> "GroupMetadata":
         return msgspec.structs.replace(self, disk=disk)
@@ -203,9 +203,9 @@ class GroupMetadata(msgspec.Struct, array_like=True, frozen=True):
     def with_configuration(self, configuration: bytes) -> "GroupMetadata":
         return msgspec.structs.replace(self, configuration=configuration)
 
-    def with_staging(self, data: int, mark: LogPosition = LOG_START, cursor: bytes = b"") -> "GroupMetadata":
+    def with_staging(self, data_id: int, mark: LogPosition = LOG_START, cursor: bytes = b"") -> "GroupMetadata":
         """Record that a snapshot is being received, up to `cursor`; with 0 and no other arguments it is dropped."""
-        return msgspec.structs.replace(self, staging=data, staging_mark=mark, staging_cursor=cursor)
+        return msgspec.structs.replace(self, staging=data_id, staging_mark=mark, staging_cursor=cursor)
 
     def with_installed_snapshot(self, mark: LogPosition) -> "GroupMetadata":
         """Replace the state by the snapshot, which is complete; the log starts after it."""
@@ -225,7 +225,7 @@ def kept_number(group: GroupId) -> GroupId:
 
 
 def put_metadata(batch: DiskBatch, group: GroupId, metadata: GroupMetadata) -> None:
-    batch.put(group_metadata_key(group), seal(_ENCODER.encode(metadata)))
+    batch.put(group_metadata_key(group), with_checksum(_ENCODER.encode(metadata)))
 
 
 def delete_metadata(batch: DiskBatch, group: GroupId) -> None:
@@ -250,7 +250,7 @@ def decode_row(group: GroupId, row: bytes) -> GroupMetadata:
     """Decode the metadata from its row. Raises Corruption naming the group."""
     what = f"group {group}: its metadata"
     try:
-        return _DECODER.decode(unseal(row, what))
+        return _DECODER.decode(verified_body(row, what))
     except (msgspec.DecodeError, msgspec.ValidationError) as error:
         raise Corruption(f"{what} cannot be decoded: {error}", group=group) from error
 
@@ -261,8 +261,8 @@ def next_data_id(reader: Reader) -> int:
     """
     used = [_last_data_id(reader, table) for table in (*STATE_TABLES, DELETING)]
     for _, metadata in load_all_metadata(reader):
-        used += [metadata.data, metadata.staging]
-    used += [partition.data for _, partition in load_partitions(reader)]
+        used += [metadata.data_id, metadata.staging]
+    used += [partition.data_id for _, partition in load_partitions(reader)]
     return max(used) + 1
 
 

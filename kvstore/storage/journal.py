@@ -34,7 +34,7 @@ from typing import NamedTuple
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.storage.engine import DiskBatch, Operation, Reader
 from kvstore.storage.keys import JOURNAL_POSITION
@@ -66,7 +66,7 @@ class JournalPosition(NamedTuple):
 
 
 def put_position(batch: DiskBatch, saved: JournalPosition) -> None:
-    batch.put(JOURNAL_POSITION, seal(_POSITION.pack(*saved)))
+    batch.put(JOURNAL_POSITION, with_checksum(_POSITION.pack(*saved)))
 
 
 def load_position(reader: Reader) -> JournalPosition | None:
@@ -74,7 +74,7 @@ def load_position(reader: Reader) -> JournalPosition | None:
     row = reader.get(JOURNAL_POSITION)
     if row is None:
         return None
-    body = unseal(row, "the row with the journal's position")
+    body = verified_body(row, "the row with the journal's position")
     if len(body) != _POSITION.size:
         raise Corruption(f"the row with the journal's position has {len(body)} bytes")
     return JournalPosition(*_POSITION.unpack(body))

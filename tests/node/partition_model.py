@@ -3,13 +3,13 @@
 from itertools import takewhile
 
 from kvstore.core.commands import Command, Condition, Kind, Status, WriteBatch, decode_batch, decode_payload
+from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import Entry
 from kvstore.node.leader.state.mvcc_store import PageRow, Row
 from kvstore.node.leader.state.row_format import Version
-from kvstore.node.leader.state.write_batches import value_after
 from kvstore.node.storage.client_table import WINDOW_STAMPS, Answer
 
 Whole = tuple[int, int, int]

@@ -141,7 +141,7 @@ def assert_no_leftovers(cluster):
         assert [number for number, _ in rows] == [
             p.group for each in metadata(cluster).keyspaces for p in each.partitions
         ]
-        used = {place.data for place in groups.values()} | {row.data for _, row in rows}
+        used = {place.data_id for place in groups.values()} | {row.data_id for _, row in rows}
         for tables, known in ((STATE_TABLES, used), ([LOG_TABLE], set(groups)), ([ARCHIVE], set(dict(rows)))):
             keys = [key for table in tables for key, _ in engine.scan(table, table + b"\xff")]
             assert {int.from_bytes(key[1:5], "big") for key in keys} <= known

@@ -5,6 +5,7 @@ import pytest
 
 from kvstore.core.commands import Command, Condition, Kind, Status, decode_results
 from kvstore.core.ids import METADATA_GROUP, Incarnation, Millis
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import LimitsConfig, RaftConfig, StorageConfig
 from kvstore.node.effects import NODE_LEVEL, FrameArrived, LinkLost
 from kvstore.node.requests.messages import (
@@ -26,7 +27,6 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.placement.keyspaces import Settings
-from kvstore.replication.raft.effects import VoterStatus
 from tests.node.three_nodes import SteppedCluster
 
 FOUNDED_MS = 3_000

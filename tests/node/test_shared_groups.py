@@ -120,14 +120,14 @@ def test_a_dropped_keyspace_leaves_no_rows_and_no_entry_for_it(cluster: SteppedC
     written = cluster.answer(cluster.leader_of(KEYS[0], "brief"), type(put)(partition, put.commands))
     assert isinstance(written, Written)
     cluster.run(500)
-    data = {row.data for _, row in load_partitions(cluster.engines[cluster.names[0]])}
+    data = {row.data_id for _, row in load_partitions(cluster.engines[cluster.names[0]])}
     assert isinstance(cluster.answer(cluster.names[0], DropKeyspaceRequest("brief")), AdminResult)
     cluster.run(5_000)
     failed = cluster.answer(cluster.names[0], type(put)(partition, put.commands))
     assert isinstance(failed, Failure) and failed.code == "UnknownKeyspace"
     for engine in cluster.engines.values():
         assert partition not in dict(load_partitions(engine))
-    rest = {row.data for _, row in load_partitions(cluster.engines[cluster.names[0]])}
+    rest = {row.data_id for _, row in load_partitions(cluster.engines[cluster.names[0]])}
     gone = (data - rest).pop()
     rows = [key for table in STATE_TABLES for key, _ in cluster.engines[cluster.names[0]].scan(table, table + b"\xff")]
     assert not [key for key in rows if int.from_bytes(key[1:5], "big") == gone]

@@ -15,8 +15,8 @@ import pytest
 from kvstore import AsyncClient, errors
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, Instant, Millis, NodeId
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import LimitsConfig, RaftConfig, StorageConfig
-from kvstore.replication.raft.effects import VoterStatus
 from kvstore.server.main import open_runtime
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.storage.data_directory import ENGINE_FOLDER
@@ -165,7 +165,7 @@ async def test_damage_is_not_sent_in_a_snapshot(tmp_path: Path) -> None:
 def has_it(cluster: InProcessCluster, name: str) -> bool:
     node = cluster.runtimes[name].node
     host = node.replicas.partition(cluster.group_of(b"key"))
-    if host is None or host.state is None or host.group_metadata.voter_status:
+    if host is None or host.state is None or host.group_metadata.is_recovering:
         return False
     try:
         return host.state.read(b"key") is not None
@@ -190,7 +190,7 @@ async def test_a_node_with_a_damaged_hard_state_recovers_from_the_others(cluster
     await cluster.ready()
     host = cluster.runtimes["n2"].node.replicas.get(group)
     assert host is not None
-    await until(lambda: not host.group_metadata.voter_status, "it never became a voter again")
+    await until(lambda: not host.group_metadata.is_recovering, "it never became a voter again")
     await cluster.kv().Put(pb.PutRequest(key=b"key", value=b"new", acks=pb.ACKS_ALL))
     found = await cluster.kv("n2").Get(pb.GetRequest(key=b"key"))
     assert found.record.value == b"new"
@@ -199,7 +199,7 @@ async def test_a_node_with_a_damaged_hard_state_recovers_from_the_others(cluster
 async def test_a_node_that_cannot_read_its_metadata_gets_it_from_a_peer(cluster: InProcessCluster) -> None:
     host = cluster.runtimes["n2"].node.replicas.get(METADATA_GROUP)
     assert host is not None
-    row = meta_key(host.group_metadata.data)
+    row = meta_key(host.group_metadata.data_id)
     await cluster.stop("n2")
     rot(cluster.folder / "n2", row, row + b"\0")
     await cluster.start("n2")
@@ -213,7 +213,7 @@ async def test_a_single_node_that_cannot_read_its_metadata_does_not_start_and_re
     async with running_cluster(tmp_path, 1, storage=StorageConfig(flush_interval_ms=10)) as cluster:
         host = cluster.runtimes["n1"].node.replicas.metadata_group
         await until(lambda: host.state.flushed.index > 0, "the metadata is flushed")
-        row = meta_key(host.group_metadata.data)
+        row = meta_key(host.group_metadata.data_id)
         await cluster.stop("n1")
         rot(cluster.folder / "n1", row, row + b"\0")
         for _ in range(2):

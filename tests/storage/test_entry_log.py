@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from kvstore.core.checksummed import seal
+from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Term
 from kvstore.core.log_entries import Entry
@@ -118,7 +118,7 @@ def test_a_flipped_bit_is_named(seed: int) -> None:
 
 def test_a_row_too_short_for_a_term_is_named(engine: MemoryEngine) -> None:
     batch = DiskBatch()
-    batch.put(log_key(GROUP, Index(3)), seal(b"1234567"))
+    batch.put(log_key(GROUP, Index(3)), with_checksum(b"1234567"))
     engine.commit(batch)
     with pytest.raises(Corruption, match="group 7: log entry 3 is too short"):
         load(engine)

@@ -4,10 +4,11 @@ from random import Random
 
 import pytest
 
-from kvstore.core.checksummed import seal
+from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Term
 from kvstore.core.log_entries import LOG_START, LogPosition
+from kvstore.core.voter_status import VoterStatus
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import (
     GroupMetadata,
@@ -56,7 +57,7 @@ def test_a_group_that_left() -> None:
 
 
 def test_the_steps_of_a_snapshot() -> None:
-    metadata = BUSY.with_voter_status(0).with_log_start(LogPosition(Term(2), Index(20)))
+    metadata = BUSY.with_voter_status(VoterStatus.VOTER).with_log_start(LogPosition(Term(2), Index(20)))
     assert (metadata.voter_status, metadata.log_start.index, metadata.staging) == (0, 20, 9)
     installed = metadata.with_installed_snapshot(MARK)
     assert installed == GroupMetadata(9, MARK)
@@ -82,7 +83,7 @@ def test_damaged_metadata_is_named(seed: int) -> None:
 @pytest.mark.parametrize("body", [b"", b"\x90", b"\x93\x01\x02\x03", b"\xc1"])
 def test_invalid_metadata(body: bytes) -> None:
     engine, batch = MemoryEngine(), DiskBatch()
-    batch.put(group_metadata_key(GroupId(5)), seal(body))
+    batch.put(group_metadata_key(GroupId(5)), with_checksum(body))
     engine.commit(batch)
     with pytest.raises(Corruption, match="group 5: its metadata cannot be decoded"):
         load_metadata(engine, GroupId(5))

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.core.checksummed import seal
+from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, NodeId, Term
 from kvstore.core.log_entries import INITIAL_HARD_STATE, HardState
@@ -49,7 +49,7 @@ def test_a_damaged_hard_state_is_named_and_not_guessed(seed: int) -> None:
 @pytest.mark.parametrize("body", [b"", b"12345678", bytes(8) + b"\x01\xff\xfe"])
 def test_an_invalid_hard_state(body: bytes) -> None:
     engine, batch = MemoryEngine(), DiskBatch()
-    batch.put(hard_state_key(GROUP), seal(body))
+    batch.put(hard_state_key(GROUP), with_checksum(body))
     engine.commit(batch)
     with pytest.raises(Corruption, match="group 3: its hard state cannot be decoded"):
         load_hard_state(engine, GROUP)

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from kvstore.core.checksummed import seal
+from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Term
 from kvstore.core.log_entries import Entry, HardState
@@ -267,7 +267,7 @@ def test_the_mark_is_a_row() -> None:
     assert [key for key, _ in engine.scan(b"", b"\xff")] == [JOURNAL_POSITION]
 
 
-@pytest.mark.parametrize("row", [b"", b"\0" * 24, seal(b"12345678")])
+@pytest.mark.parametrize("row", [b"", b"\0" * 24, with_checksum(b"12345678")])
 def test_a_damaged_mark_is_reported(row: bytes) -> None:
     engine = MemoryEngine()
     engine.commit(batch_of((JOURNAL_POSITION, row, None)))

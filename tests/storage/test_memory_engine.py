@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption, StorageFull, Unavailable
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.memory_engine import MemoryEngine
@@ -99,8 +99,8 @@ def test_bit_rot_changes_one_bit_of_one_value_in_the_tables_named() -> None:
     engine = MemoryEngine()
     bodies = {b"v%d" % number: b"body %d" % number for number in range(10)}
     for key, body in bodies.items():
-        engine.commit(put(key, seal(body)))
-    engine.commit(put(b"x", seal(b"spared")))
+        engine.commit(put(key, with_checksum(body)))
+    engine.commit(put(b"x", with_checksum(b"spared")))
     snapshot = engine.snapshot()
 
     rotten = engine.flip_bit(Random(3), [b"v"])
@@ -108,7 +108,7 @@ def test_bit_rot_changes_one_bit_of_one_value_in_the_tables_named() -> None:
     assert rotten in bodies
     assert [each for each, value in everything(engine).items() if value != snapshot.get(each)] == [rotten]
     with pytest.raises(Corruption, match="checksum"):
-        unseal(engine.get(rotten) or b"")
+        verified_body(engine.get(rotten) or b"")
 
 
 def test_no_bit_is_flipped_in_an_empty_engine() -> None:

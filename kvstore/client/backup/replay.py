@@ -24,12 +24,12 @@ from kvstore.core import causality, edits
 from kvstore.core.backup_data import LoggedWrite
 from kvstore.core.causality import EMPTY_VERSIONS, Context, Dot, Sibling, Versions, covers, decode_context
 from kvstore.core.commands import Kind
+from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.errors import BackupError
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import RECORD_BYTES_MAX
 from kvstore.core.session_token import LOG
-from kvstore.node.leader.state.write_batches import value_after
 from kvstore.replication.multileader.change_sets import Change, decode_commit
 from kvstore.replication.multileader.conflict_policies import encode_record, policy_of
 

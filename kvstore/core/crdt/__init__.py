@@ -12,6 +12,7 @@ seen is new to it. There are no tombstones. A removal drops exactly what was see
     maps.py         maps, whose fields have all types; the table of each type's functions
     state.py        a key's whole value: its types and its context; merge, update, read, encode
     deltas.py       the difference that one write makes, for replicas that receive writes in causal order
+    ordered_updates.py   updates in leader mode, where the log orders them
 
 A dot belongs to one update permanently, and an actor knows all its own writes to a key (`core/causality.py`). A key
 that was created with two types concurrently has both until one is deleted.

@@ -36,8 +36,6 @@ from kvstore.storage.keys import META, VALUE
 PAGE_RECORDS_MAX = 10_000
 BATCH_BYTES_MAX = 1 << 20
 """Bytes of client commands that a replica gets together. Messages between replicas are larger: they have siblings."""
-RECOVERED, RECOVERING = 0, 1
-"""Values of `GroupMetadata.voter_status` for these replicas, which recover as Raft replicas do, but never vote."""
 
 
 class EventDrivenReplica:

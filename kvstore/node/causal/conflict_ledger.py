@@ -27,7 +27,7 @@ import msgspec
 from msgspec.structs import replace
 
 from kvstore.core.causality import Sibling
-from kvstore.core.checksummed import CHECKSUM_BYTES, seal, unseal
+from kvstore.core.checksummed import CHECKSUM_BYTES, verified_body, with_checksum
 from kvstore.core.commands import Kind, WriteBatch
 from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.errors import Corruption
@@ -107,7 +107,7 @@ class ConflictLedger:
             expires = lost.loser.expires
             if 0 < expires <= out.now.wall or log.get(lost.id) is not None:
                 continue  # expired, so that no client could read it, or recorded already
-            row = seal(_ENCODER.encode((group, lost)))
+            row = with_checksum(_ENCODER.encode((group, lost)))
             log.put(out.batch, self._clock.reserve(out.now.wall, 1), lost.id, row)
             added.append(lost)
         if self.size_bytes > before:
@@ -178,7 +178,7 @@ def _decode_entry(out: StepOutput, row: Row) -> LedgerEntry | None:
     """Decode a row; None if it is damaged."""
     key, value = row
     try:
-        group, lost = _ROW.decode(unseal(value, "a value in the conflict ledger"))
+        group, lost = _ROW.decode(verified_body(value, "a value in the conflict ledger"))
     except (Corruption, msgspec.DecodeError, msgspec.ValidationError) as error:
         out.damaged.append((METADATA_GROUP, str(error)))
         return None
@@ -226,7 +226,7 @@ class _BoundedLog:
             self.evicted += 1
             return
         batch.put_log(key, row)
-        batch.put_log(conflict_index_key(self._number, operation), seal(_STAMP.pack(stamp)))
+        batch.put_log(conflict_index_key(self._number, operation), with_checksum(_STAMP.pack(stamp)))
         self._recent_rows[operation] = (key, row)
         self._count(batch, 1, size)
 
@@ -237,7 +237,7 @@ class _BoundedLog:
             return found
         place = self._engine.get(conflict_index_key(self._number, operation))
         try:
-            stamp = _STAMP.unpack(unseal(place))[0] if place is not None else 0
+            stamp = _STAMP.unpack(verified_body(place))[0] if place is not None else 0
         except Corruption:
             return None  # `newest_first` still has the row
         key = conflict_key(self._number, stamp, operation)
@@ -270,7 +270,7 @@ class _BoundedLog:
     def _count(self, batch: DiskBatch, entries: int, size: int) -> None:
         self.entries += entries
         self.size_bytes += size
-        batch.put_log(conflict_totals_key(self._number), seal(_TOTALS.pack(self.entries, self.size_bytes)))
+        batch.put_log(conflict_totals_key(self._number), with_checksum(_TOTALS.pack(self.entries, self.size_bytes)))
 
     # ── reading ──────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -311,7 +311,7 @@ class _BoundedLog:
         if record is None:
             return 0, 0
         try:
-            entries, size = _TOTALS.unpack(unseal(record))
+            entries, size = _TOTALS.unpack(verified_body(record))
         except Corruption:
             sizes = [_size(key, row) for key, row in self.oldest_first()]
             return len(sizes), sum(sizes)

@@ -11,6 +11,7 @@ from random import Random
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import LOG_START, LogPosition
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.causal.causal_partition import EventDrivenReplica
 from kvstore.node.effects import PeerMessage
 from kvstore.node.leaderless.replica_changes import configuration_of
@@ -24,12 +25,6 @@ from kvstore.replication.leaderless.settings import LeaderlessSettings, Throttle
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.group_metadata import GroupMetadata, delete_metadata, put_metadata
-
-HINTS_ONLY = 2
-"""Voter status of a group for which a node has hints but no replica; `causal_partition.py` has the other values.
-
-The metadata of such a group has no data id, because its log is all that is on disk.
-"""
 
 
 class HintStoreHost(EventDrivenReplica):
@@ -199,7 +194,7 @@ class HintStores:
             self.budget.refused += len(message.records)
             out.send(group, sender, NotStored(message.id, f"{self._me} is leaving the cluster, and takes no hints"))
             return
-        group_metadata = GroupMetadata(data=0, log_start=LOG_START, voter_status=HINTS_ONLY)
+        group_metadata = GroupMetadata(data_id=0, log_start=LOG_START, voter_status=VoterStatus.HINTS_ONLY)
         put_metadata(out.batch, group, group_metadata)
         self._open(group, group_metadata, where, ring, is_new=True)
 

@@ -25,7 +25,7 @@ from struct import Struct
 
 import msgspec
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index
 from kvstore.core.log_entries import Entry
@@ -84,7 +84,7 @@ _ROUNDS = Struct(">QQ")
 def put_rounds(batch: DiskBatch, data: int, rounds: tuple[int, int]) -> None:
     """Write the rounds. Before the first one there is no row."""
     if rounds != _NO_ROUNDS:
-        batch.put(rounds_key(data), seal(_ROUNDS.pack(*rounds)))
+        batch.put(rounds_key(data), with_checksum(_ROUNDS.pack(*rounds)))
 
 
 def load_rounds(reader: Reader, data: int) -> tuple[int, int]:
@@ -92,7 +92,7 @@ def load_rounds(reader: Reader, data: int) -> tuple[int, int]:
     record = reader.get(rounds_key(data))
     if record is None:
         return _NO_ROUNDS
-    voted, collected = _ROUNDS.unpack(unseal(record, "rounds"))
+    voted, collected = _ROUNDS.unpack(verified_body(record, "rounds"))
     return voted, collected
 
 

@@ -21,13 +21,8 @@ from kvstore.core.hybrid_clock import HybridClock, Stamp
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.vector_clocks import draw_node_actor
-from kvstore.node.causal.causal_partition import (
-    PAGE_RECORDS_MAX,
-    RECOVERED,
-    RECOVERING,
-    CausalPartition,
-    check_response_size,
-)
+from kvstore.core.voter_status import VoterStatus
+from kvstore.node.causal.causal_partition import PAGE_RECORDS_MAX, CausalPartition, check_response_size
 from kvstore.node.leader.serving.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.leaderless.log import LogTail
 from kvstore.node.leaderless.merkle_tree import StateTree
@@ -125,11 +120,11 @@ class LeaderlessPartition(CausalPartition):
         super().__init__(me, where, functions, stops)
         self.group, self.group_metadata, self._clock = group, group_metadata, clock
         self._engine, self._is_down, self._awaits_heartbeat = engine, is_down, awaits_heartbeat
-        recovering = int(group_metadata.voter_status) == RECOVERING
+        recovering = group_metadata.voter_status == VoterStatus.RECOVERING
         configuration, fallback_nodes, down, _ = self._read_ring(ring, is_current=not recovering)
         self.wake_at: Millis | None = Millis(0)
         self.dirty_since: Millis | None = None
-        self.state = CausalState(engine, group_metadata.data, lww=settings.lww)
+        self.state = CausalState(engine, group_metadata.data_id, lww=settings.lww)
         counted = StateTree(self.state, bits_for(len(where.keyspace.partitions)))
         for entry in entry_log.load(engine, group, self.state.applied.index):
             self.state.replay(entry)
@@ -162,7 +157,7 @@ class LeaderlessPartition(CausalPartition):
         """Nodes whose failures and returns matter to the replica."""
         return self.voters + self.replica.fallback_nodes
 
-    def _set_voter_status(self, batch: DiskBatch, voter_status: int) -> None:
+    def _set_voter_status(self, batch: DiskBatch, voter_status: VoterStatus) -> None:
         self.group_metadata = replace(self.group_metadata, voter_status=voter_status, staging_cursor=b"")
         put_metadata(batch, self.group, self.group_metadata)
 
@@ -195,7 +190,7 @@ class LeaderlessPartition(CausalPartition):
         waits_for = unfinished_work(replica)
         if not waits_for and change.step == ChangeStep.COPYING:
             row = load_metadata(self._engine, self.group)
-            waits_for = "" if row is not None and row.voter_status == RECOVERED else "waits for its disk"
+            waits_for = "" if row is not None and row.voter_status == VoterStatus.VOTER else "waits for its disk"
         value = KNOWS_OF_DEAD if replica.configuration.replaces_lost_copies else b""
         if change.step == ChangeStep.PREPARING and self._me in change.before:
             value = encode_round(replica.gc_epochs.collected)
@@ -224,8 +219,8 @@ class LeaderlessPartition(CausalPartition):
             self.state.advance(end)
             if self.dirty_since is None:
                 self.dirty_since = out.now.monotonic
-        if int(self.group_metadata.voter_status) == RECOVERING and not self.replica.is_recovering:
-            self._set_voter_status(out.batch, RECOVERED)
+        if self.group_metadata.voter_status == VoterStatus.RECOVERING and not self.replica.is_recovering:
+            self._set_voter_status(out.batch, VoterStatus.VOTER)
 
     # ── requests ─────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -30,7 +30,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, encode, merged, newest_only
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.commands import WriteBatch
 from kvstore.core.errors import Corruption
 from kvstore.core.limits import REQUEST_BYTES_MAX
@@ -110,7 +110,7 @@ class CausalFlush:
         row_keys, after = [prefix + key for key in keys], [records[key] for key in keys]
         before = self._engine.get_many(row_keys) if self._tree is not None else []
         if all(after):
-            batch.put_all(row_keys, list(map(seal, after)))
+            batch.put_all(row_keys, list(map(with_checksum, after)))
         else:
             _put_or_delete(batch, row_keys, after)
         if self._tree is not None:
@@ -130,7 +130,7 @@ def _put_or_delete(batch: DiskBatch, row_keys: list[bytes], after: list[bytes]) 
     """Put the rows of records, and delete those of removed ones, which are b"" here."""
     for row_key, record in zip(row_keys, after, strict=True):
         if record:
-            batch.put(row_key, seal(record))
+            batch.put(row_key, with_checksum(record))
         else:
             batch.delete(row_key)
 
@@ -140,7 +140,7 @@ def _record_in(row: bytes | None) -> bytes | None:
     if row is None:
         return b""
     try:
-        return unseal(row)
+        return verified_body(row)
     except Corruption:
         return None
 
@@ -217,7 +217,7 @@ class CausalState:
             record = self._read_cache.get(key)
         if record is None:
             row = self._engine.get(self._prefix + key)
-            record = _unsealed(key, row) if row is not None else b""
+            record = _verified(key, row) if row is not None else b""
             if len(record) <= READ_BYTES_MAX:
                 if len(self._read_cache) >= READ_RECORDS_MAX:
                     self._read_cache = {}
@@ -312,7 +312,7 @@ class CausalState:
             row_size = len(key) + len(found)
             if records and (len(records) >= records_max or size >= bytes_max or size + row_size > REQUEST_BYTES_MAX):
                 return records, key
-            records.append((key, _unsealed(key, found) if is_row else found))
+            records.append((key, _verified(key, found) if is_row else found))
             size += row_size
         return records, b""
 
@@ -529,9 +529,9 @@ class CausalState:
         return True
 
 
-def _unsealed(key: bytes, row: bytes) -> bytes:
+def _verified(key: bytes, row: bytes) -> bytes:
     """Return the record in a row. Raises Corruption that names the key."""
     try:
-        return unseal(row)
+        return verified_body(row)
     except Corruption as error:
         raise Corruption(f"the record of a key fails its checksum ({len(row)} bytes)", key=key) from error

@@ -41,7 +41,7 @@ def inventory_of(node: "Node") -> Inventory:
 
 
 def _state_of(host: Host) -> ReplicaState:
-    joined, is_complete = host.group_metadata.joined, not host.group_metadata.voter_status
+    joined, is_complete = host.group_metadata.joined, not host.group_metadata.is_recovering
     if isinstance(host, CausalHost) or host.has_discarded_rows:  # its log is of no use without them
         return ReplicaState(joined, is_complete)
     raft, voters = host.raft, host.raft.configuration

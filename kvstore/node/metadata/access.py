@@ -44,4 +44,4 @@ def known_access(node: "Node", *, has_caught_up: bool = False) -> Access | None:
     metadata = node.replicas.metadata
     if not metadata.epoch or node.ring is None or node.me not in node.ring.nodes:
         return None
-    return metadata.access if has_caught_up or not node.replicas.metadata_group.group_metadata.voter_status else None
+    return metadata.access if has_caught_up or not node.replicas.metadata_group.group_metadata.is_recovering else None

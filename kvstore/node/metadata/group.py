@@ -29,7 +29,7 @@ import msgspec
 from msgspec.structs import replace
 
 from kvstore.core import format_levels
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import (
     Corruption,
     KvError,
@@ -118,7 +118,7 @@ _KEYSPACES = msgspec.msgpack.Decoder(Keyspace)
 
 def level_of_row(record: bytes) -> int:
     """Return the format level of a metadata row. Raises VersionSkew if this version does not read it, or Corruption."""
-    return format_levels.unmark(unseal(record, "metadata")[_POSITION.size :])[0]
+    return format_levels.unmark(verified_body(record, "metadata")[_POSITION.size :])[0]
 
 
 def _with_nodes(keyspace: Keyspace, groups: Mapping[GroupId, tuple[NodeId, ...]]) -> Keyspace:
@@ -141,12 +141,12 @@ class MetadataState:
         """The keyspaces that have rows."""
         record = engine.get(meta_key(data))
         if record is not None:
-            body = unseal(record, "metadata")
+            body = verified_body(record, "metadata")
             self.applied = LogPosition(*_POSITION.unpack_from(body))
             self.now = _STATES.decode(format_levels.unmark(body[_POSITION.size :])[1])
         if self.now.level > format_levels.FIRST_LEVEL:
             groups = {group.id: group.replicas for group in self.now.groups}
-            rows = (unseal(row, "metadata of a keyspace") for _, row in engine.scan(*table_range(VALUE, data)))
+            rows = (verified_body(row, "metadata of a keyspace") for _, row in engine.scan(*table_range(VALUE, data)))
             self._in_rows = KeyspaceTable(_with_nodes(_KEYSPACES.decode(row), groups) for row in rows)
             self.now = replace(self.now, keyspaces=self._in_rows)
         self.flushed = self.applied
@@ -203,7 +203,7 @@ class MetadataState:
         else:
             rows = self._put_keyspaces(batch)
             body = format_levels.mark(self.now.level, _ENCODER.encode(replace(self.now, keyspaces=NO_KEYSPACES)))
-        batch.put(meta_key(self.data), seal(_POSITION.pack(*self.applied) + body))
+        batch.put(meta_key(self.data), with_checksum(_POSITION.pack(*self.applied) + body))
         self._is_damaged = False
         return rows + 1
 
@@ -214,7 +214,7 @@ class MetadataState:
         changes, self._in_rows = self.now.keyspaces.changes_since(self._in_rows), self.now.keyspaces
         for before, after in changes:
             if after is not None:
-                batch.put(self._key_of(after), seal(_ENCODER.encode(_with_nodes(after, {}))))
+                batch.put(self._key_of(after), with_checksum(_ENCODER.encode(_with_nodes(after, {}))))
             elif before is not None:
                 batch.delete(self._key_of(before))
         return len(changes)
@@ -315,7 +315,7 @@ class MetadataGroup(RaftGroup):
         self.step_replica(out, ReadRequested(handle))
 
     def _open_state(self) -> None:
-        self._state = MetadataState(self._engine, self.group_metadata.data)
+        self._state = MetadataState(self._engine, self.group_metadata.data_id)
         if self._state.now.epoch >= self._latest.epoch:
             self._latest = self._state.now
 
@@ -543,10 +543,10 @@ _INDEX = Struct(">Q")
 
 
 def put_floor(batch: DiskBatch, floor: Index) -> None:
-    batch.put(FLOOR, seal(_INDEX.pack(floor)))
+    batch.put(FLOOR, with_checksum(_INDEX.pack(floor)))
 
 
 def load_floor(reader: Reader) -> Index | None:
     """Return the floor; None if this node never lost its disk. Raises Corruption."""
     record = reader.get(FLOOR)
-    return None if record is None else Index(_INDEX.unpack(unseal(record, "recovery floor"))[0])
+    return None if record is None else Index(_INDEX.unpack(verified_body(record, "recovery floor"))[0])

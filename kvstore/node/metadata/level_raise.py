@@ -13,7 +13,7 @@ An embedded database is raised when it is created, or when its hold is released:
 import msgspec
 
 from kvstore.core import format_levels
-from kvstore.core.checksummed import seal
+from kvstore.core.checksummed import with_checksum
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import NodeConfig
@@ -26,7 +26,7 @@ from kvstore.placement.ring_plan import single_partitions
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import LEVEL_HOLD
 
-_RELEASED = seal(b"released")
+_RELEASED = with_checksum(b"released")
 
 
 class LevelStatus(msgspec.Struct, frozen=True):
@@ -61,7 +61,7 @@ class LevelRaise:
         """Hold the level back at this node, or release it. The request is answered when this is on disk."""
         self._liveness.holds_level, self._is_starting = held, False
         if held:
-            out.batch.put(LEVEL_HOLD, seal(b""))
+            out.batch.put(LEVEL_HOLD, with_checksum(b""))
         elif self._is_embedded:  # it may be closed before the level has risen
             out.batch.put(LEVEL_HOLD, _RELEASED)
         else:
@@ -84,7 +84,7 @@ class LevelRaise:
         liveness = self._liveness
         if not liveness.holds_level and any(peer.holds_level for peer in liveness.peers.values()):
             liveness.holds_level = True
-            out.batch.put(LEVEL_HOLD, seal(b""))
+            out.batch.put(LEVEL_HOLD, with_checksum(b""))
         self._is_starting = any(map(liveness.awaits_heartbeat, liveness.peers))
 
     @property

@@ -34,13 +34,8 @@ from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.session_token import decode_position
 from kvstore.core.text_format import quoted
-from kvstore.node.causal.causal_partition import (
-    PAGE_RECORDS_MAX,
-    RECOVERED,
-    RECOVERING,
-    CausalPartition,
-    check_response_size,
-)
+from kvstore.core.voter_status import VoterStatus
+from kvstore.node.causal.causal_partition import PAGE_RECORDS_MAX, CausalPartition, check_response_size
 from kvstore.node.leader.serving.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.multileader.replica_change import observe_clocks, progress_of
 from kvstore.node.multileader.session_waits import SessionWaits, decode_seen
@@ -137,7 +132,7 @@ class MultileaderPartition(CausalPartition):
         self.replica_set, self.voters = replica_set, replica_set.nodes
         self.wake_at: Millis | None = Millis(0)
         self.dirty_since: Millis | None = None
-        self.state: MultileaderState = MultileaderState(engine, group_metadata.data, settings.policy)
+        self.state: MultileaderState = MultileaderState(engine, group_metadata.data_id, settings.policy)
         log = open_log(engine, group, Index(group_metadata.log_start.index), self.state)
         if self.state.applied != self.state.flushed:
             self.dirty_since = Millis(0)
@@ -151,7 +146,7 @@ class MultileaderPartition(CausalPartition):
             log=log,
             clock=clock,
             rng=rng,
-            recovering=int(group_metadata.voter_status) == RECOVERING,
+            recovering=group_metadata.voter_status == VoterStatus.RECOVERING,
             offline_relations=offline_relations_of(where),
             is_new_actor=group_metadata.disk not in ("", disk),
             missing_keys=group_metadata.missing_keys,
@@ -237,8 +232,11 @@ class MultileaderPartition(CausalPartition):
             self.state.advance(end)
             if self.dirty_since is None:
                 self.dirty_since = out.now.monotonic
-        group_metadata, voter_status = self.group_metadata, RECOVERING if self.replica.is_recovering else RECOVERED
-        if int(group_metadata.voter_status) != voter_status:
+        group_metadata, voter_status = (
+            self.group_metadata,
+            VoterStatus.RECOVERING if self.replica.is_recovering else VoterStatus.VOTER,
+        )
+        if group_metadata.voter_status != voter_status:
             group_metadata = group_metadata.with_voter_status(voter_status)
         if effects.append and group_metadata.disk != self._disk:  # the log has the new actor from now on
             group_metadata = group_metadata.with_disk(self._disk)

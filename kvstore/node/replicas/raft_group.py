@@ -9,6 +9,7 @@ from typing import Protocol
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.leader.group.log_retention import LogCompaction, LogLimits
 from kvstore.node.leader.group.member_changes import MemberChanges, preference_of
 from kvstore.node.step_output import StepOutput
@@ -24,7 +25,6 @@ from kvstore.replication.raft.effects import (
     Persisted,
     SnapshotChunkRequest,
     TimePassed,
-    VoterStatus,
 )
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
@@ -100,7 +100,7 @@ class RaftGroup:
         raise NotImplementedError
 
     def _open_state(self) -> None:
-        """Open the state with the rows of `self.group_metadata.data`."""
+        """Open the state with the rows of `self.group_metadata.data_id`."""
         raise NotImplementedError
 
     def _drop_state(self) -> None:
@@ -316,7 +316,7 @@ class RaftGroup:
     @property
     def has_discarded_rows(self) -> bool:
         """Whether the state was deleted to make room for a snapshot (`shared_group.py`)."""
-        return self.group_metadata.data == NO_DATA
+        return self.group_metadata.data_id == NO_DATA
 
     def _read_chunk(self, out: StepOutput, wanted: SnapshotChunkRequest) -> None:
         try:
@@ -332,7 +332,7 @@ class RaftGroup:
 
     def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
         """Raises Corruption."""
-        return self._snapshots.read(self.group, wanted, self.group_metadata.data)
+        return self._snapshots.read(self.group, wanted, self.group_metadata.data_id)
 
     def _close_snapshot(self, peer: NodeId) -> None:
         self._snapshots.close(self.group, peer)

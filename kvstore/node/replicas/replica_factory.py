@@ -9,6 +9,7 @@ from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import NodeConfig
 from kvstore.node.leader.group.hand_over import SealedRows
 from kvstore.node.leader.group.log_retention import LogLimits
@@ -34,7 +35,7 @@ from kvstore.replication.leaderless.hedging import Hedging
 from kvstore.replication.leaderless.settings import BATCH_BYTES, ExchangeSettings, LeaderlessSettings, Throttle
 from kvstore.replication.multileader.conflict_policies import policy_of
 from kvstore.replication.multileader.settings import MultileaderSettings
-from kvstore.replication.raft.effects import Damaged, VoterStatus
+from kvstore.replication.raft.effects import Damaged
 from kvstore.replication.raft.replica import RaftReplica, RaftSettings
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
@@ -171,7 +172,7 @@ class ReplicaFactory:
     ) -> SharedGroup:
         """Create the replica of a group that carries many partitions. Raises Corruption."""
         raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
-        if group_metadata.data == NO_DATA:
+        if group_metadata.data_id == NO_DATA:
             raft.step(now.monotonic, Damaged())  # has no effects, since no leader is known yet
         rows = self._archives.partitions[group] = dict(load_partitions(self._engine, group))
         return SharedGroup(
@@ -281,7 +282,7 @@ class ReplicaFactory:
         try:
             stored_hard_state: HardState = entry_log.load_hard_state(self._engine, group)
             entries: list[Entry] = entry_log.load(self._engine, group, group_metadata.log_start.index)
-            voter_status = VoterStatus(int(group_metadata.voter_status))
+            voter_status = group_metadata.voter_status
         except Corruption:
             if voters == (self._me,) and not (group == METADATA_GROUP and self._liveness.peers):
                 raise

@@ -11,11 +11,11 @@ from collections.abc import Iterable
 from kvstore.core.errors import KvError, NoLeader, NotReady, UnknownKeyspace
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, Instant, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import NodeConfig
 from kvstore.node.leader.group.hand_over import SealedRows
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_group import SharedGroup
-from kvstore.node.leaderless.hint_stores import HINTS_ONLY
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.metadata.group import load_floor, put_floor
 from kvstore.node.metadata.state import Metadata
@@ -33,12 +33,9 @@ from kvstore.placement.replica_change import ReplicaSet
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import single_partitions
 from kvstore.placement.spreading import UsageCounter
-from kvstore.replication.raft.effects import VoterStatus
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.group_metadata import (
-    EMPTIED,
-    KEPT,
     KEPT_BIT,
     GroupMetadata,
     delete_metadata,
@@ -91,15 +88,17 @@ class ReplicaLifecycle:
         self._replicas.hint_stores.unopened = {
             group: found.pop(group)
             for group, group_metadata in list(found.items())
-            if int(group_metadata.voter_status) == HINTS_ONLY
+            if group_metadata.voter_status == VoterStatus.HINTS_ONLY
         }
         self._kept = {
             group: found.pop(group)
             for group, group_metadata in list(found.items())
-            if group_metadata.voter_status == KEPT
+            if group_metadata.voter_status == VoterStatus.KEPT
         }
-        for group in [group for group, group_metadata in found.items() if group_metadata.voter_status == EMPTIED]:
-            self._sealed_rows.emptied[group] = found.pop(group).data
+        for group in [
+            group for group, group_metadata in found.items() if group_metadata.voter_status == VoterStatus.EMPTIED
+        ]:
+            self._sealed_rows.emptied[group] = found.pop(group).data_id
         self._floor = load_floor(self._engine)
         for group, group_metadata in found.items():
             if group_metadata.staging and not group_metadata.staging_cursor:  # this snapshot cannot continue
@@ -203,7 +202,7 @@ class ReplicaLifecycle:
 
     def open_as_complete(self, out: StepOutput, host: CausalHost) -> None:
         """Open a new, empty replica again as a complete one: its partition has no other replica to fill it."""
-        if host.group_metadata.voter_status and self._replicas.ring is not None:
+        if host.group_metadata.is_recovering and self._replicas.ring is not None:
             self._close(out, host, NotReady("the replica is opened again"))
             row = host.group_metadata.with_voter_status(VoterStatus.VOTER)
             put_metadata(out.batch, host.group, row)
@@ -339,7 +338,7 @@ class ReplicaLifecycle:
 
         If the disk was lost, the replica may have been on it, unless its group is certainly younger.
         """
-        recovering = int(self._replicas.metadata_group.group_metadata.voter_status) == VoterStatus.RECOVERING
+        recovering = self._replicas.metadata_group.group_metadata.voter_status == VoterStatus.RECOVERING
         may_be_old = self._floor is not None and (notified_up_to is None or notified_up_to < self._floor)
         return VoterStatus.RECOVERING if recovering or may_be_old else VoterStatus.VOTER
 
@@ -347,9 +346,9 @@ class ReplicaLifecycle:
         """Return whether the replica of this group has recovered, or does not exist any more."""
         host = self._replicas.host(group)
         if host is not None:
-            return not host.group_metadata.voter_status
+            return not host.group_metadata.is_recovering
         return (
-            not self._replicas.metadata_group.group_metadata.voter_status
+            not self._replicas.metadata_group.group_metadata.is_recovering
             and self._replicas.ring is not None
             and self._replicas.ring.place_of(group) is None
         )
@@ -358,7 +357,7 @@ class ReplicaLifecycle:
         """Return whether this disk has every replica that the current metadata assigns to it, and none recovers."""
         if self._replicas.ring is None or not self.is_metadata_current():
             return False
-        return not any(host.group_metadata.voter_status for host in self._replicas.all())
+        return not any(host.group_metadata.is_recovering for host in self._replicas.all())
 
     def _close(self, out: StepOutput, host: Host, error: KvError) -> None:
         """Close a replica, and answer its open requests with this error."""
@@ -421,7 +420,7 @@ class ReplicaLifecycle:
         if group in self._replicas.hint_stores:
             return True
         row = load_metadata(self._engine, group)
-        return row is not None and row.voter_status == HINTS_ONLY
+        return row is not None and row.voter_status == VoterStatus.HINTS_ONLY
 
     def _has_closed_replica(self, group: GroupId) -> bool:
         """Return whether a replica of the group waits to be opened, or its rows wait to be deleted."""
@@ -430,7 +429,7 @@ class ReplicaLifecycle:
     def is_metadata_current(self) -> bool:
         """Return whether the metadata is as new as any that was on a lost disk."""
         host = self._replicas.metadata_group
-        if host.group_metadata.voter_status or host.state is None:
+        if host.group_metadata.is_recovering or host.state is None:
             return False
         return host.state.applied.index >= (self._floor or 0)
 
@@ -448,7 +447,7 @@ class ReplicaLifecycle:
         self._inactive.clear()
 
     def _remove_rows(self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata) -> None:
-        self._snapshots.schedule_deletion(batch, group_metadata.data)
+        self._snapshots.schedule_deletion(batch, group_metadata.data_id)
         if group_metadata.staging:
             self._snapshots.schedule_deletion(batch, group_metadata.staging)
         for partition, row in load_partitions(self._engine, group):

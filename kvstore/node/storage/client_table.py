@@ -35,7 +35,7 @@ from itertools import islice, repeat, starmap
 from operator import itemgetter
 from struct import Struct
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.commands import SEQUENCE_MAX, StampRun, Status
 from kvstore.core.errors import Corruption, OperationExpired
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
@@ -355,7 +355,7 @@ class ClientTable:
         answers: dict[int, Answer] = {}
         end = start + ROW_SEQUENCES
         for key, record in self._engine.scan(*self._range_of(OUTCOME_RUNS, client, start)):
-            for last, count, stamp in _RUN.iter_unpack(unseal(record, "outcomes")):
+            for last, count, stamp in _RUN.iter_unpack(verified_body(record, "outcomes")):
                 if last - count + 1 >= end:
                     break
                 if last >= start:
@@ -433,7 +433,7 @@ class ClientTable:
         if start + len(taken) < len(runs):
             self._run_queue.append((client, start + len(taken)))
         key = outcome_key(self._data, client, taken[-1][0], OUTCOME_RUNS)
-        batch.put(key, seal(b"".join(starmap(_RUN.pack, taken))))
+        batch.put(key, with_checksum(b"".join(starmap(_RUN.pack, taken))))
         self._rows_put += 1
         return len(taken)
 
@@ -447,16 +447,16 @@ class ClientTable:
         for place, stored in enumerate(self._engine.get_many(keys)):
             before = self._slice_rows.get(keys[place], stored)
             if before is not None:
-                bodies[place] = self._unsealed(before) + bodies[place]
-        records = list(map(seal, bodies))
+                bodies[place] = self._verified(before) + bodies[place]
+        records = list(map(with_checksum, bodies))
         self._slice_rows.update(zip(keys, records, strict=True))
         batch.put_all(keys, records)
         self._rows_put += len(keys)
 
-    def _unsealed(self, row: bytes) -> bytes:
+    def _verified(self, row: bytes) -> bytes:
         """Return the content of a row; nothing if it is damaged beyond repair. Raises Corruption."""
         try:
-            return unseal(row, "outcomes")
+            return verified_body(row, "outcomes")
         except Corruption:
             if not self._is_single_replica:
                 raise
@@ -520,7 +520,7 @@ def expired(client: int, sequence: int) -> OperationExpired:
 
 def _is_undamaged(record: bytes) -> bool:
     try:
-        unseal(record)
+        verified_body(record)
     except Corruption:  # reported to the client that needs an answer in it
         return False
     return True
@@ -538,7 +538,7 @@ def _earliest_in(key: bytes, record: bytes) -> int:
 
 def _parts_in(key: bytes, record: bytes) -> list[Part]:
     """Return the content of a row of either table. Raises Corruption."""
-    body, start = unseal(record, "outcomes"), _sequence_of(key)
+    body, start = verified_body(record, "outcomes"), _sequence_of(key)
     if key[:1] == OUTCOME_RUNS:
         return [(last - count + 1, count - 1, _WRITTEN, stamp, stamp) for last, count, stamp in _RUN.iter_unpack(body)]
     return [(start + part[0], *part[1:]) for part in _PART.iter_unpack(body)]

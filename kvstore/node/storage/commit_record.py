@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Millis
 from kvstore.core.log_entries import LOG_START, LogPosition
@@ -52,12 +52,12 @@ class CommitRecord:
         }
         if not positions.items() <= self._stored.items():
             self._stored = positions
-            out.batch.put_log(COMMITS, seal(msgspec.msgpack.encode(positions)))
+            out.batch.put_log(COMMITS, with_checksum(msgspec.msgpack.encode(positions)))
 
 
 def _load(reader: Reader) -> dict[GroupId, LogPosition]:
     row = reader.get(COMMITS)
     try:
-        return {} if row is None else _DECODER.decode(unseal(row, "the row with the commit positions"))
+        return {} if row is None else _DECODER.decode(verified_body(row, "the row with the commit positions"))
     except Corruption:  # the node works without the row, and writes it again
         return {}

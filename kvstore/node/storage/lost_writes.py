@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.text_format import format_count
 from kvstore.node.effects import LostKey, SetAside
 from kvstore.node.requests.messages import AdminResult
@@ -55,7 +55,7 @@ class LostWrites:
         """Raises Corruption."""
         self.losses: list[Loss] = []
         if (row := reader.get(LOSSES)) is not None:
-            self.losses = msgspec.msgpack.decode(unseal(row, "the row with the lost writes"), type=list[Loss])
+            self.losses = msgspec.msgpack.decode(verified_body(row, "the row with the lost writes"), type=list[Loss])
 
     def record(self, out: StepOutput, branch: LostBranch, keyspaces: KeyspaceTable) -> None:
         """Set the keys of a branch aside. If it is found again after a crash, it gets the same files and reports."""
@@ -68,7 +68,7 @@ class LostWrites:
             if loss not in self.losses:
                 self.losses.append(loss)
         if by_keyspace:
-            out.batch.put(LOSSES, seal(msgspec.msgpack.encode(self.losses)))
+            out.batch.put(LOSSES, with_checksum(msgspec.msgpack.encode(self.losses)))
 
     def acknowledge(self, out: StepOutput, handle: int) -> None:
         """End all reports. The request is answered when this is on disk."""

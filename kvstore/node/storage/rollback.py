@@ -75,12 +75,12 @@ from collections.abc import Mapping
 
 import msgspec
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption, ForeignData
 from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, Millis, NodeId, Term, has_same_origin
 from kvstore.core.log_entries import LOG_START, HardState
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.effects import REPLACED, DiskSeen
-from kvstore.node.leaderless.hint_stores import HINTS_ONLY
 from kvstore.node.members.liveness import Identity, Peer
 from kvstore.node.metadata.group import MetadataState
 from kvstore.placement.ring import Ring
@@ -91,8 +91,6 @@ from kvstore.storage.engine import DiskBatch, Engine, Reader
 from kvstore.storage.entry_log import load_hard_state, put_hard_state
 from kvstore.storage.group_metadata import (
     BEHIND,
-    EMPTIED,
-    KEPT,
     GroupMetadata,
     delete_metadata,
     kept_number,
@@ -143,7 +141,7 @@ def check_rows_owner(engine: Engine, identity: Identity, where: str) -> None:
     if listed is None or zero is None:
         return  # without a list, heartbeats have the timeline of the rows, and the peers refuse them
     try:
-        timeline = MetadataState(engine, zero.data).now.timeline
+        timeline = MetadataState(engine, zero.data_id).now.timeline
     except Corruption:  # the node will get the metadata from a peer
         return
     if timeline and not has_same_origin(timeline, listed.timeline):
@@ -161,22 +159,22 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
     all_metadata = dict(load_all_metadata(engine))
     zero = all_metadata.get(METADATA_GROUP)
     try:
-        ring = MetadataState(engine, zero.data).now.ring() if zero is not None else None
+        ring = MetadataState(engine, zero.data_id).now.ring() if zero is not None else None
     except Corruption:  # the node will get the metadata from a peer
         ring = None
     data = next_data_id(engine)
     for group, group_metadata in all_metadata.items():
-        if group_metadata.voter_status in (HINTS_ONLY, KEPT, EMPTIED):
+        if group_metadata.voter_status in (VoterStatus.HINTS_ONLY, VoterStatus.KEPT, VoterStatus.EMPTIED):
             continue
         if _can_continue(engine, group, ring):
             put_metadata(batch, group, group_metadata.as_behind())
             continue
         if kept_number(group) in all_metadata:  # a second older copy: records since the first one are of no use
-            batch.put(deletion_key(group_metadata.data), b"")
+            batch.put(deletion_key(group_metadata.data_id), b"")
             entry_log.reset(batch, group)
         else:
             _move_log(engine, batch, group, kept_number(group))
-            put_metadata(batch, kept_number(group), group_metadata.with_voter_status(KEPT))
+            put_metadata(batch, kept_number(group), group_metadata.with_voter_status(VoterStatus.KEPT))
         put_metadata(batch, group, GroupMetadata(data, LOG_START, joined=group_metadata.joined).as_behind())
         data += 1
     claim(engine, batch, incarnation)
@@ -210,18 +208,18 @@ def accept(engine: Engine) -> list[GroupId]:
     accepted = [
         group
         for group, group_metadata in all_metadata.items()
-        if group_metadata.voter_status == 1 and group_metadata.disk == BEHIND
+        if group_metadata.voter_status == VoterStatus.RECOVERING and group_metadata.disk == BEHIND
     ]
     for group in accepted:
         kept = all_metadata.get(kept_number(group))
         if kept is not None:
-            batch.put(deletion_key(all_metadata[group].data), b"")
+            batch.put(deletion_key(all_metadata[group].data_id), b"")
             entry_log.reset(batch, group)
             _move_log(engine, batch, kept_number(group), group)
             delete_metadata(batch, kept_number(group))
-            put_metadata(batch, group, kept.with_voter_status(0))
+            put_metadata(batch, group, kept.with_voter_status(VoterStatus.VOTER))
             continue
-        put_metadata(batch, group, all_metadata[group].with_voter_status(0))
+        put_metadata(batch, group, all_metadata[group].with_voter_status(VoterStatus.VOTER))
         put_hard_state(batch, group, HardState(Term(load_hard_state(engine, group).term + _TERMS_SKIPPED), VOTE_USED))
     if accepted:
         engine.commit(batch)
@@ -259,7 +257,7 @@ class PeerDisks:
         states = self._encoded()
         if states != self._stored:
             self._stored, self._save_at = states, Millis(now + SAVE_INTERVAL_MS)
-            batch.put_log(PEER_DISKS, seal(states))
+            batch.put_log(PEER_DISKS, with_checksum(states))
 
     def _encoded(self) -> bytes:
         return _ENCODER.encode(
@@ -276,6 +274,6 @@ def _load(reader: Reader) -> dict[str, dict[int, tuple[int, int]]]:
     if row is None:
         return {}
     try:
-        return _DECODER.decode(unseal(row, "the row with the disk states of the peers"))
+        return _DECODER.decode(verified_body(row, "the row with the disk states of the peers"))
     except msgspec.DecodeError as error:
         raise Corruption(f"the row with the disk states of the peers cannot be decoded: {error}") from error

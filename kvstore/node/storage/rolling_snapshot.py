@@ -159,7 +159,7 @@ class RollingSnapshot:
                 self._changed.pop(number, None)
                 self._removed.append(number)
         self._states |= {
-            number: _State(number, row.data, row) for number, row in rows.items() if number not in self._states
+            number: _State(number, row.data_id, row) for number, row in rows.items() if number not in self._states
         }
         states = self._states.values()
         self._by_data = {each.data.to_bytes(DATA_ID_BYTES, "big"): each for each in states if each.data != NO_DATA}

@@ -175,7 +175,7 @@ def data_of(groups: Replicas, partition: GroupId) -> int | None:
     host = groups.log_host(partition)
     if isinstance(host, PartitionGroup):
         return host.data_of(partition)
-    return None if host is None else host.group_metadata.data
+    return None if host is None else host.group_metadata.data_id
 
 
 def _repair_row(out: StepOutput, groups: Replicas, group: GroupId, key: bytes, error: Corruption) -> bool:

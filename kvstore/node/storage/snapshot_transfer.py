@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption, MalformedFrame, Unavailable
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.log_entries import LogPosition
@@ -117,7 +117,7 @@ class SnapshotStore:
         receiving = {metadata.staging for _, metadata in load_all_metadata(self.engine)}
         for key, value in self.engine.scan(DELETING, DELETING + b"\xff" * 5):
             data = int.from_bytes(key[1:], "big")
-            staged = _STAGED.decode(unseal(value, "a partition of a snapshot")) if value else None
+            staged = _STAGED.decode(verified_body(value, "a partition of a snapshot")) if value else None
             if staged is not None and staged[0] in receiving:
                 self._staged.setdefault(staged[0], {})[staged[1]] = data, staged[2]
             else:
@@ -205,9 +205,9 @@ class SnapshotStore:
         """Add an empty partition to the snapshot with the data id `staging`. Its rows are deleted with that id."""
         self.unstage_partition(batch, staging, partition)
         data = self.new_data_id()
-        row = row.with_data(row.data and data)
+        row = row.with_data(row.data_id and data)
         self._staged.setdefault(staging, {})[partition] = data, row
-        batch.put(deletion_key(data), seal(msgspec.msgpack.encode((staging, partition, row))))
+        batch.put(deletion_key(data), with_checksum(msgspec.msgpack.encode((staging, partition, row))))
 
     def unstage_partition(self, batch: DiskBatch, staging: int, partition: GroupId) -> None:
         """Delete a partition of a snapshot, if it has it."""
@@ -242,8 +242,8 @@ class SnapshotStore:
         """Delete the row and the archive of a partition in a shared group, and schedule the deletion of its state."""
         delete_partition(batch, partition, row)
         archive.discard(batch, partition)
-        if row.data != NO_DATA:
-            self.schedule_deletion(batch, row.data)
+        if row.data_id != NO_DATA:
+            self.schedule_deletion(batch, row.data_id)
 
     def delete_some(self, batch: DiskBatch) -> None:
         """Delete the next slice of such a state. Many small ones, as of a dropped keyspace, share a slice."""
@@ -325,8 +325,8 @@ class SnapshotReceiver:
 
     def install(self, batch: DiskBatch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
         """Replace the state and the log with the complete snapshot."""
-        if metadata.data != NO_DATA:
-            self._snapshots.schedule_deletion(batch, metadata.data)
+        if metadata.data_id != NO_DATA:
+            self._snapshots.schedule_deletion(batch, metadata.data_id)
         entry_log.compact(batch, self._group, mark.index)
         if self._own_archive is not None and self._history.has(self._group):
             self._own_archive.discard(batch, self._group)
@@ -366,7 +366,7 @@ class SharedSnapshotReceiver(SnapshotReceiver):
         self._rows.update(received)  # first, because they decide which group has an archive
         for partition, row in received.items():
             put_partition(batch, partition, row)
-            if row.data != NO_DATA:
+            if row.data_id != NO_DATA:
                 start = max(mark.index, row.adopted_at - 1) + row.offset
                 self._history.begin_archive(batch, self._archive, partition, start)
         return super().install(batch, metadata, mark)
@@ -407,9 +407,9 @@ def decode_part(part: bytes) -> list[tuple[bytes, bytes]]:
 def check_row(table: bytes, row: bytes) -> None:
     """Check that a row is undamaged. Raises Corruption."""
     if table == HISTORY:
-        unseal(unpack_superseded(row).record, "superseded value")
+        verified_body(unpack_superseded(row).record, "superseded value")
     elif table == EXPIRY:
         if row:
             raise Corruption(f"a row of the expiry index has {len(row)} bytes, but it must be empty")
     else:
-        unseal(row, _ROW_NAMES[table])
+        verified_body(row, _ROW_NAMES[table])

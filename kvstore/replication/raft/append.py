@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
+from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.raft import (
     commitment,
     contradiction,
@@ -23,7 +24,7 @@ from kvstore.replication.raft import (
     recovery,
     snapshot,
 )
-from kvstore.replication.raft.effects import Effects, ProposalRequested, VoterStatus
+from kvstore.replication.raft.effects import Effects, ProposalRequested
 from kvstore.replication.raft.leader import LeaderState, Progress, ProgressEvent, ProgressState
 from kvstore.replication.raft.messages import AppendReply, AppendRequest, Heartbeat, HeartbeatReply
 

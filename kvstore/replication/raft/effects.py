@@ -10,23 +10,13 @@ with `append` or `install` is on disk, the replica gets `Persisted(end)`: the la
 installed. Of several steps in one transaction, the last one's is enough.
 """
 
-from enum import IntEnum
-
 import msgspec
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import Entry, HardState, LogPosition
+from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.raft.configuration import Membership
 from kvstore.replication.raft.messages import Message, SnapshotChunk
-
-
-class VoterStatus(IntEnum):
-    """Whether a replica's disk still holds everything that it acknowledged."""
-
-    VOTER = 0
-    # its hard state or part of its log was lost: it does not vote or count until recovery.py readmits it
-    RECOVERING = 1
-
 
 # --- events -----------------------------------------------------------------------------------------------------------
 

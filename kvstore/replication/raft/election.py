@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId, Term
 from kvstore.core.log_entries import HardState
+from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.quorum import VoteResult, verdict
 from kvstore.replication.raft import follower, membership, quiesce
 from kvstore.replication.raft.configuration import Configuration
-from kvstore.replication.raft.effects import Effects, VoterStatus
+from kvstore.replication.raft.effects import Effects
 from kvstore.replication.raft.messages import VoteReply, VoteRequest
 
 if TYPE_CHECKING:

@@ -9,8 +9,9 @@ not depend on this module: quiescence can only cause delays.
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId, Term
+from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.raft import follower, leader_transfer, lease, membership
-from kvstore.replication.raft.effects import Effects, PeerDown, PeerUp, VoterStatus
+from kvstore.replication.raft.effects import Effects, PeerDown, PeerUp
 from kvstore.replication.raft.leader import LeaderState
 from kvstore.replication.raft.messages import Heartbeat, HeartbeatReply, VoteRequest
 

@@ -48,8 +48,9 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.ids import Millis, NodeId, Term
 from kvstore.core.log_entries import HardState, LogPosition
+from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.raft import follower, lease, membership, quiesce, read_index
-from kvstore.replication.raft.effects import Effects, VoterStatus
+from kvstore.replication.raft.effects import Effects
 from kvstore.replication.raft.leader import ReadRequester
 from kvstore.replication.raft.messages import RecoveryQuery, RecoveryReply, TermQuery, TermReply
 

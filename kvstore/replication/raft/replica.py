@@ -10,6 +10,7 @@ import msgspec
 from kvstore.core.errors import ConfigError
 from kvstore.core.ids import GroupId, Index, Millis, NodeId, Term
 from kvstore.core.log_entries import Entry, HardState, LogPosition
+from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.raft import (
     append,
     commitment,
@@ -42,7 +43,6 @@ from kvstore.replication.raft.effects import (
     TimePassed,
     TransferLeadership,
     VoterForced,
-    VoterStatus,
 )
 from kvstore.replication.raft.election import Candidacy
 from kvstore.replication.raft.follower import FollowerState

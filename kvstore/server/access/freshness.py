@@ -58,7 +58,7 @@ class Freshness:
         node = self._runtime.node
         if not node.replicas.metadata.epoch:
             return
-        if node.replicas.metadata_group.group_metadata.voter_status and not self._has_caught_up:
+        if node.replicas.metadata_group.group_metadata.is_recovering and not self._has_caught_up:
             self._compare_with_peers()
         if self.bound_ms and (leader := node.leader_of(METADATA_GROUP)) is not None:
             on_epoch = partial(self._on_epoch, self._runtime.now().monotonic + self.bound_ms)

@@ -25,7 +25,7 @@ from typing import NamedTuple
 from lmdb.verify import VerifyError
 from lmdb.verify import verify as walk_pages
 
-from kvstore.core.checksummed import unseal
+from kvstore.core.checksummed import verified_body
 from kvstore.core.errors import ConfigError, Corruption, KvError, Unavailable
 from kvstore.core.ids import GroupId
 from kvstore.core.text_format import quoted
@@ -281,16 +281,16 @@ def _has_valid_length(key: bytes) -> bool:
 
 
 def _check_checksum(key: bytes, value: bytes) -> None:
-    unseal(value, "the row")
+    verified_body(value, "the row")
 
 
 def _check_superseded(key: bytes, value: bytes) -> None:
-    unseal(unpack_superseded(value).record, "the superseded version")
+    verified_body(unpack_superseded(value).record, "the superseded version")
 
 
 def _check_deletion(key: bytes, value: bytes) -> None:
     if value:  # an empty row has no checksum
-        unseal(value, "the row")
+        verified_body(value, "the row")
 
 
 _CHECKS: dict[bytes, Callable[[bytes, bytes], object]] = {

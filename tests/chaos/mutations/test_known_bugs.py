@@ -77,8 +77,8 @@ def snapshot_during_compaction():
     cluster.run(2_000)
     cluster.start(follower)
     host = cluster.nodes[follower].replicas.raft_group(cluster.group_of(b"0"))
-    old_data, written, flushed = host.group_metadata.data, {}, set()
-    while host.group_metadata.data == old_data or host.state is None:
+    old_data, written, flushed = host.group_metadata.data_id, {}, set()
+    while host.group_metadata.data_id == old_data or host.state is None:
         if host.group_metadata.staging:
             flushed.add(cluster.nodes[leader].replicas.raft_group(host.group).state.flushed.index)
             if len(written) < 30:

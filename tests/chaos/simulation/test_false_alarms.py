@@ -10,6 +10,7 @@ from chaos.simulation.oracle import Violation
 from kvstore.core.causality import Sibling
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import Corruption
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import LeaderlessConfig, RaftConfig, StorageConfig
 from kvstore.node.requests.messages import (
     CreateKeyspaceRequest,
@@ -20,7 +21,6 @@ from kvstore.node.requests.messages import (
 )
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.multileader.conflict_policies import build_versions, encode_record
-from kvstore.replication.raft.effects import VoterStatus
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.faults import BitRot, Crash, Pause, Restart, WipeDisk, isolated
 from kvstore.sim.scheduler import SECOND

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 import msgspec
 
 from kvstore.core.commands import Command, Kind, Result, Status, encode
+from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.transaction_messages import CommitRequest, LockRequest, PrepareRequest, Release, decode_any, digest_of
-from kvstore.node.leader.state.write_batches import value_after
 from kvstore.v1 import kv_pb2 as pb
 from tests.client.fake_cluster import Answer, FakeCluster, FakeGroup, FakeNode, page_of
 

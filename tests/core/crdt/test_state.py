@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 from msgspec import json
 
 from kvstore.core.crdt.maps import TypeDiffers
+from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.crdt.state import (
     EMPTY_STATE,
     MAGIC,
@@ -22,7 +23,6 @@ from kvstore.core.crdt.state import (
 from kvstore.core.crdt.updates import INTEGER_MAX, Type, Update, Verb
 from kvstore.core.crdt.updates import encode as encode_update
 from kvstore.core.errors import Corruption
-from kvstore.node.leader.state.write_batches import value_after
 from tests.core.crdt.replicas import TYPES, WITHOUT_DELETES, replicas, updates
 
 

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.core import format_levels
-from kvstore.core.checksummed import seal
+from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import (
     Corruption,
     InvalidRequest,
@@ -264,7 +264,7 @@ def test_a_state_from_before_offline_leaders_is_read() -> None:
     plain = msgspec.to_builtins(state, enc_hook=list)
     del plain["access"]
     plain["keyspaces"] = [keyspace[:3] for keyspace in plain["keyspaces"]]
-    batch.put(meta_key(5), seal(bytes(16) + msgspec.msgpack.encode(plain)))
+    batch.put(meta_key(5), with_checksum(bytes(16) + msgspec.msgpack.encode(plain)))
     engine.commit(batch)
     assert MetadataState(engine, 5).now == state
 

@@ -11,7 +11,7 @@ from tests.node.leaderless.moving import FAST, Moving
 
 def damage(moving, node, key):
     machine, batch = moving.simulator.machines[node], DiskBatch()
-    row = value_prefix(moving.host(node).group_metadata.data) + key
+    row = value_prefix(moving.host(node).group_metadata.data_id) + key
     batch.put(row, machine.disk.engine.get(row) + b"!")
     machine.disk.engine.commit(batch)
     machine.has_bit_rot = True

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from kvstore.core.checksummed import unseal
+from kvstore.core.checksummed import verified_body
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import Persisted
@@ -38,7 +38,7 @@ def cluster() -> SteppedCluster:
 def data_of(cluster: SteppedCluster, name: NodeId, group: int) -> int:
     host = cluster.nodes[name].replicas.get(GroupId(group))
     assert host is not None
-    return host.group_metadata.data
+    return host.group_metadata.data_id
 
 
 def damage(cluster: SteppedCluster, name: NodeId, group: int, table: bytes, ending: bytes = b"") -> bytes:
@@ -100,7 +100,7 @@ def test_a_damaged_row_of_the_metadata_is_written_again_from_memory(cluster: Ste
     cluster.run(5_000)
     assert not cluster.failures and not has_row(cluster, leader, damaged) and not has_row(cluster, follower, damaged)
     record = cluster.engines[leader].get(meta_key(data_of(cluster, leader, METADATA_GROUP)))
-    assert record is not None and unseal(record)
+    assert record is not None and verified_body(record)
     assert any("group 0: " in line for line in cluster.nodes[leader].damage)
     assert {len(node.ring.keyspaces) for node in cluster.nodes.values() if node.ring is not None} == {31}
 

@@ -5,11 +5,11 @@ from collections.abc import Callable
 import pytest
 
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, NodeId
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.metadata.group import MetadataState, put_floor
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest
 from kvstore.placement.keyspaces import Settings
-from kvstore.replication.raft.effects import VoterStatus
 from kvstore.storage import group_metadata
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import hard_state_key, log_range
@@ -56,7 +56,7 @@ def test_a_node_that_dies_right_after_a_metadata_snapshot_opens_its_groups_after
 
     def disk_knows_the_ring() -> bool:
         metadata = group_metadata.load_metadata(cluster.engines[name], METADATA_GROUP)
-        return metadata is not None and MetadataState(cluster.engines[name], metadata.data).now.epoch > 1
+        return metadata is not None and MetadataState(cluster.engines[name], metadata.data_id).now.epoch > 1
 
     step_until(cluster, disk_knows_the_ring)
     known = [group for group, _ in group_metadata.load_all_metadata(cluster.engines[name])]
@@ -161,7 +161,7 @@ def test_rows_of_a_group_go_when_its_drop_is_on_disk_even_if_the_node_dies_in_be
     def drop_is_on_disk() -> bool:
         metadata = group_metadata.load_metadata(cluster.engines[name], METADATA_GROUP)
         assert metadata is not None
-        known = MetadataState(cluster.engines[name], metadata.data).now
+        known = MetadataState(cluster.engines[name], metadata.data_id).now
         return all(keyspace.settings.name != "gone" for keyspace in known.keyspaces)
 
     step_until(cluster, drop_is_on_disk)

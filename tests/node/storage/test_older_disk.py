@@ -32,12 +32,12 @@ def test_a_majority_of_older_disks_waits_until_they_are_accepted() -> None:
     cluster.run(5_000)
     assert set(cluster.behind) == {N2, N3}
     group = cluster.group_of(b"k")
-    assert all(cluster.nodes[name].replicas.get(group).group_metadata.voter_status for name in copies)  # type: ignore[union-attr]
+    assert all(cluster.nodes[name].replicas.get(group).group_metadata.is_recovering for name in copies)  # type: ignore[union-attr]
     cluster.crash(N2)  # one is enough: it votes for the node that has everything, and the other one recovers
     assert group in accept(cluster.engines[N2])
     cluster.start(N2)
     cluster.run(8_000)
-    assert not any(cluster.nodes[name].replicas.get(group).group_metadata.voter_status for name in cluster.names)  # type: ignore[union-attr]
+    assert not any(cluster.nodes[name].replicas.get(group).group_metadata.is_recovering for name in cluster.names)  # type: ignore[union-attr]
     answer = cluster.answer(cluster.leader_of(b"k"), ReadRequest(group, [b"k"]))
     assert isinstance(answer, Found) and b"old" in answer.versions
 

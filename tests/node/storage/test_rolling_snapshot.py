@@ -6,7 +6,7 @@ from random import Random
 import pytest
 from msgspec import msgpack
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.log_entries import LogPosition, PartitionSettings
 from kvstore.node.storage import rolling_snapshot
@@ -38,14 +38,14 @@ SETTINGS = PartitionSettings(1, 1, 1, 1)
 @pytest.fixture(autouse=True)
 def plain_marks(monkeypatch):
     def load_applied(snapshot, data):
-        return LogPosition(1, int(unseal(snapshot.get(row_key(data, META)))))
+        return LogPosition(1, int(verified_body(snapshot.get(row_key(data, META)))))
 
     monkeypatch.setattr(rolling_snapshot, "load_applied", load_applied)
 
 
 def content(reader, own):
     partitions = load_partitions(reader, GROUP)
-    return bare(reader, own), {number: (row.with_data(0), bare(reader, row.data)) for number, row in partitions}
+    return bare(reader, own), {number: (row.with_data(0), bare(reader, row.data_id)) for number, row in partitions}
 
 
 class Sender:
@@ -70,7 +70,7 @@ class Sender:
     def write(self, count, *, changes_partitions):
         rng, batch = self.rng, DiskBatch()
         self.index += 1
-        batch.put(row_key(OWN, META), seal(b"%d" % self.index))
+        batch.put(row_key(OWN, META), with_checksum(b"%d" % self.index))
         if changes_partitions:
             number = rng.randrange(2, 8)
             if number in self.rows and rng.random() < 0.5:
@@ -80,10 +80,10 @@ class Sender:
                 self.rows[number] = PartitionRow(GROUP, data, SETTINGS, offset=self.index)
                 put_partition(batch, number, self.rows[number])
         for _ in range(count):
-            data = rng.choice([OWN, *(row.data for row in self.rows.values() if row.data)])
+            data = rng.choice([OWN, *(row.data_id for row in self.rows.values() if row.data_id)])
             table, draw = rng.choice([VALUE, OUTCOME]), rng.random()
             if draw < 0.8:
-                batch.put(row_key(data, self.name(table)), seal(rng.randbytes(3)))
+                batch.put(row_key(data, self.name(table)), with_checksum(rng.randbytes(3)))
             elif draw < 0.93:
                 batch.delete(row_key(data, self.name(table)))
             else:
@@ -147,8 +147,8 @@ def test_the_copy_equals_the_last_round_despite_writes_closed_readers_and_restar
         if rng.random() < 0.1:
             receiver.restart()
     assert part.done and part.mark == rolling_snapshot.load_applied(sender.rolling._snapshot, OWN)
-    assert content(receiver.engine, receiver.metadata.data) == content(sender.rolling._snapshot, OWN)
-    used = {receiver.metadata.data, *(row.data for _, row in load_partitions(receiver.engine, GROUP))}
+    assert content(receiver.engine, receiver.metadata.data_id) == content(sender.rolling._snapshot, OWN)
+    used = {receiver.metadata.data_id, *(row.data_id for _, row in load_partitions(receiver.engine, GROUP))}
     for table in (*STATE_TABLES, DELETING):
         stored = {int.from_bytes(key[1:5]) for key, _ in receiver.engine.scan(table, table + b"\xff")}
         assert stored <= (set() if table == DELETING else used)
@@ -157,13 +157,13 @@ def test_the_copy_equals_the_last_round_despite_writes_closed_readers_and_restar
 
 
 def test_a_shared_snapshot_of_an_earlier_version_is_received():
-    receiver, partition, value = Receiver(), PARTITION + (7).to_bytes(4), seal(b"value")
-    rows = [(META, seal(b"1")), (partition, encode_partition(PartitionRow(GROUP, 9, SETTINGS)))]
+    receiver, partition, value = Receiver(), PARTITION + (7).to_bytes(4), with_checksum(b"value")
+    rows = [(META, with_checksum(b"1")), (partition, encode_partition(PartitionRow(GROUP, 9, SETTINGS)))]
     receiver.receive(Part(LogPosition(1, 1), b"", msgpack.encode(rows), partition, False))
     receiver.receive(Part(LogPosition(1, 1), partition, msgpack.encode([(partition + VALUE + b"k", value)]), b"", True))
     ((number, row),) = load_partitions(receiver.engine, GROUP)
-    assert number == 7 and receiver.engine.get(row_key(row.data, VALUE + b"k")) == value
-    assert receiver.engine.get(row_key(receiver.metadata.data, META)) == seal(b"1")
+    assert number == 7 and receiver.engine.get(row_key(row.data_id, VALUE + b"k")) == value
+    assert receiver.engine.get(row_key(receiver.metadata.data_id, META)) == with_checksum(b"1")
 
 
 @pytest.mark.parametrize("is_copied", [False, True])

@@ -3,14 +3,8 @@
 from random import Random
 
 from kvstore.core.ids import Millis, NodeId
-from kvstore.replication.raft.effects import (
-    Damaged,
-    PeerDown,
-    PeerUp,
-    ReadRequested,
-    TransferLeadership,
-    VoterStatus,
-)
+from kvstore.core.voter_status import VoterStatus
+from kvstore.replication.raft.effects import Damaged, PeerDown, PeerUp, ReadRequested, TransferLeadership
 from kvstore.replication.raft.replica import RaftSettings
 from tests.raft_cluster import RaftCluster, RaftNode
 from tests.replication.raft.invariants import RaftInvariants

@@ -2,7 +2,8 @@
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import HardState, LogPosition
-from kvstore.replication.raft.effects import Effects, Received, TimePassed, VoterStatus
+from kvstore.core.voter_status import VoterStatus
+from kvstore.replication.raft.effects import Effects, Received, TimePassed
 from kvstore.replication.raft.messages import (
     AppendReply,
     Heartbeat,

@@ -7,8 +7,9 @@ import pytest
 
 from kvstore.core.ids import GroupId, Index, Millis, NodeId, Term
 from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState, LogPosition
+from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.raft import effects, messages
-from kvstore.replication.raft.effects import Effects, Persisted, Received, TimePassed, VoterStatus
+from kvstore.replication.raft.effects import Effects, Persisted, Received, TimePassed
 from kvstore.replication.raft.messages import AppendRequest, Heartbeat, RecoveryReply, TermQuery, VoteRequest
 from kvstore.replication.raft.replica import RaftReplica, RaftSettings
 from tests.raft_cluster import RaftCluster

@@ -74,7 +74,7 @@ def test_a_node_that_recovers_admits_clients_once_it_has_the_metadata_of_its_pee
         for _ in range(60):
             cluster.sleep(0.05)
             assert not (is_locked and cluster.run(cluster[wiped].admits_read("", b"k")))
-        assert cluster[wiped].node.replicas.metadata_group.group_metadata.voter_status
+        assert cluster[wiped].node.replicas.metadata_group.group_metadata.is_recovering
         assert cluster.run(cluster[wiped].admits_read("app" if is_locked else "", b"k"))
 
 

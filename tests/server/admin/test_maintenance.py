@@ -30,7 +30,7 @@ def replica(cluster: InProcessCluster, name: str) -> tuple[int, bytes]:
     assert node.ring is not None
     host = node.replicas.leaderless_partition(node.ring.keyspace("carts").partitions[0].group)
     assert host is not None
-    return host.group_metadata.data, host.state.record(b"key")
+    return host.group_metadata.data_id, host.state.record(b"key")
 
 
 async def test_a_scrub_finds_a_flipped_bit_on_a_real_disk_and_the_others_repair_it(tmp_path: Path) -> None:

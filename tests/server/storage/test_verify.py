@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.core.checksummed import seal
+from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import ConfigError, Unavailable
 from kvstore.core.ids import ClusterId, GroupId, Index, NodeId, Term
 from kvstore.core.log_entries import Entry, HardState, LogPosition
@@ -61,11 +61,13 @@ def a_life(batch: DiskBatch) -> None:
     put_hard_state(batch, GROUP, HardState(Term(2), NodeId("n1")))
     put_metadata(batch, GROUP, GroupMetadata(1, LogPosition(Term(1), Index(10))))
     entry_log.append(batch, GROUP, [Entry(Term(2), Index(index), b"payload") for index in range(11, 31)], None)
-    batch.put(meta_key(1), seal(b"applied"))
+    batch.put(meta_key(1), with_checksum(b"applied"))
     for number in range(100):
-        batch.put(value_prefix(1) + b"key%03d" % number, seal(b"a value that can be found in the file %03d" % number))
-    batch.put(history_key(1, 77), pack_superseded(b"key", seal(b"older"), False))
-    batch.put(outcome_key(1, 5, 6), seal(b"answers"))
+        batch.put(
+            value_prefix(1) + b"key%03d" % number, with_checksum(b"a value that can be found in the file %03d" % number)
+        )
+    batch.put(history_key(1, 77), pack_superseded(b"key", with_checksum(b"older"), False))
+    batch.put(outcome_key(1, 5, 6), with_checksum(b"answers"))
     batch.put(expiry_key(1, 7, b"key007"), b"")
     batch.put(deletion_key(9), b"")
 
@@ -134,12 +136,16 @@ def test_a_bad_row_of_every_table(path: Path, key: bytes, finding: str) -> None:
     ],
 )
 def test_keys_that_fit_no_table(path: Path, key: bytes, finding: str) -> None:
-    change(path, put(key, seal(b"sound")))
+    change(path, put(key, with_checksum(b"sound")))
     assert finding in reported(verify_directory(path))[0]
 
 
 def test_an_invalid_body_with_a_valid_checksum(path: Path) -> None:
-    change(path, put(group_metadata_key(GROUP), seal(b"\xc1")), put(hard_state_key(GROUP), seal(b"short")))
+    change(
+        path,
+        put(group_metadata_key(GROUP), with_checksum(b"\xc1")),
+        put(hard_state_key(GROUP), with_checksum(b"short")),
+    )
     assert [finding.problem.split(": ")[1].split(" cannot")[0] for finding in verify_directory(path).findings] == [
         "its hard state",
         "its metadata",

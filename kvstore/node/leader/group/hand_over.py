@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.core.ids import NEVER, GroupId, Index, Millis
 from kvstore.core.log_entries import AdoptPartition, Seal
+from kvstore.core.voter_status import VoterStatus
 from kvstore.node.leader.group.log_retention import archive_next_piece
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_group import SharedGroup
@@ -25,7 +26,6 @@ from kvstore.placement.hand_over import HandOver, Stage
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.group_metadata import (
-    EMPTIED,
     NO_DATA,
     GroupMetadata,
     delete_metadata,
@@ -196,12 +196,12 @@ class SealedRows:
         self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, *, is_complete: bool
     ) -> None:
         """Handle that a group has lost its only partition. Without `is_complete` its rows are deleted, too."""
-        for data in (group_metadata.staging, NO_DATA if is_complete else group_metadata.data):
+        for data in (group_metadata.staging, NO_DATA if is_complete else group_metadata.data_id):
             if data:
                 self._snapshots.schedule_deletion(batch, data)
         entry_log.reset(batch, group)
         batch.delete(hard_state_key(group))
-        self._put(batch, group, group_metadata.data if is_complete else NO_DATA)
+        self._put(batch, group, group_metadata.data_id if is_complete else NO_DATA)
 
     def remove_emptied(self, batch: DiskBatch, group: GroupId) -> None:
         """Delete what is left of an emptied group. The metadata on disk must not name it any more."""
@@ -212,4 +212,4 @@ class SealedRows:
 
     def _put(self, batch: DiskBatch, group: GroupId, data: int) -> None:
         self.emptied[group] = data
-        put_metadata(batch, group, GroupMetadata(data, voter_status=EMPTIED))
+        put_metadata(batch, group, GroupMetadata(data, voter_status=VoterStatus.EMPTIED))

@@ -209,7 +209,7 @@ class SharedLogCompaction(LogCompaction):
             self._usage.add(state.applied.index, state.logged)
             state.logged.clear()
         if whole:
-            unarchived = {each for each, row in self._rows.items() if row.data != NO_DATA}
+            unarchived = {each for each, row in self._rows.items() if row.data_id != NO_DATA}
         else:
             skipped, has_quiet = self._usage.before_cut(start, cut, self._count_retained)
             unarchived = {each for keyspace in skipped for each in self._stored_of(keyspace)}
@@ -233,7 +233,7 @@ class SharedLogCompaction(LogCompaction):
         known = self._group.changes.metadata.keyspaces.by_id(KeyspaceId(keyspace))
         numbers = self._rows if known is None else [each.group for each in known.partitions]
         rows = ((each, self._rows.get(each)) for each in numbers)
-        return [each for each, row in rows if row and row.data != NO_DATA and row.settings.keyspace == keyspace]
+        return [each for each, row in rows if row and row.data_id != NO_DATA and row.settings.keyspace == keyspace]
 
     def _count_retained(self, keyspace: int) -> int:
         """All its partitions count if one has a retained feed, because `LogUsage` has the writes of all."""
@@ -269,7 +269,7 @@ class SharedLogCompaction(LogCompaction):
 
         def position_of(partition: GroupId, index: Index) -> int | None:
             row = self._rows.get(partition)
-            if row is None or row.data == NO_DATA or index < row.adopted_at:
+            if row is None or row.data_id == NO_DATA or index < row.adopted_at:
                 return None
             if partition in skipped or partition not in retained:
                 left_out.add(partition)

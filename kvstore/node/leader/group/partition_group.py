@@ -141,11 +141,11 @@ class PartitionGroup(RaftGroup):
     @property
     def is_healthy(self) -> bool:
         """Whether this replica votes, has a leader, and has a state without known damage."""
-        return self._state is not None and self.raft.leader is not None and not self.group_metadata.voter_status
+        return self._state is not None and self.raft.leader is not None and not self.group_metadata.is_recovering
 
     def data_of(self, partition: GroupId) -> int | None:
         """Return the data id of a partition's rows; None while its state is not open."""
-        return None if self._state is None else self.group_metadata.data
+        return None if self._state is None else self.group_metadata.data_id
 
     def seals(self) -> dict[GroupId, Seal]:
         """Return the sealed partitions."""
@@ -158,7 +158,7 @@ class PartitionGroup(RaftGroup):
         return state.seal if state is not None and state.is_frozen else None
 
     def _open_state(self) -> None:
-        self._state = self._open_state_of(self.group_metadata.data)
+        self._state = self._open_state_of(self.group_metadata.data_id)
 
     def _drop_state(self) -> None:
         self._state = None

@@ -116,7 +116,7 @@ class RollingSender:
         rolling = self._store.rolling[group.group, peer] = RollingSnapshot(
             self._store,
             group.group,
-            group.group_metadata.data,
+            group.group_metadata.data_id,
             prefix=b"%b%d.%d" % (ROLLING_CURSOR, self._raft.term, self._readers),
             with_partitions=group.carries_partitions,
             part_bytes=self._store.chunk_bytes,

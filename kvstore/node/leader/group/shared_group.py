@@ -113,11 +113,11 @@ class SharedGroup(PartitionGroup):
         return {each: span for each, span in spans.items() if each in retained} or spans
 
     def _stored_partitions(self) -> list[GroupId]:
-        return [each for each, row in self.rows.items() if row.data]
+        return [each for each, row in self.rows.items() if row.data_id]
 
     def data_of(self, partition: GroupId) -> int | None:
         row = self.rows.get(partition)
-        return None if row is None or self._state is None else row.data or None
+        return None if row is None or self._state is None else row.data_id or None
 
     def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
         state = self._state
@@ -176,7 +176,7 @@ class SharedGroup(PartitionGroup):
         for partition, row in self.rows.items():
             self._snapshots.delete_partition(out.batch, partition, row, self.archive)
         self.rows.clear()
-        self._snapshots.schedule_deletion(out.batch, self.group_metadata.data)
+        self._snapshots.schedule_deletion(out.batch, self.group_metadata.data_id)
         self.group_metadata = self.group_metadata.without_data()
         put_metadata(out.batch, self.group, self.group_metadata)
         self._drop_state()

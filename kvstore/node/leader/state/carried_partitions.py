@@ -111,10 +111,10 @@ class CarriedPartitions:
     def is_here(self, partition: GroupId, applied: Index) -> bool:
         """Return whether the group has the partition's rows after this entry."""
         row = self.rows.get(partition)
-        return row is not None and row.data != NO_DATA and not 0 < row.dropped_at <= applied
+        return row is not None and row.data_id != NO_DATA and not 0 < row.dropped_at <= applied
 
     def has_rows(self, partition: GroupId, table: bytes) -> bool:
-        return any(True for _ in self._engine.scan(*table_range(table, self.rows[partition].data)))
+        return any(True for _ in self._engine.scan(*table_range(table, self.rows[partition].data_id)))
 
     def open(self, partition: GroupId, applied: Index) -> PartitionState | None:
         """Open the state of a partition that is not in use; None unless it `is_here`. Raises Corruption."""
@@ -131,13 +131,13 @@ class CarriedPartitions:
         row, applied = self.rows[partition], self.flushed.applied.index
         if not self.is_here(partition, applied):
             return Index(0)
-        if has_retained_feed(self._engine, row.data):
+        if has_retained_feed(self._engine, row.data_id):
             self.retained.add(partition)
-        redo_until = load_meta(self._engine, row.data).redo_until
+        redo_until = load_meta(self._engine, row.data_id).redo_until
         if (
             self.has_rows(partition, EXPIRY)
             or self.has_rows(partition, TRANSACTION)
-            or load_seal(self._engine, row.data)
+            or load_seal(self._engine, row.data_id)
         ):
             state = self.states[partition] = self._load(row)
             if not state.has_applied(applied):
@@ -149,7 +149,7 @@ class CarriedPartitions:
         settings = row.settings
         state = PartitionState(
             self._engine,
-            row.data,
+            row.data_id,
             History(settings.history_versions, settings.history_seconds),
             alone=self._is_single_replica,
             value_bytes_max=settings.value_bytes_max,

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import EDIT_REPLY, edit_reply_key, table_range
@@ -66,7 +66,7 @@ class EditReplies:
         """
         kept = self._recent.get(stamp) or self._flushing.get(stamp)
         if kept is None and (row := self._engine.get(edit_reply_key(self._data, stamp))) is not None:
-            kept = _ROWS.decode(unseal(row, "reply to an edit"))
+            kept = _ROWS.decode(verified_body(row, "reply to an edit"))
         return kept if kept is not None and kept.key == key else None
 
     # ── flushes ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -85,7 +85,7 @@ class EditReplies:
         stamps = self._queue[-rows_max:]
         del self._queue[-rows_max:]
         for stamp in stamps:
-            batch.put(edit_reply_key(self._data, stamp), seal(msgspec.msgpack.encode(self._flushing[stamp])))
+            batch.put(edit_reply_key(self._data, stamp), with_checksum(msgspec.msgpack.encode(self._flushing[stamp])))
         self._rows_put += len(stamps)
         return len(stamps)
 

@@ -51,7 +51,7 @@ from operator import eq
 from struct import Struct
 from typing import TYPE_CHECKING, NamedTuple
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import LOG_START, LogPosition
@@ -123,7 +123,7 @@ class PartitionMeta(NamedTuple):
 
     def put(self, batch: DiskBatch, data: int) -> None:
         altered = b"" if self.altered is None else _ALTERED.pack(*self.altered)
-        batch.put(meta_key(data), seal(_META.pack(*self.applied, *self[1:5]) + altered))
+        batch.put(meta_key(data), with_checksum(_META.pack(*self.applied, *self[1:5]) + altered))
 
 
 def load_meta(reader: Reader, data: int) -> PartitionMeta:
@@ -131,7 +131,7 @@ def load_meta(reader: Reader, data: int) -> PartitionMeta:
     record = reader.get(meta_key(data))
     if record is None:
         return PartitionMeta()
-    body = unseal(record, "state meta").ljust(_META.size, b"\0")  # earlier releases wrote less
+    body = verified_body(record, "state meta").ljust(_META.size, b"\0")  # earlier releases wrote less
     term, index, stamp, redo_until, closed_timestamp, past_from = _META.unpack_from(body)
     altered = AlteredSettings(*_ALTERED.unpack(body[_META.size :])) if len(body) > _META.size else None
     return PartitionMeta(LogPosition(term, index), stamp, redo_until, closed_timestamp, past_from, altered)
@@ -146,7 +146,7 @@ def load_applied(reader: Reader, data: int) -> LogPosition:
     record = reader.get(meta_key(data))
     if record is None:
         return LOG_START
-    term, index = _APPLIED.unpack_from(unseal(record, "state meta"))
+    term, index = _APPLIED.unpack_from(verified_body(record, "state meta"))
     return LogPosition(term, index)
 
 
@@ -381,7 +381,7 @@ class GroupMeta(NamedTuple):
     """The number of the last hand-over to this group."""
 
     def put(self, batch: DiskBatch, data: int) -> None:
-        batch.put(meta_key(data), seal(_GROUP_META.pack(*self.applied, *self[1:])))
+        batch.put(meta_key(data), with_checksum(_GROUP_META.pack(*self.applied, *self[1:])))
 
 
 def load_group_meta(reader: Reader, data: int) -> GroupMeta:
@@ -389,7 +389,7 @@ def load_group_meta(reader: Reader, data: int) -> GroupMeta:
     record = reader.get(meta_key(data))
     if record is None:
         return GroupMeta()
-    term, index, *rest = _GROUP_META.unpack(unseal(record, "state meta of the group"))
+    term, index, *rest = _GROUP_META.unpack(verified_body(record, "state meta of the group"))
     return GroupMeta(LogPosition(term, index), *rest)
 
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from heapq import merge
 from itertools import chain, groupby, islice, takewhile
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.commands import Command, Kind, PutBatch
 from kvstore.core.errors import Corruption, HistoryGone, RequestTooLarge
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX, Stamp, last_stamp_at, stamp_at, wall_of
@@ -434,7 +434,7 @@ class PartitionRows:
     def removed_expiry(self) -> int:
         """The latest expiry of a value whose row was removed in a shared group; 0: none was. Raises Corruption."""
         record = self._engine.get(removed_expiry_key(self.data))
-        return 0 if record is None else int.from_bytes(unseal(record, "state meta"))
+        return 0 if record is None else int.from_bytes(verified_body(record, "state meta"))
 
     def expired_after(self, time: int, key: bytes) -> Iterator[tuple[int, bytes, int]]:
         """Yield expiry, key and stamp of the current versions that have expired after (`time`, `key`), in that order.
@@ -559,4 +559,4 @@ class PartitionRows:
         if removed and self._is_shared:
             with suppress(Corruption):  # a damaged row is replaced
                 removed = max(removed, self.removed_expiry)
-            batch.put(removed_expiry_key(self.data), seal(removed.to_bytes(8)))
+            batch.put(removed_expiry_key(self.data), with_checksum(removed.to_bytes(8)))

@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from zlib_ng.zlib_ng import crc32
 
-from kvstore.core.checksummed import CHECKSUM_BYTES, seal, unseal
+from kvstore.core.checksummed import CHECKSUM_BYTES, verified_body, with_checksum
 from kvstore.core.errors import Corruption
 
 _CHECKSUM = Struct(">I")
@@ -47,7 +47,7 @@ BEHIND_MAX = 0xFFFF
 """Stands for this number and all larger ones."""
 
 
-DROPPED = seal(b"")
+DROPPED = with_checksum(b"")
 """Stands for a superseded row that was dropped before its time, while the tombstone that replaced it is still
 needed.
 """
@@ -96,7 +96,7 @@ def read_current(record: bytes) -> Version:
         checksum, stamp, flags = _HEAD.unpack_from(record)
         if not flags and checksum == crc32(record[CHECKSUM_BYTES:]):  # the usual case, in half the time
             return stamp, record[_EXTRAS_AT:], 0
-    body = unseal(record, "value")
+    body = verified_body(record, "value")
     stamp, flags, _ = _CURRENT.unpack_from(body)
     if flags & _TOMBSTONE:
         return stamp, None, 0

@@ -22,6 +22,7 @@ from kvstore.core.commands import (
     WriteBatch,
     decode_payload,
 )
+from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
@@ -52,7 +53,7 @@ from kvstore.node.leader.state.edit_replies import EditReplies, KeptReply
 from kvstore.node.leader.state.flush import AlteredSettings, Flush, PartitionMeta
 from kvstore.node.leader.state.memtable import NO_WRITES, BufferedPuts, MemoryTable, columns_of
 from kvstore.node.leader.state.mvcc_store import COLLECTED_ROWS_MIN, History, PartitionRows
-from kvstore.node.leader.state.write_batches import apply_batch, redo_batch, value_after
+from kvstore.node.leader.state.write_batches import apply_batch, redo_batch
 from kvstore.node.leader.txn.transactions import (
     OpenTransactions,
     apply_decision,

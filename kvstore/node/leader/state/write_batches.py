@@ -6,12 +6,10 @@ The log orders all updates of a CRDT, so there is one actor, which counts the up
 as in a leaderless keyspace with one node. Other keys may have plain values.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from kvstore.core.commands import Command, Condition, Kind, PutBatch, StampRun, Status, WriteBatch
-from kvstore.core.crdt import updates
-from kvstore.core.crdt.state import EMPTY_STATE, Refusal, apply_and_encode, decode, would_change
-from kvstore.core.errors import Corruption
+from kvstore.core.crdt.state import Refusal
 from kvstore.core.transaction_messages import Decision, DecisionForgotten, DecisionQuery, LogBatch, PrepareRequest
 from kvstore.node.leader.state.edit_commands import apply_edit, redo_edit, with_reply
 from kvstore.node.storage.client_table import Answer, Answers, Window
@@ -164,29 +162,3 @@ def check_rows(state: "PartitionState", batch: LogBatch) -> None:
             state.client_table.find(batch.client, command.sequence, state.stamp)
         if command.condition or command.kind in (_UPDATE, _EDIT):
             state.read(command.key)
-
-
-LEADER: Final = 1
-"""The only actor."""
-
-
-def value_after(current: bytes | None, update: bytes, stamp: int, bytes_max: int) -> bytes | Refusal | None:
-    """Return the value of a key after an update, None if it is empty then; or the reason why nothing is written.
-
-    `current` is the present value, None if the key does not exist; `update` was checked. Deterministic: this is part of
-    the state machine of leader mode.
-    """
-    state = EMPTY_STATE
-    if current is not None:
-        try:
-            state = decode(current)
-        except Corruption:  # a plain value, even one that begins like a CRDT
-            return Refusal(Status.WRONG_TYPE, 0)
-    dot = (LEADER, state.seen.get(LEADER, 0) + 1)
-    made = apply_and_encode(state, update, dot, stamp, bytes_before=len(current or b""), bytes_max=bytes_max)
-    if isinstance(made, Refusal):
-        return made
-    wanted = updates.decode(update)
-    if wanted.verb == updates.Verb.REMOVE and not would_change(state, wanted):
-        return Refusal(Status.NOT_FOUND, 0)
-    return None if made.is_empty else made.data

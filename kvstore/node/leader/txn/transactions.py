@@ -33,7 +33,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from kvstore.core.checksummed import seal, unseal
+from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.commands import Command, Kind, Status
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.hybrid_clock import COUNTER_BITS
@@ -323,7 +323,7 @@ class OpenTransactions:
         self._on_disk: set[TransactionId] = set()
         self._frozen: dict[TransactionId, Prepared | Decided] = {}
         for _, record in engine.scan(*table_range(TRANSACTION, data)):
-            row = _ROWS.decode(unseal(record, "open transaction"))
+            row = _ROWS.decode(verified_body(record, "open transaction"))
             self._on_disk.add(row.id)
             if isinstance(row, Prepared):
                 self.locks.add(row)
@@ -346,7 +346,7 @@ class OpenTransactions:
             batch.delete(transaction_key(self._data, *gone))
         for transaction, row in self._frozen.items():
             if transaction not in self._on_disk:
-                batch.put(transaction_key(self._data, *transaction), seal(msgspec.msgpack.encode(row)))
+                batch.put(transaction_key(self._data, *transaction), with_checksum(msgspec.msgpack.encode(row)))
         self._on_disk, self._frozen = set(self._frozen), {}
 
 

@@ -104,7 +104,7 @@ class Replica:
         batch = DiskBatch()
         for partition, row in self.state.partitions.pop_removable().items():
             delete_partition(batch, partition, row)
-            self.snapshots.schedule_deletion(batch, row.data)
+            self.snapshots.schedule_deletion(batch, row.data_id)
         self.engine.commit(batch)
 
     def reclaim(self) -> None:
@@ -309,7 +309,7 @@ def _check_rows(replica: Replica) -> None:
         replica.snapshots.delete_some(batch)
         replica.engine.commit(batch)
     rows = (key for table in STATE_TABLES for key, _ in replica.engine.scan(table, bytes((table[0] + 1,))))
-    known = {DATA, *(row.data for _, row in load_partitions(replica.engine))}
+    known = {DATA, *(row.data_id for _, row in load_partitions(replica.engine))}
     assert {int.from_bytes(key[1:5], "big") for key in rows} <= known
 
 
