@@ -1,7 +1,8 @@
 """Command line and interactive shell. Parsing, help and completion are derived from one registry of commands.
 
     entry_point.py         runs the command line: parses it, executes the command, returns the exit code
-    registry.py            definition of a command, its arguments and options; entry_point.py lists all commands
+    registry.py            definition of a command; entry_point.py lists all commands
+    parameters.py          definition of its arguments and options
     verbs/                 the commands of the command line and the shell
     shell/                 the interactive shell, its backslash commands and scripts
     commandline.py         the registry as a click program; the shell uses the same parser

@@ -14,7 +14,8 @@ from kvstore.cli.completion import PROGRAM
 from kvstore.cli.global_options import convert
 from kvstore.cli.help import OPTIONS, hint_for, hint_for_set
 from kvstore.cli.lexer import Word
-from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Option, Parsed, Registry
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import Availability, CliCommand, Parsed, Registry
 
 _NEGATIVE_NUMBER = re.compile(r"-\.?\d")
 """The beginning of a word that is a value, although it begins with a hyphen: `put sensor:1 -3.25`."""

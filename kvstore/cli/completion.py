@@ -24,7 +24,8 @@ from click.shell_completion import (
 
 from kvstore.cli.help import TOPICS
 from kvstore.cli.lexer import ENCODING, ERRORS, PartialLine, Word, parse_partial, quote
-from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Option, Registry
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import Availability, CliCommand, Registry
 from kvstore.core.errors import KvError
 
 FILES_MAX = 200

@@ -7,7 +7,7 @@ from dataclasses import dataclass, fields, replace
 from typing import Any
 
 from kvstore.cli.formats import KEY_FORMATS, OUTPUTS
-from kvstore.cli.registry import ArgumentType, Option
+from kvstore.cli.parameters import ArgumentType, Option
 from kvstore.core.text_format import bytes_from
 from kvstore.core.text_format import seconds_from as seconds_from
 

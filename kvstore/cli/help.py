@@ -10,7 +10,8 @@ import textwrap
 from collections.abc import Callable, Iterator, Sequence
 
 from kvstore.cli.lexer import Word, quote
-from kvstore.cli.registry import Availability, CliCommand, Option, Registry
+from kvstore.cli.parameters import Option
+from kvstore.cli.registry import Availability, CliCommand, Registry
 
 # ── help topics ──────────────────────────────────────────────────────────────────────────────────────────────────────
 

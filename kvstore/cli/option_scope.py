@@ -8,7 +8,8 @@ A command's own options need no table: `Parsed` records which ones the command h
 """
 
 from kvstore.cli.context import CommandRefused, Context
-from kvstore.cli.registry import ArgumentType, CliCommand, Parsed
+from kvstore.cli.parameters import ArgumentType
+from kvstore.cli.registry import CliCommand, Parsed
 
 Scope = frozenset[str]
 """Names of global options."""

@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.cli.global_options import GlobalOptions, convert, flag_from, number_from
-from kvstore.cli.registry import ArgumentType, Option
+from kvstore.cli.parameters import ArgumentType, Option
 
 
 @pytest.mark.parametrize(("wrong", "convert"), [("-3", number_from), ("1.5", number_from), ("maybe", flag_from)])

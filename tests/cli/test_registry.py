@@ -11,7 +11,8 @@ from kvstore.cli.completion import NameSources, candidates
 from kvstore.cli.entry_point import make_registry
 from kvstore.cli.global_options import GLOBAL_OPTIONS
 from kvstore.cli.lexer import Word, split
-from kvstore.cli.registry import ArgumentType, Availability, CliCommand, Option, Parsed, Registry
+from kvstore.cli.parameters import ArgumentType, Option
+from kvstore.cli.registry import Availability, CliCommand, Parsed, Registry
 from kvstore.cli.results import CliResult
 
 REGISTRY = make_registry()

@@ -15,7 +15,8 @@ from kvstore.cli.execute import INTERRUPTED
 from kvstore.cli.formats import OUTPUTS
 from kvstore.cli.global_options import ACKS, CONSISTENCIES, QUORUMS, flag_from, number_from
 from kvstore.cli.lexer import ENCODING, ERRORS, Word, split
-from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType
+from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, ReportResult, StyledLine, TableResult, TextResult
 from kvstore.cli.shell.interpreter import Shell, run_file
 from kvstore.cli.verbs.users import whoami

@@ -29,7 +29,8 @@ from kvstore.cli.lexer import (
     lines_of,
     split,
 )
-from kvstore.cli.registry import ArgumentType, Availability, CliCommand, Parsed
+from kvstore.cli.parameters import ArgumentType
+from kvstore.cli.registry import Availability, CliCommand, Parsed
 from kvstore.cli.terminal import escape_output
 from kvstore.cli.verbs.transactions import CONTINUE_CODES, as_transaction_verb
 from kvstore.core.errors import InvalidRequest

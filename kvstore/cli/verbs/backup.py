@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, Any
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.execute import INTERRUPTED
 from kvstore.cli.formats import format_count, iso_time, local_time, millis, size, wall_ms
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, Shape, TableResult
 from kvstore.cli.verbs.history import parse_instant
 from kvstore.core.text_format import format_names

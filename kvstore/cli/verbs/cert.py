@@ -3,7 +3,8 @@
 from pathlib import Path
 
 from kvstore.cli.context import CommandRefused, Context
-from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, Shape, TableResult
 
 DAYS_MAX = 3_650

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from typing import NoReturn
 
 from kvstore.cli.context import Context
-from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 
 
 def chaos(context: Context, parsed: Parsed) -> NoReturn:

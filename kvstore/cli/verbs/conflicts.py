@@ -4,7 +4,8 @@ from typing import Any
 
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count, iso_time, json_bytes, local_time, wall_ms
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, Shape, StyledLine, TableResult
 from kvstore.cli.verbs.data import (
     SCAN_LIMIT,

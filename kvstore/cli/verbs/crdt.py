@@ -7,7 +7,8 @@ from msgspec import json
 
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.lexer import Word
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, DoneResult, ReportResult, StyledLine
 from kvstore.core.crdt.state import to_json_value
 from kvstore.core.crdt.updates import Type

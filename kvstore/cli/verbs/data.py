@@ -7,7 +7,8 @@ from typing import Any
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count, iso_time, json_bytes, wall_ms
 from kvstore.cli.lexer import quote
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import (
     CliResult,
     Column,

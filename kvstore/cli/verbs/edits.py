@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING
 
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.lexer import Word
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed, Run
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed, Run
 from kvstore.cli.results import CliResult, Column, DoneResult, Shape, TableResult, ValueResult
 from kvstore.cli.verbs.crdt import number_in
 from kvstore.cli.verbs.history import parse_instant

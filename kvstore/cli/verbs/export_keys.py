@@ -29,7 +29,8 @@ from kvstore.cli.formats import (
     millis,
     wall_ms,
 )
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import BytesResult, CliResult, DoneResult
 from kvstore.cli.spreadsheets import CsvWriter
 from kvstore.cli.verbs.data import UNRESOLVED

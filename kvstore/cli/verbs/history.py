@@ -5,7 +5,8 @@ from typing import TYPE_CHECKING, Any
 
 from kvstore.cli.context import Context
 from kvstore.cli.formats import wall_ms
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, Shape, TableResult
 from kvstore.core.errors import NotFound
 

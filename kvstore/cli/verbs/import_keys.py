@@ -18,7 +18,8 @@ from kvstore.cli.error_messages import describe_error, remedy_for
 from kvstore.cli.execute import INTERRUPTED
 from kvstore.cli.file_formats.pairs import FORMATS, REFUSED, BadLine, Note, Pair, ReadOptions
 from kvstore.cli.formats import format_count, millis
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, DoneResult
 from kvstore.cli.terminal import progress_bar
 from kvstore.core.errors import ConfigError, InvalidRequest, KvError, Unavailable, UnknownKeyspace, ValueTooLarge

@@ -9,8 +9,9 @@ from typing import Any
 from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, format_time_left, iso_time, json_bytes, local_time, size, wall_ms
 from kvstore.cli.lexer import printable
+from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.plan_view import state_text
-from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
+from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, ReplicasCell, ReportResult, Shape, StyledLine, TableResult
 from kvstore.cli.verbs.data import read_info, sibling_document, sibling_table
 from kvstore.cli.verbs.maintenance import offline_leaders_document, offline_leaders_table

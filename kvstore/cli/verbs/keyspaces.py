@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count, size, span
 from kvstore.cli.global_options import ACKS
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import (
     CliResult,
     Column,

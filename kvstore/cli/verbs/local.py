@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 from kvstore.cli.connection import is_folder, local_cluster_at
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count, millis
-from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import (
     BytesResult,
     CliResult,

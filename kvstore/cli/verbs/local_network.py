@@ -6,7 +6,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from kvstore.cli.context import CommandRefused, Context
-from kvstore.cli.registry import Argument, ArgumentType, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import Example, Parsed
 from kvstore.cli.results import CliResult, DoneResult
 from kvstore.cli.verbs.local import cluster_of, local_command
 from kvstore.core.text_format import seconds_from

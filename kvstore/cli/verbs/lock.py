@@ -7,8 +7,9 @@ from signal import SIG_IGN, getsignal, signal
 from typing import TYPE_CHECKING
 
 from kvstore.cli.context import CommandRefused, Context
+from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.programs import Program
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult
 from kvstore.cli.supervisor import FORWARDED_SIGNALS, now
 from kvstore.core.errors import KvError, LockLost

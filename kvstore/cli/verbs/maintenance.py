@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, local_time
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, Shape, StyledLine, TableResult
 from kvstore.client.cluster_view import ClusterView, natural_order
 

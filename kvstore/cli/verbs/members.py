@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 from kvstore.cli import plan_view
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count, span
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, DoneResult, ReportResult, StyledLine
 from kvstore.core.errors import ChangeIncomplete, InvalidRequest
 

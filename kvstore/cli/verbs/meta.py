@@ -4,7 +4,8 @@ import sys
 
 from kvstore.cli import help as help_module
 from kvstore.cli.context import CommandRefused, Context
-from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, ReportResult, StyledLine, TextResult
 
 SHELLS = ("bash", "zsh", "fish")

@@ -11,7 +11,8 @@ from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.error_messages import with_plain_keys
 from kvstore.cli.formats import format_count, size
 from kvstore.cli.node_process import read_node_config, run_nodes
-from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, StyledLine, TableResult
 
 if TYPE_CHECKING:

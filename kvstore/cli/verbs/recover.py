@@ -5,7 +5,8 @@ from typing import TYPE_CHECKING
 from kvstore.cli import plan_view
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, StyledLine, TableResult
 from kvstore.cli.verbs.members import ADVICE, REFUSED, SECTION
 

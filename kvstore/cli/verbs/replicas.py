@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Any
 from kvstore.cli.context import Context
 from kvstore.cli.formats import json_bytes
 from kvstore.cli.lexer import quote
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, ReportResult, Shape, StyledLine, TableResult
 
 if TYPE_CHECKING:

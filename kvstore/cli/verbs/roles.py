@@ -3,7 +3,8 @@
 from typing import TYPE_CHECKING, Any
 
 from kvstore.cli.context import CommandRefused, Context
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, Shape, TableResult
 
 if TYPE_CHECKING:

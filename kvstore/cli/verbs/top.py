@@ -7,7 +7,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kvstore.cli.context import Context
-from kvstore.cli.registry import ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, Shape, TableResult
 from kvstore.cli.verbs.inspect import view_cluster
 from kvstore.client.cluster_view import NodeView

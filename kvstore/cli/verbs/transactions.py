@@ -9,7 +9,8 @@ from kvstore.cli.context import CommandRefused, Context, read_file
 from kvstore.cli.execute import INTERRUPTED
 from kvstore.cli.formats import format_count
 from kvstore.cli.lexer import ENCODING, ERRORS, Word, lines_of
-from kvstore.cli.registry import Argument, ArgumentType, Availability, CliCommand, Example, Option, Parsed, Run
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import Availability, CliCommand, Example, Parsed, Run
 from kvstore.cli.results import CliResult, DoneResult, TableResult, ValueResult
 from kvstore.cli.verbs import edits
 from kvstore.cli.verbs.crdt import number_in, value_report

@@ -5,8 +5,9 @@ from typing import TYPE_CHECKING
 
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count
+from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.passwords import read_new_password
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, Shape, StyledLine, TableResult
 from kvstore.cli.verbs.roles import GRANT_COLUMNS, SECTION, changed, grant_cells
 

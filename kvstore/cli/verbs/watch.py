@@ -7,7 +7,8 @@ from typing import Any
 
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.formats import format_count, format_for_display, json_bytes, span
-from kvstore.cli.registry import Argument, ArgumentType, CliCommand, Example, Option, Parsed
+from kvstore.cli.parameters import Argument, ArgumentType, Option
+from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, Shape, TableResult
 from kvstore.cli.verbs.data import pattern_hint
 

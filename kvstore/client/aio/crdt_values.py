@@ -15,24 +15,23 @@ from itertools import count
 from typing import Any, Final, NamedTuple
 
 from kvstore.client.aio.view import KeyspaceView, check_size
+from kvstore.client.crdt_rows import describe_bounds, state_of, updated_value, wrong_type_error
 from kvstore.client.keys import Key, encode_key
 from kvstore.client.method_hints import takes_no_value
 from kvstore.client.options import Ttl, ttl_ms_of
 from kvstore.client.records import Written
 from kvstore.client.rpc.bulk import acquire_capacity
-from kvstore.client.rpc.read_requests import Row
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.retry_policy import delay_s
 from kvstore.client.rpc.write_requests import SingleWrites, UnretriableWrites
 from kvstore.core.causality import Versions, encode_context
-from kvstore.core.commands import Condition, Kind, Status, StoredValue
-from kvstore.core.crdt import updates
+from kvstore.core.commands import Condition, Kind
 from kvstore.core.crdt.maps import TypeDiffers, value_at
-from kvstore.core.crdt.state import EMPTY_STATE, MAGIC, Refusal, State, apply_and_encode, decode, error_of, would_change
+from kvstore.core.crdt.state import State, decode, would_change
 from kvstore.core.crdt.updates import INTEGER_MAX, Element, Scalar, Type, Update, Verb, check, check_name, encode
-from kvstore.core.errors import Corruption, InvalidRequest, KvError, PreconditionFailed, WrongMode
+from kvstore.core.errors import InvalidRequest, PreconditionFailed, WrongMode
 from kvstore.core.hybrid_clock import Stamp, wall_of
-from kvstore.core.limits import REQUEST_BYTES_MAX, TTL_MS_MAX
+from kvstore.core.limits import TTL_MS_MAX
 from kvstore.core.versions import Version
 
 # ── crdt updates ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -40,13 +39,10 @@ from kvstore.core.versions import Version
 UPDATES_PER_BATCH = 32
 """Of sets and maps. Each may rewrite a large value, and a leader cannot divide a batch (`apply_budget.py`)."""
 _PUT, _UPDATE = int(Kind.PUT), int(Kind.UPDATE)
-LEADER_ACTOR: Final = 1
-"""Actor id of updates in keyspaces with a leader, which puts all updates in one order."""
 EXPIRY_STEP_MS: Final = 1_000
 """Counters expire at whole seconds. A node counts a ttl from the moment at which it logs the write, a little after the
 client has computed it. Rounding removes this delay: otherwise each addition would move the expiry.
 """
-_PLAIN_VALUE: Final = 0
 Timeout = float | str | None
 
 
@@ -166,50 +162,6 @@ class CrdtLocation(NamedTuple):
 
     def __str__(self) -> str:
         return "".join([repr(self.key), *(f"[{name!r}]" for name in self.path)])
-
-
-def state_of(key: bytes, row: Row | None) -> State:
-    """Return the CRDT state in a row. Raises WrongType."""
-    if isinstance(row, Versions):
-        value = row.siblings[0].value if len(row.siblings) == 1 else None
-        if len(row.siblings) > 1:  # siblings are plain values: those of CRDTs are merged
-            raise wrong_type_error(key)
-    else:
-        value = row.value if row is not None else None
-    if value is None:
-        return EMPTY_STATE
-    if not value.startswith(MAGIC):
-        raise wrong_type_error(key)
-    try:
-        return decode(value)
-    except Corruption:
-        raise wrong_type_error(key) from None
-
-
-def updated_value(key: bytes, row: StoredValue | None, data: bytes) -> bytes:
-    """Apply an encoded update to a row of a keyspace with a leader, as the nodes do it. Raises WrongType and the other
-    errors of updates.
-    """
-    state = state_of(key, row)
-    dot = (LEADER_ACTOR, state.seen.get(LEADER_ACTOR, 0) + 1)
-    size = len(row.value) if row is not None else 0
-    made = apply_and_encode(state, data, dot, 0, bytes_before=size, bytes_max=REQUEST_BYTES_MAX)
-    if isinstance(made, Refusal):
-        raise error_of(made, key) or PreconditionFailed(describe_bounds(key, updates.decode(data)), key=key)
-    return made.data
-
-
-def describe_bounds(key: bytes, update: Update) -> str:
-    """Return the message for an addition that its bounds do not allow."""
-    least, most = update.arguments[1:]
-    return f"the counter {key!r} would leave the range from {least} to {most}; nothing was written"
-
-
-def wrong_type_error(key: bytes, there: int = _PLAIN_VALUE) -> KvError:
-    """Return the error for a value of another type."""
-    error = error_of(Refusal(Status.WRONG_TYPE, there), key)
-    assert error is not None, "that status has an error"
-    return error
 
 
 def _has_effect(key: bytes, state: State, update: Update) -> bool:

@@ -8,10 +8,10 @@ from types import TracebackType
 from typing import Any, Final, Literal, Self, TypeVar, overload
 
 from kvstore.client import codecs
-from kvstore.client.aio.crdt_values import state_of
 from kvstore.client.aio.edits import AsyncEditableSpace
 from kvstore.client.aio.view import KeyspaceView
 from kvstore.client.codecs import Codec
+from kvstore.client.crdt_rows import state_of
 from kvstore.client.deadlines import seconds_of
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.method_hints import with_method_hints

@@ -7,7 +7,7 @@ Adding an operation costs a hash, a future and five list entries; all other cost
 """
 
 from asyncio import AbstractEventLoop, Future
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
@@ -29,8 +29,8 @@ from kvstore.v1 import kv_pb2 as pb
 
 if TYPE_CHECKING:
     from kvstore.client.rpc.runtime import ClientRuntime
-    from kvstore.client.transactions.requests import Commits, LockBatch
 
+B = TypeVar("B")
 R = TypeVar("R")
 """What the future of an operation gets."""
 LATEST = ReadMode(pb.READ_LEVEL_LINEARIZABLE)
@@ -192,9 +192,11 @@ class Batchers:
         self._writes: dict[tuple[RouteVersion, WriteMode, bool, type[SingleWrites]], WriteBatcher[Any]] = {}
         self._reads: dict[tuple[RouteVersion, ReadMode, bool], ReadBatcher[Any]] = {}
         self._snapshot_reads: dict[tuple[Route, int], ReadBatcher[FullRow]] = {}
-        self.open_commits: dict[GroupId, Commits] = {}
-        self.open_locks: dict[GroupId, LockBatch] = {}
-        """The open batches of commits, and of reads with locks, by target."""
+        self._open: defaultdict[type, dict[GroupId, Any]] = defaultdict(dict)
+
+    def open_batches(self, kind: type[B]) -> dict[GroupId, B]:
+        """Return the batches of this class that still take operations, by target. They add and remove themselves."""
+        return self._open[kind]
 
     def writes(
         self, route: Route, mode: WriteMode, full: bool = False, batch_type: type[SingleWrites] = SingleWrites

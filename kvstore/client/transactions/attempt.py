@@ -331,7 +331,7 @@ class Attempt:
         target = None if is_contended else route.common_target((group,))
         if target is None:
             return lock_key(runtime, route, key, lock, weight, deadline, left_s)
-        batch = runtime.batchers.open_locks.get(target) or LockBatch(runtime, route, target, deadline)
+        batch = runtime.batchers.open_batches(LockBatch).get(target) or LockBatch(runtime, route, target, deadline)
         return batch.add((key, lock, left_s), weight, deadline)
 
     def _lock_request(self, exclusive: bool, keys: KeyRange | None = None) -> tuple[LockRequest, float]:
@@ -491,7 +491,7 @@ class Attempt:
         is_alone = size >= CALL_BYTES_MAX or acks == _ALL or route.info.acks == Acks.ALL
         target = None if is_alone else route.common_target(shares)
         if target is not None:
-            batch: Commits | None = runtime.batchers.open_commits.get(target)
+            batch: Commits | None = runtime.batchers.open_batches(Commits).get(target)
             if batch is not None and batch.size + size > CALL_BYTES_MAX:  # a node's queue may take no more
                 batch.seal()
                 batch = None

@@ -6,7 +6,7 @@ A scan in a transaction includes its own writes, and records the ranges that the
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from kvstore.client.aio.crdt_values import updated_value
+from kvstore.client.crdt_rows import updated_value
 from kvstore.client.options import Options
 from kvstore.client.rpc.read_requests import PageRow
 from kvstore.client.rpc.request_batch import OPERATION_BYTES, copy_error

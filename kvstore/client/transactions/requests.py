@@ -160,7 +160,7 @@ class LockBatch(SharedCall[tuple[bytes, LockRequest, float]]):
     bytes_max = LOCK_BATCH_BYTES_MAX
 
     def __init__(self, runtime: ClientRuntime, route: Route, target: GroupId, deadline: float) -> None:
-        super().__init__(runtime, route, target, deadline, runtime.batchers.open_locks)
+        super().__init__(runtime, route, target, deadline, runtime.batchers.open_batches(LockBatch))
 
     def fill(self, call: pb.Call) -> None:
         keys, locks, _ = zip(*self._operations, strict=True)
@@ -276,7 +276,7 @@ class Commits(SharedCall[Shares]):
 
     def __init__(self, runtime: ClientRuntime, route: Route, target: GroupId, deadline: float, acks: int) -> None:
         self._acks = acks
-        super().__init__(runtime, route, target, deadline, runtime.batchers.open_commits)
+        super().__init__(runtime, route, target, deadline, runtime.batchers.open_batches(Commits))
 
     def fill(self, call: pb.Call) -> None:
         call.write.commands = encode(CommitBatch(self._operations))

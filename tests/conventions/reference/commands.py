@@ -4,7 +4,8 @@ from collections.abc import Iterator
 
 from kvstore.cli.entry_point import make_registry
 from kvstore.cli.help import SECTIONS, TOPICS
-from kvstore.cli.registry import Availability, CliCommand, Option
+from kvstore.cli.parameters import Option
+from kvstore.cli.registry import Availability, CliCommand
 from tests.conventions.reference.markdown import fenced, inline, prose, table
 
 INTRODUCTION = """\
