@@ -34,14 +34,9 @@ from collections.abc import Sequence
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command `kvstore` and return its exit code."""
-    words = sys.argv[1:] if arguments is None else arguments
-    if "node" in words[:1]:
-        from kvstore.cli.node_process import run_without_parser
-
-        if (status := run_without_parser(words)) is not None:
-            return status
     from kvstore.cli.entry_point import run_program
     from kvstore.cli.terminal import Terminal
 
+    words = sys.argv[1:] if arguments is None else arguments
     texts = [os.fsencode(word).decode("utf-8", "surrogateescape") for word in words]
     return run_program(texts, Terminal.of_this_process())

@@ -63,9 +63,9 @@ COMMAND_MODULES = (
 """The modules that define `COMMANDS`, in the order in which help lists them."""
 
 
-def make_registry(modules: Sequence[str] = COMMAND_MODULES) -> Registry:
-    """Return the registry with the commands of these modules."""
-    commands = tuple(command for module in modules for command in import_module(f"kvstore.cli.{module}").COMMANDS)
+def make_registry() -> Registry:
+    """Return the registry with all commands."""
+    commands = tuple(command for name in COMMAND_MODULES for command in import_module(f"kvstore.cli.{name}").COMMANDS)
     return Registry(commands, GLOBAL_OPTIONS, names_for_tab, ALIASES)
 
 
@@ -131,8 +131,7 @@ def run_program(
 
     click's own `main` is not used because it ends the process.
     """
-    is_node = list(words[:2]) == ["node", "run"]  # a node would keep the other commands in memory, some 3 MB
-    registry = make_registry(["verbs.nodes"] if is_node else COMMAND_MODULES)
+    registry = make_registry()
     variables = os.environ if environment is None else environment
 
     def invoke(command: CliCommand, parsed: Parsed, given: dict[str, Any]) -> int:

@@ -1,15 +1,10 @@
-"""Runs a node in this process, for `kvstore node run`. It imports no other part of the command line."""
+"""Runs a node in this process, for `kvstore node run`."""
 
 import os
-import signal
-from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from kvstore.core.errors import KvError
 from kvstore.gateway import run_node
-from kvstore.server import NODE_SIGNALS
 
 if TYPE_CHECKING:
     from kvstore.node.config import NodeConfig
@@ -20,21 +15,6 @@ GRPC_EXPERIMENTS = {"1.85": "-event_engine_client,-event_engine_listener", "1.86
 The event loop that these experiments replace takes a tenth less CPU for batches of 64 or 512 puts and the same for all
 else (grpcio 1.85, 3 nodes on 2 cores).
 """
-
-
-def run_without_parser(words: Sequence[str]) -> int | None:
-    """Run `node run --config FILE` without the parser, which would stay in the node's memory: 3 MB.
-
-    Returns None for other words, and if the node cannot begin to start. The parser then runs the command, and reports
-    the error.
-    """
-    match words:
-        case ["node", "run", "--config", file] if __debug__ and os.path.isfile(file):  # a pipe is read only once
-            mask = signal.pthread_sigmask(signal.SIG_BLOCK, NODE_SIGNALS)  # the node unblocks them
-            with suppress(KvError):
-                return run_nodes(file)
-            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-    return None
 
 
 def run_nodes(file: str, join: str | None = None, count: int | None = None) -> int:

@@ -23,11 +23,8 @@ if TYPE_CHECKING:
 
 def run_node(config: "NodeConfig") -> int:
     """Run a node with its gateways; see `kvstore.server.main.run`. Imports gRPC, so call it after any fork."""
-    from kvstore.server.process.annotations import load_without_annotations
-
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, NODE_SIGNALS)  # the node unblocks them when it can handle them
     try:
-        load_without_annotations()
         from kvstore.gateway.gateways import Gateways
         from kvstore.server.main import run
 

@@ -47,9 +47,9 @@ from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.nodes import HomeCluster
 from kvstore.placement.ring import Ring
 from kvstore.server.admin.api import AdminApi, InProcessAdmin
-from kvstore.server.grpc_api.retry import commit_change
-from kvstore.server.main import open_runtime
+from kvstore.server.metadata_changes import commit_change
 from kvstore.server.offline.home_cluster import HomeClusterClient
+from kvstore.server.opening import open_runtime
 from kvstore.server.runtime import NodeRuntime
 from kvstore.tls.channels import find_tls_error, open_channel
 from kvstore.tls.credentials import Authorization

@@ -25,7 +25,6 @@ Start reading at `main.py`, which opens a node's data directory and listeners, a
     merge_functions.py   finds, tries and admits merge functions
     clock.py             wall clock and monotonic clock
     cpu_load.py          used and idle cores
-    annotations.py       loads the code of a node without its annotations
     config_file.py       reads the configuration file
     logs.py              log file and format
     event_log.py         logs changes of the cluster

@@ -19,7 +19,6 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from kvstore.core.errors import ConfigError, KvError
-from kvstore.core.ids import ClusterId, Millis, NodeId
 from kvstore.node.config import ListenConfig, NodeConfig
 from kvstore.node.config.schema import split_address
 from kvstore.server import REMOVED
@@ -32,17 +31,16 @@ from kvstore.server.grpc_api.errors import MalformedRequestInterceptor
 from kvstore.server.grpc_api.health import HealthService
 from kvstore.server.grpc_api.kv_service import KvService
 from kvstore.server.http.server import HttpServer
-from kvstore.server.merge_functions import admit
 from kvstore.server.monitoring.logs import reopen_logs, set_up_logs
 from kvstore.server.offline.offline_sync import SyncService
+from kvstore.server.opening import open_runtime
 from kvstore.server.peers.joining import join_cluster
 from kvstore.server.process.garbage import free_removed_replicas, return_freed_memory, tune_collector
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.framed_endpoint import FramedEndpoint
 from kvstore.server.sessions.session import ServerSession, SessionStream
-from kvstore.server.storage.data_directory import DataDirectory, is_unused, make_unused
+from kvstore.server.storage.data_directory import is_unused, make_unused
 from kvstore.server.tls.grpc_relay import GrpcRelay
-from kvstore.storage.lmdb_engine import DISK_RESERVE_BYTES
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, kv_pb2_grpc, sync_pb2, sync_pb2_grpc
 from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
 
@@ -131,37 +129,6 @@ def _run_loop(main: Coroutine[Any, Any, int]) -> int:
         return asyncio.run(main)
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         return runner.run(main)
-
-
-def open_runtime(config: NodeConfig) -> NodeRuntime:
-    """Open the node on its data directory, without listeners. Raises KvError."""
-    path, cluster, node = Path(config.node.data), ClusterId(config.cluster.id), NodeId(config.node.id)
-    directory = DataDirectory.open_or_create(path, cluster, node)
-    storage = config.storage
-    try:
-        engine = directory.open_engine(
-            map_bytes_max=storage.map_bytes_max,
-            map_bytes_start=storage.map_bytes_start,
-            snapshot_ms_max=Millis(storage.reader_age_ms_max),
-        )
-        try:
-            journal = directory.open_journal(engine, storage.journal_bytes)
-            # the journal's content must fit into the data file
-            engine.reserve_disk(DISK_RESERVE_BYTES + storage.journal_bytes)
-        except KvError:
-            engine.close()
-            raise
-    except KvError:
-        directory.close()
-        raise
-    try:
-        return NodeRuntime(config, directory, engine, journal, admit(config.merge.functions))
-    except BaseException:
-        if journal is not None:
-            journal.close()
-        engine.close()
-        directory.close()
-        raise
 
 
 async def _serve(config: NodeConfig, frontend: FrontendFactory | None) -> int:

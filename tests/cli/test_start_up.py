@@ -69,12 +69,6 @@ def test_a_shell_script_loads_no_prompt() -> None:
     assert loaded(GET.format(words=words)) & HEAVY == set()
 
 
-def test_a_node_loads_no_other_verbs() -> None:
-    script = NO_CLUSTER.format(words=["node", "run", "--help"], code=0)
-    script += 'print(*(name.rpartition(".")[2] for name in sys.modules if name.startswith("kvstore.cli.verbs.")))'
-    assert loaded(script) == {"nodes"}
-
-
 def test_a_node_chooses_grpcs_loop_before_it_loads_grpc() -> None:
     script = """
 import os, sys
@@ -101,7 +95,7 @@ print(*Witness.seen)
         assert run.stdout.split() == [expected], run.stderr
 
 
-def test_a_node_loads_no_parser_and_survives_a_signal_during_its_imports(tmp_path) -> None:
+def test_a_node_survives_a_signal_during_its_imports(tmp_path) -> None:
     (config := tmp_path / "n1.toml").write_text(
         '[node]\nid = "n1"\ndata = "n1"\n[cluster]\nid = "c"\n'
         '[[cluster.nodes]]\nid = "n1"\nclient = "127.0.0.1:1"\npeer = "127.0.0.1:2"\nhttp = "127.0.0.1:3"\n'
@@ -119,7 +113,7 @@ server.run = run
 assert main(["node", "run", "--config", {str(config)!r}]) == signal.SIGHUP
 print(*sys.modules)
 """
-    assert "click" not in loaded(script)
+    assert "grpc" in loaded(script)
 
 
 def test_the_parser_reports_a_wrong_configuration(tmp_path) -> None:

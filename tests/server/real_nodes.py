@@ -18,7 +18,8 @@ from kvstore.gateway.gateways import Gateways
 from kvstore.local.ports import free_ports
 from kvstore.node.config import ClusterConfig, ListenConfig, MemberConfig, NodeConfig, SelfConfig, StorageConfig
 from kvstore.server.grpc_api.errors import METADATA_KEY
-from kvstore.server.main import Listeners, open_runtime
+from kvstore.server.main import Listeners
+from kvstore.server.opening import open_runtime
 from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import admin_pb2_grpc, kv_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb

@@ -15,7 +15,7 @@ from kvstore.node.requests.cluster_requests import AccessRequest
 from kvstore.server import main
 from kvstore.server.access.passwords import hash_password
 from kvstore.server.exposure import check_new_node, is_loopback
-from kvstore.server.main import open_runtime
+from kvstore.server.opening import open_runtime
 from kvstore.server.storage.data_directory import PROTECTED_FILE, is_unused
 from tests.node.config.test_config import tables
 from tests.server.real_nodes import config_of, members_on, until

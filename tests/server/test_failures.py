@@ -17,7 +17,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, Instant, Millis, NodeId
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import LimitsConfig, RaftConfig, StorageConfig
-from kvstore.server.main import open_runtime
+from kvstore.server.opening import open_runtime
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.storage.data_directory import ENGINE_FOLDER
 from kvstore.storage.keys import hard_state_key, log_range, meta_key, value_prefix

@@ -16,7 +16,8 @@ from kvstore.core.ids import METADATA_GROUP
 from kvstore.local.ports import free_ports
 from kvstore.node.config import ClusterConfig, MemberConfig, NodeConfig, StorageConfig
 from kvstore.node.config.schema import split_address
-from kvstore.server.main import Listeners, open_runtime, run
+from kvstore.server.main import Listeners, run
+from kvstore.server.opening import open_runtime
 from kvstore.v1 import kv_pb2 as pb
 from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, config_of, members_on, running_cluster, until
 

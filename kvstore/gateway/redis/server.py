@@ -1,29 +1,26 @@
-"""The Redis port of a node: its connections and its metrics. The commands are imported with the first connection."""
+"""The Redis port of a node: its connections and its metrics."""
 
 import asyncio
-from functools import cached_property
 from itertools import count
 from time import monotonic
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from prometheus_client import Counter
 
 from kvstore.core.errors import ConfigError
+from kvstore.gateway.clients import LocalClients
+from kvstore.gateway.redis.channels import Channels
+from kvstore.gateway.redis.commands.cluster import Members
+from kvstore.gateway.redis.commands.scanning import CursorCache
+from kvstore.gateway.redis.connection import Connection
+from kvstore.gateway.redis.execution import KeyTurns
 from kvstore.gateway.redis.replies import ERROR_WORDS
+from kvstore.gateway.redis.scripts import Scripts
+from kvstore.gateway.redis.shared_commits import SharedCommits
 from kvstore.node.config.schema import split_address
 from kvstore.server.monitoring.metrics import Durations
 from kvstore.server.runtime import NodeRuntime
-
-if TYPE_CHECKING:
-    from kvstore.gateway.gateways import Gateways
-    from kvstore.gateway.redis.channels import Channels
-    from kvstore.gateway.redis.commands.cluster import Members
-    from kvstore.gateway.redis.commands.scanning import CursorCache
-    from kvstore.gateway.redis.connection import Connection
-    from kvstore.gateway.redis.execution import KeyTurns
-    from kvstore.gateway.redis.scripts import Scripts
-    from kvstore.gateway.redis.shared_commits import SharedCommits
-    from kvstore.server.tls.listener import TlsListener
+from kvstore.server.tls.listener import TlsListener
 
 NEEDS_TLS: Final = b"-ERR this port accepts only TLS: use rediss://, or redis-cli --tls\r\n"
 CLOSE_S_MAX: Final = 2.0
@@ -33,8 +30,15 @@ CLOSE_S_MAX: Final = 2.0
 class RedisServer:
     """Listens at `listen.redis`, and has what the connections share."""
 
-    def __init__(self, runtime: NodeRuntime, gateways: "Gateways", address: str) -> None:
-        self.runtime, self.gateways, self.address = runtime, gateways, address
+    def __init__(self, runtime: NodeRuntime, clients: LocalClients, address: str) -> None:
+        self.runtime = runtime
+        self.clients = clients
+        self.address = address
+        self.turns = KeyTurns()
+        self.commits = SharedCommits()
+        self.scripts = Scripts()
+        self.channels = Channels()
+        self.members = Members(runtime)
         self.connections: set[Connection] = set()
         self.started = monotonic()
         self.cursors: CursorCache = {}
@@ -49,51 +53,16 @@ class RedisServer:
             self._errors.labels(word)
         runtime.gate.watch(self._close_lost_logins)
 
-    @cached_property
-    def turns(self) -> "KeyTurns":
-        from kvstore.gateway.redis.execution import KeyTurns
-
-        return KeyTurns()
-
-    @cached_property
-    def commits(self) -> "SharedCommits":
-        from kvstore.gateway.redis.shared_commits import SharedCommits
-
-        return SharedCommits()
-
-    @cached_property
-    def scripts(self) -> "Scripts":
-        from kvstore.gateway.redis.scripts import Scripts
-
-        return Scripts()
-
-    @cached_property
-    def channels(self) -> "Channels":
-        from kvstore.gateway.redis.channels import Channels
-
-        return Channels()
-
-    @cached_property
-    def members(self) -> "Members":
-        from kvstore.gateway.redis.commands.cluster import Members
-
-        return Members(self.runtime)
-
     async def open(self) -> None:
         """Listen. Raises ConfigError."""
         try:
             self._listener = await self.runtime.tls.listen(
-                self._connect, *split_address(self.address), refusal=NEEDS_TLS
+                lambda: Connection(self), *split_address(self.address), refusal=NEEDS_TLS
             )
         except OSError as error:
             raise ConfigError(
                 f"listen.redis: cannot listen on {self.address} (is the port in use?): {error}"
             ) from error
-
-    def _connect(self) -> "Connection":
-        from kvstore.gateway.redis.connection import Connection
-
-        return Connection(self)
 
     def _close_lost_logins(self) -> None:
         for connection in self.connections:
@@ -116,5 +85,4 @@ class RedisServer:
             await asyncio.sleep(0.01)
         for connection in self.connections:
             connection.transport.abort()
-        if "scripts" in vars(self):
-            self.scripts.pool.close()
+        self.scripts.pool.close()

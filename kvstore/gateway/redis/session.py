@@ -78,7 +78,7 @@ class Session:
 
     async def client(self) -> AsyncClient:
         """Return the client with the rights of this connection."""
-        return await self.server.gateways.clients.of(self.caller)
+        return await self.server.clients.of(self.caller)
 
     async def open_database(self) -> Database:
         """Return the selected database. Its keyspace need not exist yet."""
@@ -88,7 +88,7 @@ class Session:
 
     async def database_named(self, keyspace: str) -> Database:
         client = await self.client()
-        self.delay = self.server.gateways.clients.delays[self.caller]
+        self.delay = self.server.clients.delays[self.caller]
         if keyspace not in self.databases:
             self.databases[keyspace] = Database(client, keyspace, self.written.setdefault(keyspace, {}))
         return self.databases[keyspace]

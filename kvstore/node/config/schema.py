@@ -6,6 +6,7 @@ expected an integer from 5 to 30000, got "often"` are made from the types, so th
 
 from collections.abc import Mapping, Sequence
 from dataclasses import MISSING, dataclass, fields
+from difflib import get_close_matches
 from typing import Annotated, Any, ClassVar, Literal, TypeVar, get_args, get_origin, get_type_hints
 
 import msgspec
@@ -99,8 +100,6 @@ def check_known(where: str, table: Mapping[str, Any], known: Sequence[str]) -> N
     """Check that all keys are known. Raises ConfigError, with the most similar known key."""
     for key in table:
         if key not in known:
-            from difflib import get_close_matches
-
             near = get_close_matches(str(key), known, n=1, cutoff=0.5)
             hint = f"did you mean {near[0]}?" if near else f"expected one of {', '.join(known)}"
             raise ConfigError(f"{where + '.' if where else ''}{key}: there is no such key; {hint}")

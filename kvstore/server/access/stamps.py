@@ -5,6 +5,7 @@ stamp is accepted only once the clock of some node has reached it. Stamps that n
 apart from the delay of a heartbeat.
 """
 
+from statistics import median_high
 from typing import TYPE_CHECKING
 
 from kvstore.core.errors import NotReady
@@ -23,7 +24,7 @@ def ms_ahead(node: "Node", wall: Millis, stamp: int) -> int:
     if stamp <= node.clock.latest:
         return 0
     offsets = [0, *(peer.clock_ahead_ms for peer in node.liveness.peers.values())]
-    trusted = sorted(offsets)[len(offsets) // 2] + node.config.limits.clock_ahead_ms_max
+    trusted = median_high(offsets) + node.config.limits.clock_ahead_ms_max
     fastest = Millis(wall + max(offset for offset in offsets if offset <= trusted))
     node.clock.check(fastest, Stamp(stamp))
     return max(0, wall_of(Stamp(stamp)) - fastest)

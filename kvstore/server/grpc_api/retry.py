@@ -1,10 +1,8 @@
-"""Retries for unary calls: requests while leaders change, changes of the cluster metadata, and queries for outcomes.
+"""Retries for unary calls: requests while leaders change, and queries for outcomes.
 
 This project's client knows all nodes and follows leaders by itself. A client in another language, or grpcurl, has one
 node and one call, so the node retries for it until the call's deadline (`retry`). This is safe because every write has
 an operation id, the caller's or one created here, by which the store detects repetitions.
-
-`commit_change` submits a change of the cluster metadata (group 0), and retries while its leader is missing or busy.
 
 `first_known` finds the outcome of a write. In a leaderless partition all replicas are queried, as only those that the
 write reached know it.
@@ -13,7 +11,7 @@ write reached know it.
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
@@ -25,16 +23,11 @@ from kvstore.core.errors import (
     NotLeader,
     NotReady,
     OutcomeUnknown,
-    Unavailable,
     reason_of,
 )
 from kvstore.core.ids import GroupId, Millis
-from kvstore.node.requests.messages import Answer, ChangeRequest, Failure, OutcomeFound, OutcomeRequest, WriteRequest
+from kvstore.node.requests.messages import Answer, Failure, OutcomeFound, OutcomeRequest, WriteRequest
 from kvstore.server.process.clock import seconds
-
-if TYPE_CHECKING:
-    from kvstore.server.runtime import NodeRuntime
-
 
 BACKOFF_S_MIN: Final = 0.02
 BACKOFF_S_MAX: Final = 0.25
@@ -107,27 +100,6 @@ class WriteAttempts:
         answer = await self._submit(request, left_ms)
         self._maybe_applied |= isinstance(answer, Failure) and not answer.definite
         return answer
-
-
-# ── changes of the cluster metadata ───────────────────────────────────────────────────────────────────────────────────
-
-
-_RETRY_DELAY_S = 0.03
-
-
-async def commit_change(runtime: "NodeRuntime", request: ChangeRequest, deadline_ms: int) -> None:
-    """Submit the change until it succeeds. It may be applied more than once, so it must be idempotent. Raises
-    KvError.
-    """
-    ends_at = seconds() + deadline_ms / 1000
-    while True:
-        answer = await runtime.request(request, max(1, int((ends_at - seconds()) * 1000)))
-        if not isinstance(answer, Failure):
-            return
-        error = answer.error()
-        if not isinstance(error, Unavailable) or seconds() + _RETRY_DELAY_S > ends_at:
-            raise error
-        await asyncio.sleep(_RETRY_DELAY_S)
 
 
 # ── outcomes of writes ────────────────────────────────────────────────────────────────────────────────────────────────

@@ -45,7 +45,7 @@ from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster
 from kvstore.replication.multileader.divergence import count_unsendable_writes
 from kvstore.replication.multileader.replica import MultileaderReplica
-from kvstore.server.grpc_api.retry import commit_change
+from kvstore.server.metadata_changes import commit_change
 from kvstore.server.offline.offline_sync import OPTIONS, SyncStream
 from kvstore.server.peers.joining import error_of
 from kvstore.tls.certificates import Certificates, TlsFiles

@@ -42,7 +42,7 @@ from kvstore.server.access.caller import Caller
 from kvstore.server.access.sync_rules import Messages, admit_sync_messages, check_offline_leader
 from kvstore.server.access.views import unknown_keyspace_for
 from kvstore.server.admin.api import AdminApi
-from kvstore.server.grpc_api.retry import commit_change
+from kvstore.server.metadata_changes import commit_change
 from kvstore.v1 import sync_pb2 as pb
 from kvstore.v1 import sync_pb2_grpc
 from kvstore.wire.client_messages import encode_failure

@@ -16,7 +16,7 @@ from kvstore.core.rights import Grant, Right
 from kvstore.node.requests.cluster_requests import AccessRequest
 from kvstore.server.access.authentication import Credentials
 from kvstore.server.access.passwords import hash_password
-from kvstore.server.grpc_api.retry import commit_change
+from kvstore.server.metadata_changes import commit_change
 from kvstore.v1 import admin_pb2_grpc, kv_pb2_grpc, sync_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_failure

@@ -10,7 +10,7 @@ import pytest
 from kvstore.core.errors import ConfigError
 from kvstore.node.config import AuthConfig, TlsConfig
 from kvstore.node.config.schema import split_address
-from kvstore.server.main import open_runtime
+from kvstore.server.opening import open_runtime
 from kvstore.server.peers.joining import join_cluster
 from kvstore.server.tls import listener
 from kvstore.tls import authority as making

@@ -1,0 +1,43 @@
+"""Opens a node on its data directory, for a process of its own or for an embedded database."""
+
+from pathlib import Path
+
+from kvstore.core.errors import KvError
+from kvstore.core.ids import ClusterId, Millis, NodeId
+from kvstore.node.config import NodeConfig
+from kvstore.server.merge_functions import admit
+from kvstore.server.runtime import NodeRuntime
+from kvstore.server.storage.data_directory import DataDirectory
+from kvstore.storage.lmdb_engine import DISK_RESERVE_BYTES
+
+
+def open_runtime(config: NodeConfig) -> NodeRuntime:
+    """Open the node on its data directory, without listeners. Raises KvError."""
+    directory = DataDirectory.open_or_create(
+        Path(config.node.data), ClusterId(config.cluster.id), NodeId(config.node.id)
+    )
+    storage = config.storage
+    try:
+        engine = directory.open_engine(
+            map_bytes_max=storage.map_bytes_max,
+            map_bytes_start=storage.map_bytes_start,
+            snapshot_ms_max=Millis(storage.reader_age_ms_max),
+        )
+        try:
+            journal = directory.open_journal(engine, storage.journal_bytes)
+            # the journal's content must fit into the data file
+            engine.reserve_disk(DISK_RESERVE_BYTES + storage.journal_bytes)
+        except KvError:
+            engine.close()
+            raise
+    except KvError:
+        directory.close()
+        raise
+    try:
+        return NodeRuntime(config, directory, engine, journal, admit(config.merge.functions))
+    except BaseException:
+        if journal is not None:
+            journal.close()
+        engine.close()
+        directory.close()
+        raise
