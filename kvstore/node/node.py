@@ -9,7 +9,8 @@ from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Instant, Millis, No
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.backup.service import BackupService
-from kvstore.node.causal.conflict_ledger import ClockRefusals, ConflictLedger
+from kvstore.node.causal.clock_refusals import ClockRefusals
+from kvstore.node.causal.conflict_ledger import ConflictLedger
 from kvstore.node.causal.ledger_hand_over import LedgerHandOver
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import (
@@ -130,7 +131,9 @@ class Node:
         self.lost_writes = LostWrites(engine)
         self._records_commits = False
         self.backups = BackupService(self, now.monotonic)
-        self.ledger_hand_over = LedgerHandOver(self)
+        self.ledger_hand_over = LedgerHandOver(
+            self.ledger, engine, self.liveness, self.forwards.notify, lambda: self.ring
+        )
         self.clock_rejections = ClockRefusals()
         self.damage: list[str] = []
         self.warnings: list[str] = []
@@ -239,7 +242,7 @@ class Node:
             is_verified = any(map(self.liveness.is_up, self.liveness.peers)) and not self.open_requests.is_clock_ahead
             self.lifecycle.reclaim(out, full=is_full, is_clock_verified=is_verified)
             self.disk_space.was_short = False
-            self.clock_rejections.report_lost(out, groups)
+            self.clock_rejections.report_lost(out, groups.partition)
             self.ledger.sweep(out)
             self.ledger_hand_over.on_heartbeat(out)
             self.feeds.on_heartbeat(out, groups.partition)

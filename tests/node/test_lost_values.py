@@ -5,7 +5,8 @@ import msgspec
 from kvstore.core.commands import Status, decode_results
 from kvstore.core.dropped_values import Reason
 from kvstore.core.ids import NodeId
-from kvstore.node.causal.conflict_ledger import RETRY_WINDOW_MS, WAITING_BYTES_MAX, LedgerEntry, LedgerPage
+from kvstore.node.causal.clock_refusals import RETRY_WINDOW_MS, WAITING_BYTES_MAX
+from kvstore.node.causal.conflict_ledger import LedgerEntry, LedgerPage
 from kvstore.node.requests.messages import AdminResult, ConflictsRequest, Failure, Written
 from tests.node.leaderless.test_partition import N1, N2, N3, Carts
 from tests.node.three_nodes import SteppedCluster

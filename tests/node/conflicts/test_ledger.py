@@ -7,7 +7,8 @@ import pytest
 from kvstore.core.causality import Sibling
 from kvstore.core.dropped_values import DroppedValue, Reason
 from kvstore.core.ids import GroupId, Instant, Millis
-from kvstore.node.causal.conflict_ledger import PAGE_ROWS_MAX, ConflictLedger, LedgerPage, _BoundedLog
+from kvstore.node.causal.conflict_ledger import PAGE_ROWS_MAX, ConflictLedger, LedgerPage
+from kvstore.node.causal.ledger_log import LedgerLog
 from kvstore.node.config import ConflictsConfig
 from kvstore.node.requests.messages import ConflictsRequest
 from kvstore.node.step_output import StepOutput
@@ -224,7 +225,7 @@ def test_a_damaged_row_is_skipped_and_reported() -> None:
 @pytest.mark.parametrize("order", ["oldest_first", "newest_first"])
 def test_a_row_that_is_committed_during_a_read_is_returned_once(order, monkeypatch):
     engine, batch = MemoryEngine(), DiskBatch()
-    log, scan = _BoundedLog(1, engine, kept_ms=1_000, bytes_max=1 << 20), engine.scan
+    log, scan = LedgerLog(1, engine, kept_ms=1_000, bytes_max=1 << 20), engine.scan
     log.put(batch, 5, (1, 1), b"row")
     monkeypatch.setattr(engine, "scan", lambda *args, **options: engine.commit(batch) or scan(*args, **options))
     assert [row for _, row in getattr(log, order)()] == [b"row"]
