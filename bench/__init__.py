@@ -36,58 +36,14 @@ Method, so that the figures can be compared:
   never turned off; PouchDB does not use it.
 
     __main__.py                  the command line; each subcommand is imported when it is called
-    workload.py                  the load: keys, values, operations, the measured window, and the result
-    arrivals.py                  the times at which the calls of an open loop are due
-    histogram.py                 percentiles of latencies
-    processes.py                 start and stop processes by pid, CPU seconds and memory from /proc
-    report.py                    tables, JSON, ratios, facts about the machine
-    store.py                     the interface of a measured store; base class for the servers of other stores
-    hpack.py                     HTTP/2 header blocks without a dynamic table
-    http2.py                     one HTTP/2 connection for unary gRPC calls; owns no socket
-    etcd_messages.py             the few etcd messages that the load needs, encoded by hand
-    etcd_load.py                 the load generator for etcd; a separate process
-    etcd_peer.py                 three etcd members on this machine
-    valkey_load.py               the load generator for Valkey; a separate process
-    valkey_peer.py               a Valkey primary and two replicas on this machine
-    pouchdb_load.py              the load generator for PouchDB; a separate process
-    pouchdb_peer.py              two PouchDB servers on this machine that replicate to each other
-    kvstore_load.py              the load generator for kvstore; a separate process
-    kvstore_transactions.py      its transactions
-    kvstore_cluster.py           a fresh local cluster of kvstore
     load.py                      `bench load`: one measurement of one store, from start to stop
     mode_comparison.py           `bench load --mode leaderless`: compared with leader mode, and with a dead node
     multileader_replication.py   `bench load --mode multileader`: each topology, and catching up after a partition
-    replication_lag.py           replication lag, sampled during the load
     compare.py                   `bench compare`: several stores in turn
-    workers.py                   `bench compare --workers`: processes that make one call at a time
-    worker_clients.py            their synchronous client for each store
     manual.py                    `bench manual`
-    redis_port.py                `bench redis`
-    redis_load.py                its load generator; a separate process
-    txn.py                       `bench txn`
-    anti_entropy.py              `bench anti-entropy`
-    staleness.py                 `bench staleness`
-    pbs_model.py                 the WARS model: distributions of delays, trials, predictions
-    watch.py                     `bench watch`
-    hedging.py                   `bench hedging`
-    sim_cluster.py               a simulated cluster with a keyspace, for `staleness` and `hedging`
-    embedded.py                  `bench embedded`
-    idle.py                      `bench idle`
-    calls.py                     `bench calls`
-    fill.py                      `bench fill`
-    members.py                   `bench members`
-    soak.py                      `bench soak`
-    stages.py                    an open-loop load in stages of given rates
-    spike.py                     `bench spike`
-    stress.py                    `bench stress`
-    plan.py                      `bench plan`: the order of its runs, and its tables
-    plan_measurements.py         its calibration runs and its curve, and their JSON file
-    plan_costs.py                service times fitted to the calibration; limits, bottleneck and knee
-    plan_model.py                the path of a put as a queueing network
-    plan_analysis.py             predictions beside measurements, and their picture
-    queueing.py                  servers that batch and share cores, simulated by Ciw
-    simulator.py                 `bench simulator`
-    simulated_load.py            the program that it measures; a separate process
-    baseline.py                  `bench floor`
-    baseline_echo.py             the echo servers for `floor`; a separate process
+    scenarios/                   subcommands that measure one feature or kind of load
+    simulated/                   subcommands that run in the simulator
+    planning/                    `bench plan`
+    stores/                      kvstore and its peers: their servers and load generators
+    harness/                     workloads, percentiles, processes and reports
 """

@@ -7,6 +7,20 @@ from typing import Any
 
 import click
 
+from bench.harness.report import (
+    Row,
+    as_json,
+    facts_line,
+    load_table,
+    machine_facts,
+    median_round,
+    print_table,
+    remarks,
+    with_ratios,
+)
+from bench.harness.store import MeasuredStore
+from bench.harness.workers import WORKER_OPS
+from bench.harness.workload import KEY_COUNT_DEFAULT, OPS
 from bench.load import (
     NODES_DEFAULT,
     Measurement,
@@ -18,20 +32,6 @@ from bench.load import (
     store_folder,
     warmup_option,
 )
-from bench.report import (
-    Row,
-    as_json,
-    facts_line,
-    load_table,
-    machine_facts,
-    median_round,
-    print_table,
-    remarks,
-    with_ratios,
-)
-from bench.store import MeasuredStore
-from bench.workers import WORKER_OPS
-from bench.workload import KEY_COUNT_DEFAULT, OPS
 
 OURS = "kvstore"
 Starter = Callable[[], MeasuredStore]
@@ -79,7 +79,7 @@ def compare(
 @contextmanager
 def etcd_starters(folder: Path | None) -> Iterator[tuple[list[Starter], str]]:
     """Compare with etcd: three nodes each, and a majority of disks for every write. Raises BenchError."""
-    from bench.etcd_peer import EtcdCluster
+    from bench.stores.etcd_peer import EtcdCluster
 
     yield _beside_three_nodes(lambda: EtcdCluster(nodes=NODES_DEFAULT, folder=folder), folder)
 
@@ -87,14 +87,14 @@ def etcd_starters(folder: Path | None) -> Iterator[tuple[list[Starter], str]]:
 @contextmanager
 def valkey_starters(folder: Path | None) -> Iterator[tuple[list[Starter], str]]:
     """Compare with Valkey: three nodes each, and two disks for every write. Raises BenchError."""
-    from bench.valkey_peer import ValkeyServers
+    from bench.stores.valkey_peer import ValkeyServers
 
     yield _beside_three_nodes(lambda: ValkeyServers(folder), folder)
 
 
 def _beside_three_nodes(peer: Starter, folder: Path | None) -> tuple[list[Starter], str]:
     """Return the starters and the peer's version. Raises StoreAbsent before any store is started."""
-    from bench.kvstore_cluster import KvstoreCluster
+    from bench.stores.kvstore_cluster import KvstoreCluster
 
     return [lambda: KvstoreCluster(nodes=NODES_DEFAULT, folder=folder), peer], peer().version
 
@@ -104,8 +104,8 @@ def pouchdb_starters(folder: Path | None) -> Iterator[tuple[list[Starter], str]]
     """Compare with PouchDB: two nodes each that both accept writes and replicate them asynchronously. Raises
     BenchError.
     """
-    from bench.kvstore_cluster import KvstoreCluster
-    from bench.pouchdb_peer import PouchdbPair, pouchdb
+    from bench.stores.kvstore_cluster import KvstoreCluster
+    from bench.stores.pouchdb_peer import PouchdbPair, pouchdb
 
     settings: dict[str, str | int] = {"mode": "multileader", "replicas": 2}
     with pouchdb(folder) as program:

@@ -14,9 +14,9 @@ from typing import Any, TypeVar
 
 import click
 
-from bench.processes import ProcessGone
-from bench.replication_lag import run_with_lag_samples
-from bench.report import (
+from bench.harness.processes import ProcessGone
+from bench.harness.replication_lag import run_with_lag_samples
+from bench.harness.report import (
     OUTPUTS,
     ROOT,
     Row,
@@ -28,9 +28,9 @@ from bench.report import (
     remarks,
     row_of,
 )
-from bench.store import BenchError, MeasuredStore
-from bench.workers import run_workers
-from bench.workload import KEY_COUNT_DEFAULT, OPS, LoadFailed, LoadPlan, LoadResult
+from bench.harness.store import BenchError, MeasuredStore
+from bench.harness.workers import run_workers
+from bench.harness.workload import KEY_COUNT_DEFAULT, OPS, LoadFailed, LoadPlan, LoadResult
 from kvstore.core.errors import KvError
 from kvstore.placement.keyspaces import CONFLICTS
 
@@ -267,7 +267,7 @@ def command(
 
 
 def _leader(measurement: Measurement, nodes: int, folder: Path | None, output: str) -> None:
-    from bench.kvstore_cluster import KvstoreCluster
+    from bench.stores.kvstore_cluster import KvstoreCluster
 
     row = measure(KvstoreCluster(nodes=nodes, folder=folder), measurement)
     facts = machine_facts(store_folder(folder))

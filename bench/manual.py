@@ -11,8 +11,9 @@ from typing import Final, NamedTuple
 import click
 
 from bench.compare import OURS, print_progress
-from bench.etcd_peer import EtcdCluster
-from bench.kvstore_cluster import KvstoreCluster, steady_settings
+from bench.harness.report import ROOT, Row, facts_line, machine_facts, median_round, remarks
+from bench.harness.store import MeasuredStore
+from bench.harness.workload import KEY_COUNT_DEFAULT
 from bench.load import (
     NODES_DEFAULT,
     Measurement,
@@ -23,10 +24,9 @@ from bench.load import (
     output_option,
     store_folder,
 )
-from bench.report import ROOT, Row, facts_line, machine_facts, median_round, remarks
-from bench.store import MeasuredStore
-from bench.valkey_peer import ValkeyServers
-from bench.workload import KEY_COUNT_DEFAULT
+from bench.stores.etcd_peer import EtcdCluster
+from bench.stores.kvstore_cluster import KvstoreCluster, steady_settings
+from bench.stores.valkey_peer import ValkeyServers
 
 PAGE: Final = ROOT / "docs" / "reference" / "benchmarks.md"
 PEERS: Final = ("etcd", "valkey")

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.compare import compare
-from bench.kvstore_cluster import KvstoreCluster
+from bench.harness.report import Row
 from bench.load import Measurement
-from bench.report import Row
+from bench.stores.kvstore_cluster import KvstoreCluster
 
 LEADER, DEAD = "leader", "a node dead"
 WANTED_OF_LEADER = {"put": 1.0, "get": 1.5}

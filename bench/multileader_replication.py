@@ -7,12 +7,12 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.kvstore_cluster import KvstoreCluster, read_metrics
-from bench.kvstore_load import KEYSPACE
+from bench.harness.report import Row
+from bench.harness.store import StoreFailed
+from bench.harness.workload import OperationSource
 from bench.load import Measurement, measure
-from bench.report import Row
-from bench.store import StoreFailed
-from bench.workload import OperationSource
+from bench.stores.kvstore_cluster import KvstoreCluster, read_metrics
+from bench.stores.kvstore_load import KEYSPACE
 from kvstore.client.sync.client import Client
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import status_of

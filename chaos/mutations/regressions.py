@@ -5,9 +5,9 @@ from typing import Any, Final
 
 from chaos.mutations.patching import Rule, combine, replace_with, return_false, return_true, wrap_with
 from chaos.nemesis import limits
-from chaos.simulation.invariants import Invariants
-from chaos.simulation.leaderless_invariants import LeaderlessInvariants
-from chaos.simulation.oracle import Violation
+from chaos.simulation.checks.invariants import Invariants
+from chaos.simulation.checks.leaderless_invariants import LeaderlessInvariants
+from chaos.simulation.checks.oracle import Violation
 from kvstore.core.errors import NotReady, UnknownKeyspace
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.voter_status import VoterStatus

@@ -6,13 +6,13 @@ when the other replicas, together, have everything that is on it. Bits flip on o
 machine's disk may be lost: one copy may be bad, not two.
 
 While replicas move, a node counts as a holder of a group from the beginning of a change to its end. Runs that damage
-disks never leave a group fewer than three replicas (`chaos/simulation/membership_config.py`). A machine that is lost
-for good counts as a lost disk until its node is removed.
+disks never leave a group fewer than three replicas (`chaos/simulation/config/membership_config.py`). A machine that is
+lost for good counts as a lost disk until its node is removed.
 """
 
 from chaos.nemesis.members import Members
-from chaos.simulation.leaderless_disk_state import others_have_all
-from chaos.simulation.multileader_disk_state import others_have_applied_all
+from chaos.simulation.checks.leaderless_disk_state import others_have_all
+from chaos.simulation.checks.multileader_disk_state import others_have_applied_all
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.leader.group.shared_group import SharedGroup

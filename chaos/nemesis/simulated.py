@@ -19,8 +19,8 @@ from chaos.nemesis.nemesis import FaultInjector, Nemesis, Undo
 from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
 from chaos.runner.sim_cluster import SimTestbed
 from chaos.scenarios.raft import ScenarioRunner
-from chaos.simulation.invariants import Invariants
-from chaos.simulation.run_config import SIMULATED_FAULTS, RunConfig, clock_rate_bounds
+from chaos.simulation.checks.invariants import Invariants
+from chaos.simulation.config.run_config import SIMULATED_FAULTS, RunConfig, clock_rate_bounds
 from chaos.simulation.step_events import StepEvent
 from chaos.simulation.traffic import Traffic, tolerates_repeats
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId

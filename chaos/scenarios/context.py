@@ -6,7 +6,7 @@ from random import Random
 
 from chaos.nemesis.limits import FaultLimits
 from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
-from chaos.simulation.run_config import RunConfig
+from chaos.simulation.config.run_config import RunConfig
 from chaos.simulation.step_events import StepEvent
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.sim.cluster import Simulator

@@ -12,7 +12,7 @@ from random import Random
 from chaos.nemesis.limits import FaultLimits
 from chaos.nemesis.recorder import FaultRecorder, ScenarioRequest
 from chaos.scenarios.context import ScenarioContext, ScenarioSteps, Trigger
-from chaos.simulation.run_config import RunConfig
+from chaos.simulation.config.run_config import RunConfig
 from chaos.simulation.traffic import QUIET_KEYS, Traffic
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import NodeId

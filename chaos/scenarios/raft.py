@@ -13,7 +13,7 @@ from chaos.nemesis.recorder import FaultRecorder
 from chaos.scenarios.context import ScenarioContext, ScenarioSteps, Trigger
 from chaos.scenarios.leaderless import LEADERLESS_SCENARIOS, KeyScenarioContext
 from chaos.scenarios.transactions import TRANSACTION_SCENARIOS
-from chaos.simulation.run_config import RunConfig
+from chaos.simulation.config.run_config import RunConfig
 from chaos.simulation.step_events import EventBus, StepEvent
 from chaos.simulation.traffic import Traffic
 from kvstore.core.ids import METADATA_GROUP, NodeId

@@ -17,9 +17,9 @@ from chaos import schedules
 from chaos.mutations.rules import RULES
 from chaos.nemesis.recorder import RecordedFault, ScenarioRequest
 from chaos.schedules import Schedule, ScheduledFault
+from chaos.simulation.config.run_config import Load, RunConfig
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, config_of
-from chaos.simulation.run_config import Load, RunConfig
 from kvstore.core.errors import ConfigError
 from kvstore.sim.scheduler import SECOND
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
-from chaos.simulation.run_config import KEYSPACE, RunConfig
+from chaos.simulation.config.run_config import KEYSPACE, RunConfig
 from kvstore.core.errors import KvError
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import MIB

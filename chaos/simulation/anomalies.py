@@ -19,12 +19,12 @@ from msgspec import structs
 from chaos.models.scenarios import Number, Scenario, ScenarioResults, ScenarioStep
 from chaos.nemesis.simulated import SimNemesis
 from chaos.runner.sim_cluster import SimTestbed
-from chaos.simulation.invariants import Invariants
-from chaos.simulation.oracle import Violation
-from chaos.simulation.run_config import KEYSPACE, RunConfig
+from chaos.simulation.checks.invariants import Invariants
+from chaos.simulation.checks.oracle import Violation
+from chaos.simulation.config.run_config import KEYSPACE, RunConfig
+from chaos.simulation.config.transaction_config import draw_transaction_config
 from chaos.simulation.step_events import EventBus, StepEvent
 from chaos.simulation.traffic import Traffic
-from chaos.simulation.transaction_config import draw_transaction_config
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import AsyncTransaction

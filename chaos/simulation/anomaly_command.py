@@ -17,9 +17,9 @@ import msgspec
 
 from chaos.models.scenarios import Scenario, load
 from chaos.simulation.anomalies import AnomalyResult, run_scenarios
+from chaos.simulation.checks.oracle import Violation
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.known_anomalies import SCENARIOS
-from chaos.simulation.oracle import Violation
 from chaos.simulation.process_pool import map_in_processes
 
 LEVELS = {"serializable": "strict-serializable", "snapshot": "snapshot-isolation"}

@@ -4,7 +4,7 @@ from contextlib import nullcontext
 
 import click
 
-from chaos.mutations.backup import RULES
+from chaos.mutations.cluster.backup import RULES
 from chaos.simulation.backup_run import run_backup_seed
 from chaos.simulation.command import seeds_of
 

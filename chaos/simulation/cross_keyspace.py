@@ -12,8 +12,8 @@ from itertools import count
 from random import Random
 from typing import Final
 
-from chaos.simulation.oracle import Violation
-from chaos.simulation.run_config import KEYSPACE
+from chaos.simulation.checks.oracle import Violation
+from chaos.simulation.config.run_config import KEYSPACE
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError
 

@@ -13,9 +13,9 @@ from typing import Any, Final, TypeVar
 
 from chaos.nemesis.limits import has_all_replicas
 from chaos.runner.sim_cluster import PinnedTransport, SimTestbed
+from chaos.simulation.checks.oracle import Violation
+from chaos.simulation.config.run_config import KEYSPACE, RunConfig
 from chaos.simulation.cross_keyspace import COMMITS_STAY, commit_to_both
-from chaos.simulation.oracle import Violation
-from chaos.simulation.run_config import KEYSPACE, RunConfig
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.records import Record
 from kvstore.core.errors import KvError

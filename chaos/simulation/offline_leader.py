@@ -8,8 +8,8 @@ import asyncio
 from typing import TYPE_CHECKING, Final
 
 from chaos.runner.sim_cluster import PinnedTransport
-from chaos.simulation.multileader_invariants import MultileaderInvariants
-from chaos.simulation.run_config import KEYSPACE
+from chaos.simulation.checks.multileader_invariants import MultileaderInvariants
+from chaos.simulation.config.run_config import KEYSPACE
 from chaos.workloads.causal_register import CausalRegisters
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.effects import Effects

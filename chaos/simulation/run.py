@@ -11,22 +11,21 @@ from chaos.nemesis.recorder import FaultReplayer, FaultSource, RecordedFault
 from chaos.nemesis.simulated import SimNemesis
 from chaos.runner.sim_cluster import SimTestbed
 from chaos.simulation.alterations import with_alterations
-from chaos.simulation.drills import run_drill
-from chaos.simulation.final_checks import FinalChecks, LeaderFinalChecks, TransactionFinalChecks
-from chaos.simulation.invariants import Invariants
-from chaos.simulation.leaderless_config import draw_crdt_config, draw_leaderless_config
-from chaos.simulation.leaderless_final_checks import (
+from chaos.simulation.checks.final_checks import FinalChecks, LeaderFinalChecks, TransactionFinalChecks
+from chaos.simulation.checks.invariants import Invariants
+from chaos.simulation.checks.leaderless_final_checks import (
     LeaderlessFinalChecks,
     MergedValueFinalChecks,
     MultileaderFinalChecks,
 )
-from chaos.simulation.leaderless_invariants import LeaderlessInvariants
-from chaos.simulation.membership_config import with_moves
-from chaos.simulation.merge_function_config import draw_merge_function_config
-from chaos.simulation.multileader_config import draw_multileader_config
-from chaos.simulation.multileader_invariants import MultileaderInvariants
-from chaos.simulation.oracle import Violation
-from chaos.simulation.run_config import (
+from chaos.simulation.checks.leaderless_invariants import LeaderlessInvariants
+from chaos.simulation.checks.multileader_invariants import MultileaderInvariants
+from chaos.simulation.checks.oracle import Violation
+from chaos.simulation.config.leaderless_config import draw_crdt_config, draw_leaderless_config
+from chaos.simulation.config.membership_config import with_moves
+from chaos.simulation.config.merge_function_config import draw_merge_function_config
+from chaos.simulation.config.multileader_config import draw_multileader_config
+from chaos.simulation.config.run_config import (
     RunConfig,
     draw_config,
     with_deferred_appends,
@@ -37,9 +36,10 @@ from chaos.simulation.run_config import (
     with_suspensions,
     with_watchers,
 )
-from chaos.simulation.slowness_config import with_slowness
+from chaos.simulation.config.slowness_config import with_slowness
+from chaos.simulation.config.transaction_config import draw_transaction_config
+from chaos.simulation.drills import run_drill
 from chaos.simulation.traffic import Traffic, tolerates_repeats
-from chaos.simulation.transaction_config import draw_transaction_config
 from kvstore.core import format_levels
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.faults import ClientWeather

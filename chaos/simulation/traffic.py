@@ -17,10 +17,10 @@ from chaos.runner.resolve_unknown import resolve
 from chaos.runner.retry_log import RetryLog
 from chaos.runner.sim_cluster import PinnedTransport, SimTestbed
 from chaos.simulation.alterations import keep_altering
+from chaos.simulation.checks.oracle import Violation
+from chaos.simulation.config.run_config import KEYSPACE, RunConfig
 from chaos.simulation.cross_keyspace import CrossKeyspaceCommits
 from chaos.simulation.offline_leader import OfflineLeaderDriver
-from chaos.simulation.oracle import Violation
-from chaos.simulation.run_config import KEYSPACE, RunConfig
 from chaos.workloads.causal_register import CausalRegisters
 from chaos.workloads.crdt import Carts, Counters
 from chaos.workloads.lock import Locks

@@ -10,10 +10,10 @@ from click.testing import CliRunner
 from bench import compare as compare_module
 from bench.__main__ import main
 from bench.compare import CommaList, compare
+from bench.harness.report import Row, row_of
+from bench.harness.store import BenchError, MeasuredStore
+from bench.harness.workload import LoadResult
 from bench.load import Measurement
-from bench.report import Row, row_of
-from bench.store import BenchError, MeasuredStore
-from bench.workload import LoadResult
 
 
 class FakeStore:
@@ -139,8 +139,8 @@ class FakeKvstore(FakeStore):
 
 @pytest.fixture
 def both_fake(fake: None, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("bench.etcd_peer.EtcdCluster", FakeEtcd)
-    monkeypatch.setattr("bench.kvstore_cluster.KvstoreCluster", FakeKvstore)
+    monkeypatch.setattr("bench.stores.etcd_peer.EtcdCluster", FakeEtcd)
+    monkeypatch.setattr("bench.stores.kvstore_cluster.KvstoreCluster", FakeKvstore)
 
 
 @pytest.mark.usefixtures("both_fake")

@@ -11,10 +11,10 @@ from click.testing import CliRunner
 
 from bench import load as load_module
 from bench.__main__ import main
+from bench.harness.report import Row
+from bench.harness.store import BenchError, MeasuredStore
+from bench.harness.workload import LoadPlan, LoadResult
 from bench.load import Measurement, measure, run_generator
-from bench.report import Row
-from bench.store import BenchError, MeasuredStore
-from bench.workload import LoadPlan, LoadResult
 
 RESULT = LoadResult(
     ops=1_000,
@@ -106,7 +106,7 @@ def test_a_generator_that_fails_is_quoted() -> None:
     with socket.create_server(("127.0.0.1", 0)) as closed_soon:
         endpoint = f"127.0.0.1:{closed_soon.getsockname()[1]}"
     with pytest.raises(BenchError, match=r"status 1: load on etcd failed: .*refused"):
-        run_generator("bench.etcd_load", LoadPlan(endpoints=(endpoint,), op="put", outstanding=1, seconds=1))
+        run_generator("bench.stores.etcd_load", LoadPlan(endpoints=(endpoint,), op="put", outstanding=1, seconds=1))
 
 
 def test_a_generator_that_hangs_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -115,12 +115,12 @@ def test_a_generator_that_hangs_is_ended(monkeypatch: pytest.MonkeyPatch) -> Non
         endpoint = f"127.0.0.1:{mute.getsockname()[1]}"
         plan = LoadPlan(endpoints=(endpoint,), op="put", outstanding=1, seconds=0, warmup_s=0)
         with pytest.raises(BenchError, match="did not end within"):
-            run_generator("bench.etcd_load", plan)
+            run_generator("bench.stores.etcd_load", plan)
 
 
 def shown(monkeypatch: pytest.MonkeyPatch, *words: str, errors: int = 0) -> tuple[int, str]:
     """Return the output of `bench load` for a fake measurement."""
-    from bench.report import row_of
+    from bench.harness.report import row_of
 
     def fake(_store: MeasuredStore, requested: Measurement) -> Row:
         result = replace(RESULT, errors=errors, first_error="refused" if errors else "")

@@ -9,12 +9,12 @@ from click.testing import CliRunner
 
 from bench import compare as compare_module
 from bench.__main__ import main
-from bench.kvstore_cluster import KvstoreCluster
+from bench.harness.report import Row, row_of
+from bench.harness.store import MeasuredStore
+from bench.harness.workload import LoadResult
 from bench.load import Measurement
 from bench.mode_comparison import LEADER, Quorums, measure_with_leader_mode, ratio_lines
-from bench.report import Row, row_of
-from bench.store import MeasuredStore
-from bench.workload import LoadResult
+from bench.stores.kvstore_cluster import KvstoreCluster
 
 RESULT = LoadResult(
     ops=1_000, calls=1_000, errors=0, seconds=1.0, p50_us=1_000, p99_us=2_000, p999_us=3_000, cpu_seconds=0.01,

@@ -8,7 +8,7 @@ from chaos.availability import fault_free_period, is_acknowledged_write, recover
 from chaos.history import REFUSED, Operation, Outcome
 from chaos.recording import FaultInterval
 from chaos.reporting.formatting import fault_free_sentence
-from tests.chaos.made_recordings import operation, recording
+from tests.support.chaos.made_recordings import operation, recording
 
 
 def crash(began: float = 2.0, ended: float | None = 4.0) -> FaultInterval:

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from chaos import recording_files
 from chaos.__main__ import COMMANDS, main
-from tests.chaos.made_recordings import operation, recording, stale_read
+from tests.support.chaos.made_recordings import operation, recording, stale_read
 
 ROOT = Path(__file__).parents[2]
 

@@ -12,7 +12,7 @@ import pytest
 
 from kvstore.cli.entry_point import run_program
 from kvstore.cli.terminal import Terminal
-from tests.cli.fake_client import CommandLine
+from tests.support.cli.fake_client import CommandLine
 
 PAIRS = b"nonsense\n" * 3_000 + b"".join(b'{"key":"%d","value":""}\n' % number for number in range(5_000))
 

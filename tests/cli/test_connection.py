@@ -13,7 +13,7 @@ from kvstore.client.sync.client import Client
 from kvstore.core.errors import NotConnected, UnknownKeyspace
 from kvstore.local import clusters
 from kvstore.local.clusters import ClusterInfo
-from tests.cli.fake_client import FakeClient
+from tests.support.cli.fake_client import FakeClient
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 from kvstore.cli.entry_point import run_program
 from kvstore.cli.terminal import Terminal
 from kvstore.core.errors import BY_CODE, KvError
-from tests.cli.fake_client import CommandLine
+from tests.support.cli.fake_client import CommandLine
 
 
 @pytest.fixture

@@ -21,7 +21,7 @@ from kvstore.core.errors import (
     NotReady,
     Unavailable,
 )
-from tests.cli.fake_client import CommandLine
+from tests.support.cli.fake_client import CommandLine
 
 REGISTRY = make_registry()
 PUT, GET = REGISTRY.get("put"), REGISTRY.get("get")

@@ -7,7 +7,7 @@ import pytest
 from kvstore.cli.execute import format_timing
 from kvstore.cli.results import ResponseInfo
 from kvstore.core.errors import NotConnected
-from tests.cli.fake_client import CommandLine
+from tests.support.cli.fake_client import CommandLine
 
 
 @pytest.mark.parametrize(
@@ -41,7 +41,7 @@ def test_an_error_in_the_middle_of_a_stream_ends_it_with_its_code(monkeypatch: p
 def test_stale_reads_name_their_replica(monkeypatch: pytest.MonkeyPatch) -> None:
     from dataclasses import replace
 
-    from tests.cli import fake_client
+    from tests.support.cli import fake_client
 
     kvstore = CommandLine()
     kvstore("put", "a", "1")

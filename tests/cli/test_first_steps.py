@@ -13,8 +13,8 @@ from kvstore.client import config
 from kvstore.client.config import Target
 from kvstore.client.sync import client
 from kvstore.core.errors import ConfigError, NotConnected
-from tests.cli.fake_client import CommandLine
-from tests.cli.shell.fake_shell import ShellDriver
+from tests.support.cli.fake_client import CommandLine
+from tests.support.cli.fake_shell import ShellDriver
 
 HABITS = [
     (["set", "a", "1"], "to write a value: kvstore put a 1\n"),
@@ -106,7 +106,7 @@ def test_help_lists_specific_options_before_global_ones() -> None:
 
 
 def test_a_history_duration_is_never_rounded_to_zero(monkeypatch: pytest.MonkeyPatch) -> None:
-    from tests.cli.fake_client import FakeClient
+    from tests.support.cli.fake_client import FakeClient
 
     made: list[Any] = []
     create = FakeClient.create_keyspace

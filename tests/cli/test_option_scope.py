@@ -13,8 +13,8 @@ from kvstore.cli.option_scope import SCOPES, scope_of
 from kvstore.cli.registry import Availability, Parsed
 from kvstore.cli.results import CliResult
 from kvstore.testing import SimCluster
-from tests.cli.fake_client import CommandLine
-from tests.cli.real_client import command_line_on
+from tests.support.cli.fake_client import CommandLine
+from tests.support.cli.real_client import command_line_on
 
 REGISTRY = make_registry()
 WITHOUT_CLUSTER = {"backup", "merge", "node", "cert", "help", "completion", "version", "chaos", "demo"}

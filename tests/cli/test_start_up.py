@@ -16,7 +16,7 @@ CLIENT = {"grpc", "google", "asyncio", "uvloop", "lmdb"}
 
 GET = """
 import sys
-from tests.cli.fake_client import CommandLine
+from tests.support.cli.fake_client import CommandLine
 kvstore = CommandLine()
 kvstore.client.write(b"a", b"1")
 run = kvstore({words})

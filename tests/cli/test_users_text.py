@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from tests.cli.fake_client import CommandLine
+from tests.support.cli.fake_client import CommandLine
 
 CONTROLS = "\x1b\x07\r\x9b\u202e"
 TEXT = "\x1b]2;x\x07\r\x9b1m\u202e"

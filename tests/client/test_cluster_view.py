@@ -3,7 +3,7 @@
 from typing import Any
 
 from kvstore.client.cluster_view import CLUSTER, combine_reports
-from tests.cli.fake_client import NODES, report
+from tests.support.cli.fake_client import NODES, report
 
 
 def silent(node: str) -> dict[str, Any]:

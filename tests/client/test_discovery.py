@@ -13,9 +13,9 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.client.config import Target
 from kvstore.client.discovery import RunningCluster, discover, is_alive, registered, registration_folder
 from kvstore.core.errors import NotConnected, WrongCluster
-from tests.client.fake_cluster import CLUSTER, TIMELINE, FakeCluster
-from tests.client.virtual_client import client_of
-from tests.client.virtual_time import run
+from tests.support.client.fake_cluster import CLUSTER, TIMELINE, FakeCluster
+from tests.support.client.virtual_client import client_of
+from tests.support.client.virtual_time import run
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from kvstore.client.rpc.routing import ClusterMap
 from kvstore.client.rpc.write_requests import SingleWrites
 from kvstore.core.errors import KvError, PermissionDenied, PreconditionFailed, TransactionExpired
 from kvstore.testing import SimCluster
-from tests.garbage import instances_of, no_values_in_cycles
+from tests.support.garbage import instances_of, no_values_in_cycles
 
 
 async def fail_batch(db):

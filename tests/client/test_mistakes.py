@@ -12,7 +12,7 @@ import kvstore
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import CodecError, ConfigError, InvalidRequest, KvError, NotConnected
-from tests.client.fake_cluster import FakeCluster
+from tests.support.client.fake_cluster import FakeCluster
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from click.testing import CliRunner
 import bench.__main__
 import chaos.__main__
 import kvstore
-from tests.cluster.examples import CodeBlock, ExampleRunner, examples_of
+from tests.support.cluster.examples import CodeBlock, ExampleRunner, examples_of
 
 ROOT = Path(__file__).parents[2]
 RUN_ELSEWHERE = ("examples/*", "start/tour.md")

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.core.errors import ConfigError
-from tests.cluster.examples import ExampleRunner, examples_of
+from tests.support.cluster.examples import ExampleRunner, examples_of
 
 RIGHT = [
     "```bash\nfalse  # exit status 1\ntrue\n```",

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.examples import ExampleRunner, examples_of
+from tests.support.cluster.examples import ExampleRunner, examples_of
 
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.examples import ExampleRunner, examples_of, matches
+from tests.support.cluster.examples import ExampleRunner, examples_of, matches
 
 ROOT = Path(__file__).parents[2]
 TOUR = ROOT / "docs" / "start" / "tour.md"

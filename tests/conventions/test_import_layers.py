@@ -167,7 +167,7 @@ VIOLATIONS = [
     ("kvstore/cli/shell.py", "from kvstore import Client", "which is not in a lower layer"),
     ("chaos/__main__.py", "from cluster import demo", "which is not in a lower layer"),
     ("chaos/__main__.py", "from bench import load", "which is not in a lower layer"),
-    ("chaos/__main__.py", "from tests.raft_cluster import Lab", "which is not in a lower layer"),
+    ("chaos/__main__.py", "from tests.support.raft.raft_cluster import Lab", "which is not in a lower layer"),
 ]
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conventions.test_tidy import files
+from tests.support.repository import files
 
 ROOT = Path(__file__).parents[2]
 README = ROOT / "README.md"

@@ -3,18 +3,16 @@ docstrings.
 """
 
 import ast
-import os
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.support.repository import files, is_skipped
+
 ROOT = Path(__file__).parents[2]
 SOURCE_FOLDERS = ("kvstore", "chaos", "bench", "cluster")
-GENERATED_FOLDERS = {"__pycache__", "build", "dist", "htmlcov", "site"}
-SKIPPED = {Path("LICENSE"), Path("kvstore", "v1")}
-TEXT = {".py", ".md", ".toml", ".sh", ".proto", ".txt", ".json", ".yaml", ".yml", ".cfg", ".ini", ".svg", ""}
 
 # Written in two halves, so that this file itself passes the check.
 LEFTOVERS = re.compile(r"\b(" + "|".join(("TO" + "DO", "FIX" + "ME", "X" + "XX")) + r")\b")
@@ -27,20 +25,6 @@ PERSONIFYING = re.compile(
 VAGUE_WORDS = {"util", "utils", "helper", "helpers", "common", "misc", "manager", "managers"}
 
 Finding = tuple[int, str]  # line number, message
-
-
-def is_skipped(path: Path) -> bool:
-    return any(path == skipped or skipped in path.parents for skipped in SKIPPED)
-
-
-def files(root: Path) -> Iterator[Path]:
-    """Yield every text file of a checkout, relative to it. Does not use git, because an unpacked archive has none."""
-    for folder, below, names in os.walk(root):
-        below[:] = sorted(b for b in below if b not in GENERATED_FOLDERS and (b == ".ci" or not b.startswith(".")))
-        for name in sorted(names):
-            path = (Path(folder) / name).relative_to(root)
-            if path.suffix in TEXT and not name.startswith((".venv", ".git")) and not is_skipped(path):
-                yield path
 
 
 def modules(root: Path) -> Iterator[Path]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.examples.scripts import run_script
+from tests.support.examples.scripts import run_script
 
 
 @pytest.mark.heavy

@@ -9,7 +9,7 @@ import pytest_asyncio
 
 import kvstore
 from kvstore.core.errors import CodecError, DeadlineExceeded, InvalidRequest, NoLeader, PermissionDenied, WrongMode
-from tests.examples.scripts import import_script
+from tests.support.examples.scripts import import_script
 
 event_store, events = import_script("event_store"), import_script("events")
 Account, Store, Uploaded, log_key = events.Account, events.Store, events.Uploaded, event_store.log_key

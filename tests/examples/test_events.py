@@ -10,7 +10,7 @@ from google.protobuf.wrappers_pb2 import BytesValue
 
 from kvstore.core.errors import PermissionDenied
 from kvstore.testing import LocalCluster
-from tests.examples.scripts import import_script, run_script
+from tests.support.examples.scripts import import_script, run_script
 
 erasure, event_store, events = map(import_script, ("erasure", "event_store", "events"))
 

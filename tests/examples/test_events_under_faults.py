@@ -10,7 +10,7 @@ import pytest
 from kvstore.core.errors import KvError
 from kvstore.sim.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
-from tests.examples.scripts import import_script
+from tests.support.examples.scripts import import_script
 
 event_store, events = import_script("event_store"), import_script("events")
 Account = events.Account

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.errors import PermissionDenied
 from kvstore.testing import LocalCluster
-from tests.examples.scripts import import_script, run_script
+from tests.support.examples.scripts import import_script, run_script
 
 pytest.importorskip("duckdb")
 pytest.importorskip("pyarrow")

@@ -10,7 +10,7 @@ from kvstore import Event, EventKind
 from kvstore.core.change_feed import Cursor
 from kvstore.core.hybrid_clock import stamp_at
 from kvstore.core.versions import Version
-from tests.examples.scripts import import_script
+from tests.support.examples.scripts import import_script
 
 layers = import_script("lambda_layers")
 TagEvent = layers.TagEvent

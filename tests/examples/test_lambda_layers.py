@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.core.errors import LockLost, WrongMode
 from kvstore.testing import SimCluster
-from tests.examples.lambda_runs import FaultyRun, Pipeline, TagEvent, in_order, layers
+from tests.support.examples.lambda_runs import FaultyRun, Pipeline, TagEvent, in_order, layers
 
 MODES = ["leader", "leaderless", "multileader"]
 SEEDS = range(int(os.environ.get("KVSTORE_LAMBDA_SEEDS", "2")))

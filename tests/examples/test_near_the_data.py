@@ -10,7 +10,7 @@ from kvstore import codecs, errors
 from kvstore.client.arrow import portable
 from kvstore.client.rpc import scan
 from kvstore.testing import LocalCluster
-from tests.examples.scripts import run_script
+from tests.support.examples.scripts import run_script
 
 pytestmark = [pytest.mark.heavy, pytest.mark.cluster, pytest.mark.timeout(400)]
 pa = pytest.importorskip("pyarrow")

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.core.errors import PermissionDenied
 from kvstore.testing import LocalCluster
-from tests.examples.scripts import run_script
+from tests.support.examples.scripts import run_script
 
 pytest.importorskip("sklearn")
 pytestmark = [pytest.mark.heavy, pytest.mark.cluster, pytest.mark.timeout(300)]

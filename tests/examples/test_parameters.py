@@ -24,7 +24,7 @@ from kvstore.core.errors import (
 )
 from kvstore.sim.faults import ClientWeather, NetworkFaults
 from kvstore.testing import SimCluster
-from tests.examples.scripts import FOLDER
+from tests.support.examples.scripts import FOLDER
 
 np = pytest.importorskip("numpy")
 WORKERS, ITERATIONS, ROWS = 3, 12, 6

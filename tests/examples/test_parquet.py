@@ -8,7 +8,7 @@ from decimal import Decimal
 import pytest
 
 import kvstore
-from tests.cli.real_client import command_line_on
+from tests.support.cli.real_client import command_line_on
 
 pa, pq = pytest.importorskip("pyarrow"), pytest.importorskip("pyarrow.parquet")
 

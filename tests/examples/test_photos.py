@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from tests.examples.scripts import FOLDER, import_script
+from tests.support.examples.scripts import FOLDER, import_script
 
 photos = import_script("photos")
 DATA = photos.DataSet(500)

@@ -14,16 +14,16 @@ from click.testing import CliRunner
 pytest.importorskip("ciw")
 pytest.importorskip("matplotlib")
 
-from bench import plan_model
 from bench.__main__ import main
-from bench.arrivals import poisson_times
-from bench.plan_analysis import analyse
-from bench.plan_costs import Cost, bottleneck_of
-from bench.plan_measurements import Point
-from bench.plan_model import lone_puts, predict, tuned
-from bench.queueing import CORES, DEVICES, Server, Source, simulate
-from bench.stages import Stage
-from tests.bench.synthetic_plan import SYSTEM, calibration, measurements
+from bench.harness.arrivals import poisson_times
+from bench.harness.stages import Stage
+from bench.planning import plan_model
+from bench.planning.plan_analysis import analyse
+from bench.planning.plan_costs import Cost, bottleneck_of
+from bench.planning.plan_measurements import Point
+from bench.planning.plan_model import lone_puts, predict, tuned
+from bench.planning.queueing import CORES, DEVICES, Server, Source, simulate
+from tests.support.synthetic_plan import SYSTEM, calibration, measurements
 
 FREE = Cost(0, 0)
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.errors import KvError
 from kvstore.core.ids import OperationId
-from tests.server.real_nodes import running_cluster
+from tests.support.server.real_nodes import running_cluster
 
 
 async def test_a_client_inside_a_follower_writes_reads_and_watches_in_every_mode(tmp_path):

@@ -9,7 +9,7 @@ import grpc
 
 from kvstore.v1 import coordination_pb2 as pb
 from kvstore.v1 import coordination_pb2_grpc, kv_pb2
-from tests.server.real_nodes import running_cluster
+from tests.support.server.real_nodes import running_cluster
 
 
 async def test_the_result_of_a_failed_commit_has_no_frames(tmp_path: Path) -> None:

@@ -13,7 +13,7 @@ from kvstore.gateway.grpc_services import transactions as service
 from kvstore.v1 import coordination_pb2 as pb
 from kvstore.v1 import coordination_pb2_grpc as stubs
 from kvstore.v1 import kv_pb2, kv_pb2_grpc
-from tests.server.real_nodes import refused, running_cluster
+from tests.support.server.real_nodes import refused, running_cluster
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 Status = grpc.StatusCode

@@ -24,7 +24,7 @@ from kvstore.core.errors import (
     WrongTimeline,
 )
 from kvstore.node.config import ClusterConfig
-from tests.server.real_nodes import InProcessCluster, running_cluster
+from tests.support.server.real_nodes import InProcessCluster, running_cluster
 
 TIMEOUT_S = 60.0
 

@@ -4,7 +4,7 @@ import pytest
 
 import kvstore
 from kvstore.testing import LocalCluster
-from tests.cli.real_client import command_line_on
+from tests.support.cli.real_client import command_line_on
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 MODES = {"default": "leader", "carts": "leaderless", "notes": "multileader"}

@@ -9,19 +9,11 @@ import kvstore
 from kvstore.core.errors import StorageFull
 from kvstore.sim.faults import ClockJump
 from kvstore.testing import SimCluster
-from tests.node.leaderless.moving import Moving
+from tests.support.node.disks import MIB, log_bytes, table_bytes
+from tests.support.node.leaderless_moves import Moving
 
-MIB = 1 << 20
 SMALL_LOGS = {"raft": {"log_bytes_max": MIB}, "multileader": {"log_bytes_max": 4 * MIB}}
 MODES = {"leader": {}, "multileader": {"conflicts": "lww"}}
-
-
-def log_bytes(machine):
-    return table_bytes(machine, b"l")
-
-
-def table_bytes(machine, table):
-    return sum(len(row) for _, row in machine.disk.engine.scan(table, bytes([table[0] + 1])))
 
 
 @pytest.mark.parametrize("mode", MODES)

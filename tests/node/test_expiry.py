@@ -25,8 +25,8 @@ from kvstore.node.requests.messages import (
 )
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.keys import EXPIRY, VALUE
-from tests.node.leaderless.test_partition import N1, N2, N3, Carts
-from tests.node.three_nodes import WALL, SteppedCluster
+from tests.support.node.carts import N1, N2, N3, Carts
+from tests.support.node.three_nodes import WALL, SteppedCluster
 
 KEY = b"key"
 

@@ -31,7 +31,7 @@ from kvstore.storage.keys import (
     VALUE,
 )
 from kvstore.storage.memory_engine import MemoryEngine
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.three_nodes import SteppedCluster
 
 
 class Journaled(SteppedCluster):

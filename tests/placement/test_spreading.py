@@ -11,7 +11,7 @@ from kvstore.node.metadata.keyspace_planning import plan_in_groups
 from kvstore.node.metadata.state import DropKeyspace, Metadata, RaiseLevel, SetTrial, apply_change
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.spreading import NodeUsage, PartitionMove, SpreadPolicy, UsageCounter, plan_moves
-from tests.node.metadata.histories import FORM, NAMES, handed_over
+from tests.support.node.metadata_histories import FORM, NAMES, handed_over
 
 HOUR_S = 3_600
 

@@ -7,9 +7,9 @@ import pytest
 from kvstore.replication.raft.configuration import Configuration, Membership, Refusal, RefusedChangeError
 from kvstore.replication.raft.effects import PeerDown, Received
 from kvstore.replication.raft.messages import RecoveryQuery, VoteReply, VoteRequest
-from tests.raft_cluster import RaftCluster
-from tests.raft_paper.test_raft import alarm
-from tests.replication.raft.invariants import RaftInvariants
+from tests.support.raft.invariants import RaftInvariants
+from tests.support.raft.raft_cluster import RaftCluster
+from tests.support.raft.steps import alarm
 
 
 def led_by_n1(voters, learners=0):

@@ -1,6 +1,6 @@
 """One test per sentence of the thesis (Ongaro, "Consensus: Bridging Theory and Practice"), its section in the name.
 
-Every test runs an in-memory cluster under the invariants of tests/replication/raft/invariants.py. Heartbeats take the
+Every test runs an in-memory cluster under the invariants of tests/support/raft/invariants.py. Heartbeats take the
 place of the thesis's empty AppendEntries.
 """
 
@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import LOG_START, Entry, HardState, LogPosition
-from kvstore.replication.raft.effects import Effects, Received, TimePassed, TransferLeadership
+from kvstore.replication.raft.effects import Effects, Received, TransferLeadership
 from kvstore.replication.raft.messages import (
     AppendReply,
     AppendRequest,
@@ -19,8 +19,9 @@ from kvstore.replication.raft.messages import (
     VoteRequest,
 )
 from kvstore.replication.raft.replica import RaftSettings, Role
-from tests.raft_cluster import RaftCluster, StepObserver
-from tests.replication.raft.invariants import RaftInvariants
+from tests.support.raft.invariants import RaftInvariants
+from tests.support.raft.raft_cluster import RaftCluster, StepObserver
+from tests.support.raft.steps import alarm
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
@@ -38,14 +39,6 @@ def led_by_n1(count: int = 3, **settings: int) -> RaftCluster:
 
 def receive(replicas: RaftCluster, name: str, sender: str, message: Message) -> Effects:
     return replicas.step(name, Received(NodeId(sender), message))
-
-
-def alarm(replicas: RaftCluster, name: str) -> Effects:
-    """Let that node's election timer fire; the others have had no message from a leader for long enough, too."""
-    replicas.now += replicas.settings.election_timeout_ms_min
-    node = replicas.nodes[NodeId(name)]
-    node.clock_offset += max(0, (node.alive.wake_at or Millis(0)) - replicas.clock(node))
-    return replicas.step(name, TimePassed())
 
 
 def end(index: int, term: int) -> LogPosition:

@@ -17,9 +17,9 @@ from kvstore.server.access.passwords import hash_password
 from kvstore.server.exposure import check_new_node, is_loopback
 from kvstore.server.opening import open_runtime
 from kvstore.server.storage.data_directory import PROTECTED_FILE, is_unused
-from tests.node.config.test_config import tables
-from tests.server.real_nodes import config_of, members_on, until
-from tests.tls.certificate_files import Authority
+from tests.support.certificate_files import Authority
+from tests.support.node.config_tables import tables
+from tests.support.server.real_nodes import config_of, members_on, until
 
 MEMBERS = members_on([7401, 7601, 7501])
 ROOT = AuthConfig(root_password_file="root-password")

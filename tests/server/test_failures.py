@@ -8,7 +8,6 @@ from dataclasses import replace
 from pathlib import Path
 
 import grpc
-import lmdb
 import msgspec
 import pytest
 
@@ -19,11 +18,11 @@ from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import LimitsConfig, RaftConfig, StorageConfig
 from kvstore.server.opening import open_runtime
 from kvstore.server.runtime import NodeRuntime
-from kvstore.server.storage.data_directory import ENGINE_FOLDER
 from kvstore.storage.keys import hard_state_key, log_range, meta_key, value_prefix
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster, until
+from tests.support.server.damage import rot
+from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster, until
 
 SOON = StorageConfig(flush_interval_ms=20)
 MIB = 1 << 20
@@ -57,18 +56,6 @@ def state_of(cluster: InProcessCluster, name: str):  # type: ignore[no-untyped-d
 
 def data_of(cluster: InProcessCluster, name: str) -> int:
     return state_of(cluster, name).data
-
-
-def rot(folder: Path, start: bytes, end: bytes) -> bytes:
-    """Flip a bit in the last row of a range, on the disk of a node that does not run; the row as it is now."""
-    path = str(folder / ENGINE_FOLDER)
-    with lmdb.open(path, map_size=1 << 30, max_dbs=0) as environment, environment.begin(write=True) as change:
-        rows = [(bytes(key), bytes(row)) for key, row in change.cursor() if start <= key < end]
-        assert rows, "there is no such row"
-        key, row = rows[-1]
-        damaged = row[:-1] + bytes([row[-1] ^ 1])
-        change.put(key, damaged)
-    return damaged
 
 
 async def with_rotten_value(cluster: InProcessCluster, name: str) -> None:

@@ -19,7 +19,7 @@ from kvstore.node.config.schema import split_address
 from kvstore.server.main import Listeners, run
 from kvstore.server.opening import open_runtime
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, config_of, members_on, running_cluster, until
+from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, config_of, members_on, running_cluster, until
 
 ROOT = Path(__file__).parents[2]
 

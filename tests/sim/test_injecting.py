@@ -25,7 +25,7 @@ from kvstore.sim.faults import (
 )
 from kvstore.sim.machine import Machine
 from kvstore.sim.scheduler import SECOND
-from tests.sim.raw_client import RawCall, RawClient, RawClientBehavior
+from tests.support.sim.raw_client import RawCall, RawClient, RawClientBehavior
 
 
 class Lab:

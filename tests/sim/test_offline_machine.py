@@ -15,7 +15,7 @@ from kvstore.sim.faults import Crash, Heal, NetworkFaults, Restart
 from kvstore.sim.machine import Machine, NullObserver
 from kvstore.sim.offline_machine import OfflineMachine
 from kvstore.sim.scheduler import MILLI, SECOND
-from tests.seeds import heavy_after
+from tests.support.seeds import heavy_after
 
 PARTITIONS = 2
 

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.core.errors import InvalidRequest, QuorumNotMet
 from kvstore.testing import SimCluster
-from tests.sim.changing_cluster import MODES, ChangingCluster
+from tests.support.sim.changing_cluster import MODES, ChangingCluster
 
 
 def run(scenario, nodes=3, modes=MODES):

@@ -8,7 +8,7 @@ import pytest
 from kvstore.node.effects import CpuMeasured, Forward
 from kvstore.placement import spreading
 from kvstore.testing import SimCluster
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.three_nodes import SteppedCluster
 
 
 @pytest.fixture(autouse=True)

@@ -22,7 +22,7 @@ from kvstore.core.errors import Corruption, KvError, RequestTooLarge, StorageFul
 from kvstore.core.ids import Millis
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import DATA_FILE, LmdbEngine, WriteTransaction, translated
-from tests.sigkill import last_output
+from tests.support.sigkill import last_output
 
 ROOT = Path(__file__).parents[2]
 MIB = 1 << 20

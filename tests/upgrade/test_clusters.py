@@ -11,7 +11,7 @@ import pytest
 import kvstore
 from kvstore.node.metadata.hand_over import HandOverCoordinator
 from kvstore.placement.ring_plan import single_partitions
-from tests.server.real_nodes import TIMEOUT_S, running_cluster, until
+from tests.support.server.real_nodes import TIMEOUT_S, running_cluster, until
 from tests.upgrade.archives import unpack
 from tests.upgrade.fixtures import FACTS, FEATURES
 from tests.upgrade.make_cluster_fixtures import CLUSTERS, LAST_KEYS

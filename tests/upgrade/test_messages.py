@@ -8,7 +8,7 @@ from kvstore.node.effects import Forward
 from kvstore.node.requests.messages import WriteRequest, Written
 from kvstore.storage.entry_log import load
 from kvstore.wire.frames import FrameReader, decode_messages, encode_frame
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.three_nodes import SteppedCluster
 
 
 def test_a_batch_with_unknown_fields_reaches_every_log_as_it_was_sent() -> None:

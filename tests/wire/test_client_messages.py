@@ -21,7 +21,7 @@ from kvstore.wire.client_messages import (
     encode_reply,
     encode_session_frame,
 )
-from tests.wire.messages import DATA_ANSWERS, DATA_REQUESTS, U32, U64
+from tests.support.wire.messages import DATA_ANSWERS, DATA_REQUESTS, U32, U64
 
 SLOW = settings(suppress_health_check=[HealthCheck.too_slow])
 

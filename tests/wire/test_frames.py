@@ -23,7 +23,7 @@ from kvstore.wire.frames import (
     encode_frames,
     encode_greeting,
 )
-from tests.wire.messages import ADDRESSED
+from tests.support.wire.messages import ADDRESSED
 
 TICKS = st.lists(st.lists(ADDRESSED, max_size=4), max_size=4)
 SLOW = settings(suppress_health_check=[HealthCheck.too_slow])

@@ -15,7 +15,7 @@ from kvstore.v1 import peer_pb2 as pb
 from kvstore.v1.kv_pb2 import Call
 from kvstore.wire.frames import FrameReader, decode_messages, encode_frame
 from kvstore.wire.peer_messages import decode_message, put_message
-from tests.wire.messages import BY_KIND
+from tests.support.wire.messages import BY_KIND
 
 KINDS = sorted(BY_KIND, key=lambda kind: kind.__name__)
 

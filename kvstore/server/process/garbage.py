@@ -1,8 +1,8 @@
 """Garbage collection in the process of a node, and the return of freed memory to the system.
 
 Python collects after a number of new objects, whatever their size. A few reference cycles with large values may then
-keep gigabytes, so no request may leave its values in one (`tests/garbage.py`). A timer for young objects is no remedy:
-it would make every open connection old, and keep Python from ever collecting those.
+keep gigabytes, so no request may leave its values in one (`tests/support/garbage.py`). A timer for young objects is no
+remedy: it would make every open connection old, and keep Python from ever collecting those.
 """
 
 import asyncio

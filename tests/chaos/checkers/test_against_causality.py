@@ -21,7 +21,7 @@ from kvstore.core.causality import (
     merged,
     newest_only,
 )
-from tests.chaos.leaderless_histories import read, write
+from tests.support.chaos.leaderless_histories import read, write
 
 REPLICAS = 3
 

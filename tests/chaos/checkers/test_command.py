@@ -8,22 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from click.testing import CliRunner, Result
 
-from chaos.__main__ import main
 from chaos.history import HistoryRecorder, to_json_lines
-
-ROOT = Path(__file__).parents[3]
-DATA = ROOT.parent / "shared" / "data"
-
-
-def run(*arguments: str, text: str | bytes = "") -> Result:
-    return CliRunner().invoke(main, ["check", *arguments], input=text)
-
-
-def last_line(result: Result) -> str:
-    return result.stdout.rstrip("\n").rsplit("\n", 1)[-1].split(":")[0]
-
+from tests.support.chaos.check_command import DATA, ROOT, last_line, run
 
 STALE = """\
 INFO  jepsen.util - 0\t:invoke\t:write\t1

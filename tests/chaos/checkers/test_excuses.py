@@ -15,7 +15,7 @@ from chaos.recording_files import lines_of, recording_from
 from chaos.reporting.terminal import print_report
 from chaos.simulation.command import Total
 from chaos.simulation.run import Report
-from tests.chaos.leaderless_histories import read, seen, unknown, write
+from tests.support.chaos.leaderless_histories import read, seen, unknown, write
 
 BOTH = (seen("a", 1), seen("b", 3))
 REPLACED_AND_BACK = (write("b", 3, read=["a"]), read(5, *BOTH), read(7, *BOTH))

@@ -6,7 +6,7 @@ from chaos.checkers.leaderless_durability import check
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
 from chaos.models.causal_register import Version
-from tests.chaos.leaderless_histories import delete, histories_of, seen, unknown, write
+from tests.support.chaos.leaderless_histories import delete, histories_of, seen, unknown, write
 
 A, B, C = write("a", 1), write("b", 3, read=("a",)), write("c", 3)
 D = delete("d", 5, read=("b",))

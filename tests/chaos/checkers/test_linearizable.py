@@ -18,8 +18,8 @@ from chaos.models.kv import KvModel
 from chaos.models.multi_register import MultiRegisterModel
 from chaos.models.mutex import MutexModel
 from chaos.models.register import RegisterModel
-from tests.chaos import naive
-from tests.chaos.made_histories import Recipe, atomic_history, on_a_coarse_clock, with_a_wrong_answer
+from tests.support.chaos import naive
+from tests.support.chaos.made_histories import Recipe, atomic_history, on_a_coarse_clock, with_a_wrong_answer
 
 
 def ok(kind: str, asked: Hashable, answer: Hashable, invoked_at: int, returned_at: int, key: str = "k") -> Operation:

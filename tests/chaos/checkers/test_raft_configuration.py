@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.chaos.checkers.test_command import DATA, last_line, run
+from tests.support.chaos.check_command import DATA, last_line, run
 
 FILES = sorted((DATA / "etcd_raft" / "confchange" / "testdata").glob("*.txt"))
 JOINT = """\

@@ -8,7 +8,7 @@ from chaos.checkers.regular import RequiredWrites, check, check_monotonic
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
 from chaos.models.causal_register import Version, as_repeated
-from tests.chaos.leaderless_histories import delete, histories_of, read, seen, unknown, write
+from tests.support.chaos.leaderless_histories import delete, histories_of, read, seen, unknown, write
 
 N = 3
 A, B, C = write("a", 1), write("b", 3, read=("a",)), write("c", 3)

@@ -5,7 +5,7 @@ import pytest
 from chaos.checkers.siblings import check
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
-from tests.chaos.leaderless_histories import delete, histories_of, read, seen, unknown, write
+from tests.support.chaos.leaderless_histories import delete, histories_of, read, seen, unknown, write
 
 A, B, C = write("a", 1), write("b", 3, read=("a",)), write("c", 3)
 REFUSED = write("f", 1, outcome=Outcome.FAILED)

@@ -12,7 +12,7 @@ from chaos.demo.names import CHUNK, WELL_KNOWN, Names, encode_character, named_c
 from chaos.runner import run as run_module
 from chaos.runner.run import Run
 from chaos.workloads.workload import LEADER, WorkloadConfig
-from tests.chaos.runner.one_node import OneNode
+from tests.support.chaos.one_node import OneNode
 
 FIRST_VERSION_COUNT = 33_513  # Unicode 14, Python 3.11; every later version knows more
 

@@ -4,7 +4,7 @@ import pytest
 
 from chaos.history import Operation, Outcome
 from chaos.models.causal_register import KeyHistory, key_histories, members
-from tests.chaos.leaderless_histories import read, seen, unknown, write
+from tests.support.chaos.leaderless_histories import read, seen, unknown, write
 
 HISTORY = KeyHistory(
     "k",

@@ -13,8 +13,8 @@ from kvstore.sim.faults import Crash, Restart, SlowDisk
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import log_key
 from kvstore.testing import SimCluster
-from tests.node.feeds.test_watchers import DELETE, Watched, changes
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.three_nodes import SteppedCluster
+from tests.support.node.watched import DELETE, Watched, changes
 
 
 def formed(**parts):

@@ -6,9 +6,9 @@ import pytest
 from msgspec import structs
 
 from chaos.nemesis.recorder import RecordedFault, ScenarioRequest
+from chaos.simulation.config.run_config import RunConfig
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, config_of
-from chaos.simulation.run_config import RunConfig
 from kvstore.core.ids import NodeId
 from kvstore.sim.cluster import SimSettings
 from kvstore.sim.faults import WipeDisk

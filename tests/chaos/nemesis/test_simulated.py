@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
+from chaos.simulation.config.run_config import DEVICE_FAULT_KINDS, clock_rate_bounds
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import DRAW_FUNCTIONS, SimulationRun, config_of
-from chaos.simulation.run_config import DEVICE_FAULT_KINDS, clock_rate_bounds
 from kvstore.sim.cluster import SimSettings
 
 

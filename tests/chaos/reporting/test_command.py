@@ -10,7 +10,7 @@ from chaos.history import to_json_lines
 from chaos.readers import read_history
 from chaos.recording_files import save
 from chaos.reporting.command import guess_unit
-from tests.chaos.made_recordings import operation, stale_read
+from tests.support.chaos.made_recordings import operation, stale_read
 
 
 def test_a_recording_becomes_a_page_beside_it(tmp_path: Path) -> None:

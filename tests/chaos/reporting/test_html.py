@@ -9,7 +9,7 @@ import pytest
 from chaos.checkers.verdict import Answer, Verdict
 from chaos.recording import CheckResult
 from chaos.reporting.html import page, write_report
-from tests.chaos.made_recordings import NASTY, nasty, operation, recording, stale_read
+from tests.support.chaos.made_recordings import NASTY, nasty, operation, recording, stale_read
 
 VOID = {"meta", "br", "link", "img", "input"}
 REFERRING = {"src", "href", "action", "data", "srcset", "xlink:href"}

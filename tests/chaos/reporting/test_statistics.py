@@ -6,7 +6,7 @@ from chaos.checkers.verdict import Answer, Verdict
 from chaos.history import LOOKED_UP, Operation, Outcome
 from chaos.recording import CheckResult
 from chaos.reporting.statistics import Latency, statistics_of, step_for
-from tests.chaos.made_recordings import operation, recording
+from tests.support.chaos.made_recordings import operation, recording
 
 HISTORY = (
     operation(0.05, 0.15),

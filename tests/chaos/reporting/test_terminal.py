@@ -7,7 +7,7 @@ from rich.console import Console
 from chaos.checkers.verdict import Answer, Verdict
 from chaos.recording import CheckResult, FaultInterval, Recording
 from chaos.reporting.terminal import print_report
-from tests.chaos.made_recordings import nasty, operation, recording, stale_read
+from tests.support.chaos.made_recordings import nasty, operation, recording, stale_read
 
 
 def histories_of(made: Recording, *, terminal: bool = False) -> str:

@@ -7,7 +7,7 @@ from chaos.history import Operation, Outcome
 from chaos.models.register import RegisterModel
 from chaos.recording import CheckResult
 from chaos.reporting.violations import OPERATIONS_MAX, violations_of
-from tests.chaos.made_recordings import operation, recording, stale_read
+from tests.support.chaos.made_recordings import operation, recording, stale_read
 
 
 def test_an_explanation_names_the_writer_of_each_value() -> None:

@@ -14,7 +14,7 @@ from chaos.workloads.register import Registers
 from chaos.workloads.workload import LEADER, MULTILEADER, WorkloadConfig
 from kvstore.core.ids import NodeId
 from kvstore.sim.faults import Pause
-from tests.chaos.runner.one_node import OneNode
+from tests.support.chaos.one_node import OneNode
 
 
 async def test_all_workloads_run_during_the_faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,7 +19,7 @@ from chaos.workloads.workload import LEADER, WorkloadConfig
 from kvstore.core.ids import NodeId
 from kvstore.sim.conditions import counterpart
 from kvstore.sim.faults import Heal, Pause
-from tests.chaos.runner.one_node import OneNode
+from tests.support.chaos.one_node import OneNode
 
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 

@@ -18,7 +18,7 @@ from chaos.workloads.registry import workload_for
 from chaos.workloads.workload import WorkloadConfig
 from kvstore.core.errors import NotReady
 from kvstore.sim.faults import Heal, Pause, WipeDisk
-from tests.chaos.runner.one_node import OneNode, UnclosedClient
+from tests.support.chaos.one_node import OneNode, UnclosedClient
 
 OPERATIONS = 300
 

@@ -9,12 +9,12 @@ from chaos.nemesis.limits import FaultLimits
 from chaos.scenarios.leaderless import LEADERLESS_SCENARIOS
 from chaos.scenarios.raft import RAFT_SCENARIOS, ScenarioRunner
 from chaos.scenarios.transactions import TRANSACTION_SCENARIOS
-from chaos.simulation import leaderless_config, run_config, transaction_config
+from chaos.simulation.config import leaderless_config, run_config, transaction_config
+from chaos.simulation.config.leaderless_config import draw_leaderless_config
+from chaos.simulation.config.run_config import KEYSPACE, RunConfig, draw_config
+from chaos.simulation.config.transaction_config import draw_transaction_config
 from chaos.simulation.determinism_guard import forbid_nondeterminism
-from chaos.simulation.leaderless_config import draw_leaderless_config
 from chaos.simulation.run import SimulationRun
-from chaos.simulation.run_config import KEYSPACE, RunConfig, draw_config
-from chaos.simulation.transaction_config import draw_transaction_config
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
 from kvstore.sim.scheduler import SECOND

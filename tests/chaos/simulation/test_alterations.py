@@ -8,9 +8,9 @@ from msgspec import structs
 
 from chaos.mutations.patching import replace_with
 from chaos.simulation.alterations import draw_settings
+from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, config_of
-from chaos.simulation.run_config import KEYSPACE, ClientBehavior
 from kvstore.node.leader.state.partition_changes import PartitionChanges
 from kvstore.placement.alteration import quorums_overlap
 from kvstore.sim.cluster import SimSettings

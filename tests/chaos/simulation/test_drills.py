@@ -5,8 +5,8 @@ import pytest
 from chaos.mutations.rules import RULES
 from chaos.runner.sim_cluster import SimTestbed
 from chaos.simulation import drills
-from chaos.simulation.oracle import Violation
-from chaos.simulation.run_config import KEYSPACE
+from chaos.simulation.checks.oracle import Violation
+from chaos.simulation.config.run_config import KEYSPACE
 from kvstore.sim.cluster import SimSettings, Simulator
 
 LEADERLESS = {"mode": "leaderless", "conflicts": "lww"}

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
+from chaos.simulation.config.merge_function_config import draw_merge_function_config
+from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior
 from chaos.simulation.determinism_guard import forbid_nondeterminism
-from chaos.simulation.merge_function_config import draw_merge_function_config
 from chaos.simulation.run import SimulationRun, run_seed
-from chaos.simulation.run_config import KEYSPACE, ClientBehavior
 from chaos.workloads.merge_function import FUNCTION, elements_in
 from kvstore.core.causality import Sibling
 from kvstore.core.merge_functions import merger

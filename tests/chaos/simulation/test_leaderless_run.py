@@ -8,18 +8,18 @@ from msgspec.msgpack import encode
 
 from chaos.__main__ import main
 from chaos.shrinking.case import Case
+from chaos.simulation.checks.leaderless_invariants import LeaderlessInvariants
+from chaos.simulation.config.leaderless_config import LEADERLESS_FAULT_KINDS, QUORUMS, draw_leaderless_config
+from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior
 from chaos.simulation.determinism_guard import forbid_nondeterminism
-from chaos.simulation.leaderless_config import LEADERLESS_FAULT_KINDS, QUORUMS, draw_leaderless_config
-from chaos.simulation.leaderless_invariants import LeaderlessInvariants
 from chaos.simulation.run import Report, SimulationRun, run_seed
-from chaos.simulation.run_config import KEYSPACE, ClientBehavior
 from kvstore.core.commands import Command, CommandBatch, Kind, Status
 from kvstore.core.ids import OperationId
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.requests.messages import Receipt, WriteRequest, Written
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
-from tests.seeds import heavy_after
+from tests.support.seeds import heavy_after
 
 KINDS_OF_CALLS = ("read", "write", "update", "delete", "many", "many read", "blind write", "sweep", "scan")
 

@@ -11,12 +11,12 @@ from chaos.mutations.patching import do_nothing, replace_with
 from chaos.nemesis.members import Members, draw_member_fault
 from chaos.nemesis.moves import draw_move
 from chaos.nemesis.recorder import RecordedFault
-from chaos.simulation.configuration_invariants import ConfigurationInvariants, may_follow
+from chaos.simulation.checks.configuration_invariants import ConfigurationInvariants, may_follow
+from chaos.simulation.checks.membership_invariants import check_owners
+from chaos.simulation.checks.oracle import Violation
+from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior
 from chaos.simulation.determinism_guard import forbid_nondeterminism
-from chaos.simulation.membership_invariants import check_owners
-from chaos.simulation.oracle import Violation
 from chaos.simulation.run import SimulationRun, config_of
-from chaos.simulation.run_config import KEYSPACE, ClientBehavior
 from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry
 from kvstore.node.metadata.replica_changes import ChangeCoordinator
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle

@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.config.leaderless_config import draw_crdt_config
+from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior
 from chaos.simulation.determinism_guard import forbid_nondeterminism
-from chaos.simulation.leaderless_config import draw_crdt_config
 from chaos.simulation.run import SimulationRun, run_seed
-from chaos.simulation.run_config import KEYSPACE, ClientBehavior
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
-from tests.seeds import heavy_after
+from tests.support.seeds import heavy_after
 
 
 @pytest.mark.parametrize("seed", heavy_after(3, range(1_000, 1_006)))

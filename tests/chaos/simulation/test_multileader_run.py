@@ -4,11 +4,11 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
+from chaos.simulation.config.multileader_config import draw_multileader_config
 from chaos.simulation.determinism_guard import forbid_nondeterminism
-from chaos.simulation.multileader_config import draw_multileader_config
 from chaos.simulation.run import run_seed
 from kvstore.placement.keyspaces import TOPOLOGIES
-from tests.seeds import heavy_after
+from tests.support.seeds import heavy_after
 
 
 @pytest.mark.parametrize("seed", heavy_after(3, range(1_000, 1_004)))

@@ -8,12 +8,12 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.simulation.command import seeds_of
+from chaos.simulation.config.run_config import KEYSPACE, ClientBehavior, draw_config
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import Report, SimulationRun, run_seed
-from chaos.simulation.run_config import KEYSPACE, ClientBehavior, draw_config
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings
-from tests.seeds import heavy_after
+from tests.support.seeds import heavy_after
 
 ROOT = Path(__file__).parents[3]
 QUICK_SECONDS = 6

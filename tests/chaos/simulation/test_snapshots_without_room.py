@@ -9,7 +9,7 @@ from chaos.simulation.run import SimulationRun, config_of
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.replication.raft.messages import SnapshotChunk
-from tests.seeds import heavy_after
+from tests.support.seeds import heavy_after
 
 
 def with_many_snapshots(config):

@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 from msgspec import structs
 
+from chaos.simulation.config.run_config import ClientBehavior
+from chaos.simulation.config.transaction_config import draw_transaction_config
 from chaos.simulation.determinism_guard import forbid_nondeterminism
 from chaos.simulation.run import SimulationRun, run_seed
-from chaos.simulation.run_config import ClientBehavior
-from chaos.simulation.transaction_config import draw_transaction_config
 from kvstore.sim.cluster import SimSettings
-from tests.seeds import heavy_after
+from tests.support.seeds import heavy_after
 
 
 @pytest.mark.parametrize("seed", heavy_after(2, range(1_000, 1_004)))

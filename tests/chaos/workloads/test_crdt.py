@@ -8,10 +8,10 @@ from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.workloads.crdt import Carts
 from chaos.workloads.workload import LEADERLESS, WorkloadConfig
 from kvstore.client.aio.client import AsyncClient
-from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_leaderless import FakeLeaderlessCluster
-from tests.client.virtual_client import play
-from tests.client.virtual_time import now
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.fake_leaderless import FakeLeaderlessCluster
+from tests.support.client.virtual_client import play
+from tests.support.client.virtual_time import now
 
 
 def shopped(*, forgets: bool) -> list[Operation]:

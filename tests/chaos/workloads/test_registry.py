@@ -12,7 +12,7 @@ from chaos.runner import run as run_module
 from chaos.runner.run import Run
 from chaos.workloads.registry import WORKLOADS, kind_for, workload_for
 from chaos.workloads.workload import WorkloadConfig
-from tests.chaos.runner.one_node import OneNode
+from tests.support.chaos.one_node import OneNode
 
 LINES = 400
 FEW_LINES = 40

@@ -15,7 +15,7 @@ from chaos.models.register import RegisterModel
 from chaos.readers import read_history
 from chaos.writers import knossos, porcupine
 from chaos.writers.events import NotExpressible, to_events
-from tests.chaos.made_histories import Recipe, atomic_history, on_a_coarse_clock, with_a_wrong_answer
+from tests.support.chaos.made_histories import Recipe, atomic_history, on_a_coarse_clock, with_a_wrong_answer
 
 
 def histories_of(*calls: tuple[str, int, int | None]) -> str:

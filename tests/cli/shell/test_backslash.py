@@ -8,7 +8,7 @@ import pytest
 from kvstore.cli.connection import Connection
 from kvstore.cli.shell import backslash
 from kvstore.core.errors import NotConnected
-from tests.cli.shell.fake_shell import ShellDriver
+from tests.support.cli.fake_shell import ShellDriver
 
 
 @pytest.fixture

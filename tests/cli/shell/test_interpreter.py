@@ -4,8 +4,8 @@ import pytest
 
 from kvstore.cli.shell import interpreter
 from kvstore.core.errors import NotConnected
-from tests.cli.fake_client import CommandLine, version
-from tests.cli.shell.fake_shell import ShellDriver
+from tests.support.cli.fake_client import CommandLine, version
+from tests.support.cli.fake_shell import ShellDriver
 
 
 @pytest.fixture

@@ -21,8 +21,8 @@ from kvstore.cli.connection import Health
 from kvstore.cli.shell import prompt
 from kvstore.cli.shell.prompt import HealthWatch, PrivateHistory, RegistryCompleter, health_of, prompt_text, run_prompt
 from kvstore.core.errors import NotConnected
-from tests.cli.fake_client import CommandLine, report
-from tests.cli.shell.fake_shell import ShellDriver
+from tests.support.cli.fake_client import CommandLine, report
+from tests.support.cli.fake_shell import ShellDriver
 
 ENTER, CTRL_C, CTRL_D = "\r", "\x03", "\x04"
 

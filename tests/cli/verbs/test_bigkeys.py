@@ -2,7 +2,7 @@
 
 import json
 
-from tests.cli.fake_client import CommandLine, version
+from tests.support.cli.fake_client import CommandLine, version
 
 
 def filled() -> CommandLine:

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvstore.tls.certificates import TlsFiles, is_node_certificate
-from tests.cli.fake_client import CommandLine
+from tests.support.cli.fake_client import CommandLine
 
 CONFIG = """
 node = {id = "n1", data = "n1"}

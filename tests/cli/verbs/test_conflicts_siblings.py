@@ -6,11 +6,11 @@ from collections.abc import Iterator
 import pytest
 
 from kvstore.client.sync.client import Client
-from tests.cli.fake_client import CommandLine
-from tests.cli.leaderless import leaderless_line
-from tests.cli.shell.fake_shell import ShellDriver
-from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_leaderless import FakeLeaderlessCluster
+from tests.support.cli.fake_client import CommandLine
+from tests.support.cli.fake_shell import ShellDriver
+from tests.support.cli.leaderless import leaderless_line
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.fake_leaderless import FakeLeaderlessCluster
 
 Line = tuple[CommandLine, Client, FakeLeaderlessCluster]
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.cli.fake_client import CommandLine, version
+from tests.support.cli.fake_client import CommandLine, version
 
 V1, V2 = str(version(1)), str(version(2))
 BINARY = b"\xff\n\t\\"

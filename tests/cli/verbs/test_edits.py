@@ -6,7 +6,7 @@ import pytest
 
 import kvstore
 from kvstore.core.typed_values import MARK
-from tests.cli.real_client import command_line_on
+from tests.support.cli.real_client import command_line_on
 
 
 @pytest.fixture(scope="module")

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.cli.fake_client import NODES, CommandLine, report
+from tests.support.cli.fake_client import NODES, CommandLine, report
 
 
 @pytest.fixture

@@ -9,9 +9,9 @@ import pytest
 
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import HistoryGone
-from tests.cli.fake_client import CommandLine
-from tests.cli.leaderless import leaderless_line, line_on
-from tests.client.fake_cluster import FakeCluster
+from tests.support.cli.fake_client import CommandLine
+from tests.support.cli.leaderless import leaderless_line, line_on
+from tests.support.client.fake_cluster import FakeCluster
 
 Line = tuple[CommandLine, Client, FakeCluster]
 

@@ -10,7 +10,7 @@ from kvstore.cli.entry_point import run_program
 from kvstore.cli.verbs import import_keys
 from kvstore.cli.verbs.import_keys import ImportWriter
 from kvstore.core.errors import DeadlineExceeded, NotConnected, OutcomeUnknown
-from tests.cli.fake_client import CommandLine
+from tests.support.cli.fake_client import CommandLine
 
 BINARY = bytes(range(256))
 

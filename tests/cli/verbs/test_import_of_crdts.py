@@ -6,8 +6,8 @@ from collections.abc import Iterator
 import pytest
 
 import kvstore
-from tests.cli.fake_client import CommandLine
-from tests.cli.real_client import command_line_on
+from tests.support.cli.fake_client import CommandLine
+from tests.support.cli.real_client import command_line_on
 
 PLAIN = b'{"key":"p","value":"x"}\n'
 

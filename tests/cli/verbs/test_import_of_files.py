@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 import kvstore
-from tests.cli.fake_client import CommandLine, CommandRun
-from tests.cli.real_client import command_line_on
+from tests.support.cli.fake_client import CommandLine, CommandRun
+from tests.support.cli.real_client import command_line_on
 
 FAULTY = Path(__file__).parents[4] / "shared" / "faults" / "files"
 HEADER_NOTE = "there is no header with key and value, so the first row was taken as data"

@@ -6,8 +6,8 @@ import pytest
 
 from kvstore.cli.verbs import import_keys
 from kvstore.testing import SimCluster
-from tests.cli.fake_client import CommandLine
-from tests.cli.real_client import command_line_on
+from tests.support.cli.fake_client import CommandLine
+from tests.support.cli.real_client import command_line_on
 
 SQL = b"BEGIN TRANSACTION;\nCREATE TABLE t(key, value);\nINSERT INTO t VALUES('61', 'b');\nCOMMIT;\n"
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kvstore.cli.verbs import inspect
 from kvstore.client.records import Outcome, Verdict
-from tests.cli.fake_client import NODES, CommandLine, report, version
+from tests.support.cli.fake_client import NODES, CommandLine, report, version
 
 
 @pytest.fixture

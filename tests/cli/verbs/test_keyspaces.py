@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.cli.fake_client import CommandLine
+from tests.support.cli.fake_client import CommandLine
 
 
 @pytest.fixture

@@ -15,8 +15,8 @@ from kvstore.core.errors import InvalidRequest, NotConnected, NotReady
 from kvstore.local import cluster as cluster_module
 from kvstore.local import clusters
 from kvstore.local.clusters import LocalClusterStatus, LocalNodeStatus
-from tests.cli.fake_client import CommandLine
-from tests.cli.shell.fake_shell import ShellDriver
+from tests.support.cli.fake_client import CommandLine
+from tests.support.cli.fake_shell import ShellDriver
 
 
 @dataclass

@@ -8,7 +8,7 @@ from kvstore.errors import KvError
 from kvstore.local import clusters
 from kvstore.sim.faults import Partition
 from kvstore.testing import LocalCluster
-from tests.cli.fake_client import CommandLine
+from tests.support.cli.fake_client import CommandLine
 
 pytestmark = pytest.mark.cluster
 

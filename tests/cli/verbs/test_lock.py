@@ -9,8 +9,8 @@ from time import sleep
 import pytest
 
 import kvstore
-from tests.cli.fake_client import CommandLine
-from tests.cli.real_client import command_line_on
+from tests.support.cli.fake_client import CommandLine
+from tests.support.cli.real_client import command_line_on
 
 PYTHON = ("--", sys.executable, "-c")
 

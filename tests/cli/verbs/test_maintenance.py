@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kvstore.client.results import RepairResult, ScrubResult
-from tests.cli.fake_client import NODES, CommandLine, report
+from tests.support.cli.fake_client import NODES, CommandLine, report
 
 
 @pytest.fixture

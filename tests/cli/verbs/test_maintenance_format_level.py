@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.cli.fake_client import CommandLine, report
+from tests.support.cli.fake_client import CommandLine, report
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from kvstore.cli.formats import local_time
-from tests.cli.fake_client import CommandLine, report
+from tests.support.cli.fake_client import CommandLine, report
 
 HEARD_MS = 1_700_000_000_000
 

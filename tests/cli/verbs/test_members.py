@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.cli.context import Context
 from kvstore.testing import SimCluster
-from tests.cli.real_client import command_line_on
+from tests.support.cli.real_client import command_line_on
 
 
 @pytest.fixture

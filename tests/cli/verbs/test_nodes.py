@@ -11,7 +11,7 @@ from kvstore.core.errors import ConfigError
 from kvstore.node.config import parse_config
 from kvstore.server.storage import verify
 from kvstore.server.storage.verify import VerifyReport
-from tests.cli.fake_client import CommandLine
+from tests.support.cli.fake_client import CommandLine
 
 
 @pytest.fixture

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kvstore.testing import SimCluster
-from tests.cli.real_client import command_line_on
+from tests.support.cli.real_client import command_line_on
 
 
 @pytest.fixture

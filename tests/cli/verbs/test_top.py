@@ -9,7 +9,7 @@ from prometheus_client import CollectorRegistry, Counter, Histogram, generate_la
 from kvstore.cli.verbs import top
 from kvstore.cli.verbs.top import parse_metrics
 from kvstore.client.request_rates import MetricsSample, quantile_ms, rates
-from tests.cli.fake_client import CommandLine
+from tests.support.cli.fake_client import CommandLine
 
 INFINITE = float("inf")
 LOOKS = [

@@ -9,9 +9,9 @@ import pytest
 import kvstore
 from kvstore.cli.shell.interpreter import run_commands
 from kvstore.cli.shell.prompt import prompt_text
-from tests.cli.fake_client import CommandLine
-from tests.cli.real_client import command_line_on
-from tests.cli.shell.fake_shell import ShellDriver
+from tests.support.cli.fake_client import CommandLine
+from tests.support.cli.fake_shell import ShellDriver
+from tests.support.cli.real_client import command_line_on
 
 PAGE = Path(__file__).parents[3] / "docs" / "guides" / "transactions.md"
 

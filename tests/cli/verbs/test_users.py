@@ -11,8 +11,8 @@ from kvstore.cli.connection import connect
 from kvstore.cli.entry_point import names_for_tab
 from kvstore.cli.shell.prompt import PrivateHistory
 from kvstore.server.access import passwords
-from tests.cli.fake_client import CommandLine
-from tests.server.real_nodes import running_cluster
+from tests.support.cli.fake_client import CommandLine
+from tests.support.server.real_nodes import running_cluster
 
 
 class OnNode(CommandLine):

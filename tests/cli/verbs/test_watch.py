@@ -10,7 +10,7 @@ from kvstore.client.records import Sibling
 from kvstore.client.results import Event, EventKind
 from kvstore.core.change_feed import Cursor
 from kvstore.core.ids import GroupId, TimelineId
-from tests.cli.fake_client import CommandLine, FakeClient, version
+from tests.support.cli.fake_client import CommandLine, FakeClient, version
 
 
 def cursor(number: int) -> Cursor:

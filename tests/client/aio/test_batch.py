@@ -13,8 +13,8 @@ from kvstore.core.errors import (
     StorageFull,
     ValueTooLarge,
 )
-from tests.client.fake_cluster import FakeCluster
-from tests.client.virtual_client import play
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.virtual_client import play
 
 
 def stored(cluster: FakeCluster) -> dict[bytes, bytes]:

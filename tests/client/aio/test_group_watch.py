@@ -16,8 +16,8 @@ from kvstore.core.errors import InvalidRequest, NoLeader
 from kvstore.core.ids import ClientId
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.testing import SimCluster
-from tests.client import virtual_client
-from tests.client.fake_feeds import FeedCluster
+from tests.support.client import virtual_client
+from tests.support.client.fake_feeds import FeedCluster
 
 Scenario = Callable[[FeedCluster, AsyncClient], Awaitable[Any]]
 LEASE_S = AsyncGroupWatch.lease_s

@@ -24,9 +24,9 @@ from kvstore.core.errors import (
 from kvstore.core.ids import OperationId, TimelineId
 from kvstore.core.versions import Version
 from kvstore.v1 import kv_pb2 as pb
-from tests.client.fake_cluster import FakeCluster
-from tests.client.virtual_client import CLIENT, play
-from tests.client.virtual_time import now
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.virtual_client import CLIENT, play
+from tests.support.client.virtual_time import now
 
 
 def test_every_way_to_write_takes_a_ttl() -> None:

@@ -19,9 +19,9 @@ from kvstore.core.errors import (
     ValueTooLarge,
 )
 from kvstore.core.ids import OperationId
-from tests.client.fake_cluster import FakeCluster
-from tests.client.virtual_client import CLIENT, client_of, play
-from tests.client.virtual_time import run
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.virtual_client import CLIENT, client_of, play
+from tests.support.client.virtual_time import run
 
 
 class User(msgspec.Struct):
@@ -178,7 +178,7 @@ def test_admin_requests_go_to_any_node_that_can_answer() -> None:
 
 def test_an_admin_request_that_may_have_been_applied_is_not_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
-        from tests.client.fake_cluster import FakeTransport
+        from tests.support.client.fake_cluster import FakeTransport
 
         requested: list[str] = []
         ends: list[KvError] = []

@@ -21,8 +21,8 @@ from kvstore.core.errors import (
     WrongType,
 )
 from kvstore.core.transaction_messages import CommitRequest, PrepareRequest, Release
-from tests.client.transactions.fake_store import TransactionalCluster
-from tests.client.virtual_client import play
+from tests.support.client.fake_store import TransactionalCluster
+from tests.support.client.virtual_client import play
 
 KEYS = [b"a", b"b", b"c", b"ca", b"cb", b"d"]
 STEPS = st.lists(

@@ -10,7 +10,7 @@ import pytest
 import kvstore
 from kvstore import errors
 from kvstore.client.backup import blocks
-from tests.cli.real_client import command_line_on
+from tests.support.cli.real_client import command_line_on
 
 ROWS = {b"key%03d" % number: b"%0100d" % number for number in range(100)}
 FIRST = "000001.data"

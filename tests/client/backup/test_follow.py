@@ -7,7 +7,7 @@ import pytest
 from kvstore import errors, list_backups
 from kvstore.sim.faults import CopyDisk, RestoreDisk
 from kvstore.testing import SimCluster
-from tests.client.backup.test_take import MODES, restored
+from tests.support.client.backups import MODES, restored
 
 FOLLOW_S = 60
 

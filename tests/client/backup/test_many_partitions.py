@@ -16,7 +16,7 @@ from kvstore.server.admin import backup as backup_api
 from kvstore.server.admin.api import AdminApi
 from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2 as pb
-from tests.client.backup.test_take import kinds, restored
+from tests.support.client.backups import kinds, restored
 
 
 @pytest.fixture

@@ -7,26 +7,14 @@ import pytest
 from chaos.simulation.backup_run import run_backup_seed
 from kvstore import errors, list_backups
 from kvstore.client.backup import pages
-from kvstore.client.backup.catalog import Catalog
-from kvstore.client.backup.targets import open_target
 from kvstore.client.rpc.connection_pool import call_node
 from kvstore.core import format_levels
 from kvstore.sim.faults import ClockJump, CopyDisk, RestoreDisk, SlowDisk
 from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2
+from tests.support.client.backups import MODES, kinds, restored
 
-MODES = ("leader", "multileader", "leaderless")
 ROWS = {b"key%03d" % number: b"%0100d" % number for number in range(60)}
-
-
-def restored(db, target, **options):
-    db.restore(target, keyspaces=["default"], rename="restored", replace=True, **options)
-    return dict(db.keyspace("restored").scan())
-
-
-def kinds(target, info):
-    (keyspace,) = Catalog(open_target(target)).get(info.name).keyspaces
-    return {copy.kind for copy in keyspace.partitions}
 
 
 @pytest.mark.parametrize("mode", MODES)

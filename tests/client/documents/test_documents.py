@@ -11,8 +11,8 @@ import kvstore
 from kvstore.client.aio import documents
 from kvstore.core import errors, format_levels
 from kvstore.testing import SimCluster
-from tests.client.documents.workload import OldUser, User
-from tests.seeds import heavy_after
+from tests.support.client.document_workload import OldUser, User
+from tests.support.seeds import heavy_after
 
 NUMBERS = count()
 

@@ -8,8 +8,8 @@ import pytest
 
 from kvstore.core.errors import PermissionDenied
 from kvstore.testing import LocalCluster, SimCluster
-from tests.client.documents.workload import User, check_indexes, create_index_until_done, write_until
-from tests.seeds import heavy_after
+from tests.support.client.document_workload import User, check_indexes, create_index_until_done, write_until
+from tests.support.seeds import heavy_after
 
 
 async def write_and_backfill(clients, seed, faults):

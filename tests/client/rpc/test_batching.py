@@ -9,9 +9,9 @@ from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX
 from kvstore.core.commands import PutBatch, decode_batch
 from kvstore.v1 import kv_pb2 as pb
-from tests.client.fake_cluster import FakeCluster
-from tests.client.virtual_client import play
-from tests.client.virtual_time import turns
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.virtual_client import play
+from tests.support.client.virtual_time import turns
 
 
 def calls_of(cluster: FakeCluster) -> list[pb.Call]:

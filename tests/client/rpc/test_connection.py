@@ -4,9 +4,9 @@ import asyncio
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.connection import GATHER_FROM, GATHER_S_MAX, STUCK_S
-from tests.client.fake_cluster import LATENCY_S, FakeCluster
-from tests.client.virtual_client import play
-from tests.client.virtual_time import now, turns
+from tests.support.client.fake_cluster import LATENCY_S, FakeCluster
+from tests.support.client.virtual_client import play
+from tests.support.client.virtual_time import now, turns
 
 
 def one_node() -> FakeCluster:

@@ -3,8 +3,8 @@
 import pytest
 
 from kvstore.core.errors import KvError, NotReady, NotYetAvailable, Overloaded
-from tests.client.fake_cluster import FakeTransport
-from tests.client.virtual_client import play
+from tests.support.client.fake_cluster import FakeTransport
+from tests.support.client.virtual_client import play
 
 LACKS = NotYetAvailable("an older version", lacks_call=1)
 

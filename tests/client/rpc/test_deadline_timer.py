@@ -5,7 +5,7 @@ import itertools
 from math import inf
 
 from kvstore.client.rpc.request_timeouts import LATE_GRACE_S, LATE_S, SWEEP_S_MAX, SWEEP_S_MIN, DeadlineTimer
-from tests.client.virtual_time import SkippingLoop, now, run
+from tests.support.client.virtual_time import SkippingLoop, now, run
 
 
 def watch(deadlines: list[float]) -> tuple[DeadlineTimer, list[float]]:

@@ -35,9 +35,9 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import OperationId
 from kvstore.v1 import kv_pb2 as pb
-from tests.client.fake_cluster import Answer, FakeCluster
-from tests.client.virtual_client import CLIENT, client_of, play
-from tests.client.virtual_time import SkippingLoop, now, run, turns
+from tests.support.client.fake_cluster import Answer, FakeCluster
+from tests.support.client.virtual_client import CLIENT, client_of, play
+from tests.support.client.virtual_time import SkippingLoop, now, run, turns
 
 
 def settled(db: AsyncClient) -> bool:

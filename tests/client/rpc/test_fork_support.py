@@ -11,10 +11,10 @@ import pytest
 from kvstore.client.aio.client import AsyncClient
 from kvstore.tls.channels import open_channel
 from kvstore.tls.fork_handlers import SETTING
-from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_feeds import FeedCluster
-from tests.client.real_node import served
-from tests.client.virtual_client import play
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.fake_feeds import FeedCluster
+from tests.support.client.real_node import served
+from tests.support.client.virtual_client import play
 
 pytest.importorskip("grpclib")
 ROOT = Path(__file__).parents[3]

@@ -15,8 +15,8 @@ from kvstore.core.errors import MalformedFrame, NotConnected, RequestTooLarge
 from kvstore.node import config
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import testing_pb2
-from tests.client.rpc.test_grpc_transport import RecordingListener, swallowing
-from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, get, running_cluster, until
+from tests.support.client.listeners import RecordingListener, swallowing
+from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, get, running_cluster, until
 
 
 @pytest.fixture

@@ -2,8 +2,6 @@
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 
 import grpc
 import pytest
@@ -14,7 +12,6 @@ from kvstore.client.rpc.grpc_transport import GrpcTransport, call_error, session
 from kvstore.core.errors import (
     DeadlineExceeded,
     KeyspaceExists,
-    KvError,
     NotConnected,
     NotYetAvailable,
     OutcomeUnknown,
@@ -24,9 +21,10 @@ from kvstore.core.errors import (
 )
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
-from tests.client import grpc_node
-from tests.client.fake_cluster import FakeCluster
-from tests.client.grpc_node import serving
+from tests.support.client import grpc_node
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.grpc_node import serving
+from tests.support.client.listeners import RecordingListener, swallowing
 
 
 @pytest.fixture(params=["core", "forked"], autouse=True)
@@ -38,53 +36,11 @@ def transport(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -
     return str(request.param)
 
 
-class RecordingListener:
-    """A listener that records its events."""
-
-    def __init__(self) -> None:
-        self.replies: asyncio.Queue[pb.SessionReply] = asyncio.Queue()
-        self.writable = asyncio.Event()
-        self.lost: asyncio.Future[KvError] = asyncio.get_running_loop().create_future()
-
-    def on_reply(self, reply: pb.SessionReply) -> None:
-        self.replies.put_nowait(reply)
-
-    def on_writable(self) -> None:
-        self.writable.set()
-
-    def on_lost(self, error: KvError) -> None:
-        self.lost.set_result(error)
-
-
 def unused_port() -> int:
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port: int = probe.getsockname()[1]
         return port
-
-
-@asynccontextmanager
-async def swallowing(address: str) -> AsyncIterator[tuple[str, asyncio.Event]]:
-    """Yield a proxy address of that node, and a switch that makes the proxy drop everything."""
-    vanished = asyncio.Event()
-
-    async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        try:
-            while data := await reader.read(1 << 16):
-                if not vanished.is_set():
-                    writer.write(data)
-        finally:
-            writer.close()
-
-    async def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        their_reader, their_writer = await asyncio.open_connection(*address.split(":"))
-        await asyncio.gather(pass_on(reader, their_writer), pass_on(their_reader, writer))
-
-    server = await asyncio.start_server(accept, "127.0.0.1", 0)
-    try:
-        yield "{}:{}".format(*server.sockets[0].getsockname()), vanished
-    finally:
-        server.close()  # from Python 3.12 on, `wait_closed` would wait for connections that gRPC may keep open
 
 
 async def test_a_whole_client_over_grpc() -> None:

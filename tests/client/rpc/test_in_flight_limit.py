@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from kvstore.client.rpc.batching import InFlightLimit
 from kvstore.core.errors import ClientClosed, DeadlineExceeded, KvError
 from kvstore.testing import SimCluster
-from tests.client.virtual_time import run, turns
+from tests.support.client.virtual_time import run, turns
 
 
 async def queue(limit: InFlightLimit, operations: int = 1, size: int = 1, deadline: float = inf) -> None:

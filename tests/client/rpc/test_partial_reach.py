@@ -12,8 +12,8 @@ from kvstore.client.rpc.framed_transport import FramedTransport
 from kvstore.node.requests.forwards import Forwards
 from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
-from tests.client.rpc.test_grpc_transport import RecordingListener
-from tests.server.real_nodes import TIMEOUT_S, running_cluster, until
+from tests.support.client.listeners import RecordingListener
+from tests.support.server.real_nodes import TIMEOUT_S, running_cluster, until
 
 
 @pytest.fixture

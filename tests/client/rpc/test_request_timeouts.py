@@ -11,10 +11,10 @@ from kvstore.client.rpc.request_timeouts import LEADER_TIMEOUT_S, TIMEOUT_S_MIN,
 from kvstore.client.rpc.retry_policy import BUDGET_MAX, BUDGET_PER_RESPONSE
 from kvstore.core.errors import DeadlineExceeded
 from kvstore.v1 import kv_pb2 as pb
-from tests.client import virtual_client
-from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_leaderless import FakeLeaderlessCluster
-from tests.client.virtual_time import now
+from tests.support.client import virtual_client
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.fake_leaderless import FakeLeaderlessCluster
+from tests.support.client.virtual_time import now
 
 NOTICED_S = TIMEOUT_S_MIN + 0.05
 """By then the client has replaced an unresponsive replica by another one, which has answered."""

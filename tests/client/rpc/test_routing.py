@@ -11,7 +11,7 @@ from kvstore.client.rpc.routing import ClusterMap
 from kvstore.core.errors import UnknownKeyspace, WrongCluster, WrongTimeline
 from kvstore.placement.hashing import partition_of
 from kvstore.v1 import ring_pb2
-from tests.client.fake_cluster import FakeCluster
+from tests.support.client.fake_cluster import FakeCluster
 
 
 def known(cluster: FakeCluster) -> ClusterMap:

@@ -10,9 +10,9 @@ from kvstore.client import codecs
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import InvalidRequest, KvError, NoLeader
 from kvstore.v1 import kv_pb2 as pb
-from tests.client.fake_cluster import FakeCluster
-from tests.client.virtual_client import play
-from tests.client.virtual_time import turns
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.virtual_client import play
+from tests.support.client.virtual_time import turns
 
 KEYS = st.lists(st.binary(min_size=1, max_size=3), max_size=60, unique=True)
 

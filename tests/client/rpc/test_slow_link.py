@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc import framed_transport, long_polls, write_attempts
-from tests.server.real_nodes import running_cluster, until
+from tests.support.server.real_nodes import running_cluster, until
 
 BYTES_PER_S = 500_000
 PAIRS = {b"%03d" % number: bytes(4_000) for number in range(500)}

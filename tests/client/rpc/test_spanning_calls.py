@@ -22,7 +22,7 @@ from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import encode_failure
-from tests.client.virtual_client import observe_calls
+from tests.support.client.virtual_client import observe_calls
 
 KEYS = [b"key:%d" % i for i in range(40)]
 

@@ -25,10 +25,10 @@ from kvstore.client.sync.lock import Lock
 from kvstore.client.sync.space import Space
 from kvstore.client.sync.transaction import Transaction, TransactionCounter
 from kvstore.core.errors import ClientClosed, ConflictError, DeadlineExceeded, NotConnected, PreconditionFailed
-from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_leaderless import FakeLeaderlessCluster
-from tests.client.real_node import served
 from tests.conventions import sync_client
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.fake_leaderless import FakeLeaderlessCluster
+from tests.support.client.real_node import served
 
 EARLIER_THREADS: set[threading.Thread] = set()
 

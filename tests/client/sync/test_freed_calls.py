@@ -4,7 +4,7 @@ from contextlib import suppress
 
 import kvstore
 from kvstore.core.errors import ValueTooLarge
-from tests.garbage import no_values_in_cycles
+from tests.support.garbage import no_values_in_cycles
 
 
 def test_a_failed_call_frees_its_value(tmp_path):

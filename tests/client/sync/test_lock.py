@@ -15,8 +15,8 @@ from kvstore.client.sync.loop_thread import LoopThread
 from kvstore.core.commands import Kind, decode_batch
 from kvstore.core.errors import InvalidRequest, LockHeld, LockLost, WrongMode
 from kvstore.v1 import kv_pb2 as pb
-from tests.client.fake_cluster import FakeCluster
-from tests.client.virtual_client import play
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.virtual_client import play
 
 
 class Storage:

@@ -10,8 +10,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from kvstore.client import codecs
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import InvalidRequest, NotFound
-from tests.client.fake_cluster import FakeCluster
-from tests.client.fake_leaderless import FakeLeaderlessCluster
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.fake_leaderless import FakeLeaderlessCluster
 
 
 @pytest.fixture(params=[FakeCluster, FakeLeaderlessCluster])

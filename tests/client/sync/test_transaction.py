@@ -8,7 +8,7 @@ import kvstore
 from kvstore.client import codecs
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import TransactionConflict
-from tests.client.transactions.fake_store import TransactionalCluster
+from tests.support.client.fake_store import TransactionalCluster
 
 
 @pytest.fixture

@@ -13,9 +13,9 @@ from kvstore.client.results import Event, EventKind
 from kvstore.client.rpc import long_polls
 from kvstore.core.causality import Sibling, Versions
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NotConnected, UnknownKeyspace
-from tests.client import virtual_client
-from tests.client.fake_feeds import FeedCluster, ReplicaCluster
-from tests.client.virtual_time import now, turns
+from tests.support.client import virtual_client
+from tests.support.client.fake_feeds import FeedCluster, ReplicaCluster
+from tests.support.client.virtual_time import now, turns
 
 Scenario = Callable[[FeedCluster, AsyncClient], Awaitable[Any]]
 

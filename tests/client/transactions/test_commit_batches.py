@@ -15,7 +15,7 @@ from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import encode_failure
-from tests.client.virtual_client import observe_calls
+from tests.support.client.virtual_client import observe_calls
 
 PAIRS = [(b"from:%d" % i, b"to:%d" % i) for i in range(20)]
 

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.client.aio.locked_update import LOCK_AFTER_CONFLICTS
 from kvstore.testing import SimCluster
-from tests.client.transactions.test_range_locks import steadily
+from tests.support.client.steady_load import steadily
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """Scans of a repeated pessimistic transaction lock their ranges; with the real client on simulated nodes."""
 
 import asyncio
-from contextlib import asynccontextmanager
 from functools import partial
 from itertools import count
 
@@ -11,6 +10,7 @@ from kvstore.errors import DeadlineExceeded, TransactionConflict
 from kvstore.client.transactions.attempt import LOCKED_RANGES_MAX
 from kvstore.testing import SimCluster
 from kvstore.txn.locks import LockTable
+from tests.support.client.steady_load import steadily
 
 
 @pytest.fixture(params=[1, 8], ids=["one partition", "eight"])
@@ -20,24 +20,6 @@ def run(request):
         db, other = cluster.async_client(), cluster.async_client()
         cluster.run(db.create_keyspace("k", partitions=request.param))
         yield lambda work: cluster.run(work(db.keyspace("k"), other.keyspace("k")))
-
-
-@asynccontextmanager
-async def steadily(write, writers=4):
-    """Calls `write` with new numbers, without a pause. None of the calls may fail."""
-    numbers, stop = count(), asyncio.Event()
-
-    async def writer():
-        while not stop.is_set():
-            await write(next(numbers))
-
-    running = asyncio.gather(*[writer() for _ in range(writers)])
-    await asyncio.sleep(0.05)
-    try:
-        yield
-    finally:
-        stop.set()
-        await running
 
 
 async def second_attempt(db, work):

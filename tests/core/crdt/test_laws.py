@@ -4,7 +4,7 @@ from hypothesis import given, settings
 
 from kvstore.core.causality import descends
 from kvstore.core.crdt.state import decode, encode, merged, merged_all, value_of
-from tests.core.crdt.replicas import TYPES, WITHOUT_DELETES, CrdtReplicas, flat, replay_events, replicas
+from tests.support.core.replicas import TYPES, WITHOUT_DELETES, CrdtReplicas, flat, replay_events, replicas
 
 EXAMPLES = 150
 

@@ -23,7 +23,7 @@ from kvstore.core.crdt.state import (
 from kvstore.core.crdt.updates import INTEGER_MAX, Type, Update, Verb
 from kvstore.core.crdt.updates import encode as encode_update
 from kvstore.core.errors import Corruption
-from tests.core.crdt.replicas import TYPES, WITHOUT_DELETES, replicas, updates
+from tests.support.core.replicas import TYPES, WITHOUT_DELETES, replicas, updates
 
 
 class Writer:

@@ -3,8 +3,8 @@
 import pytest_asyncio
 
 from kvstore.node.config import HttpConfig
-from tests.gateway.http.api_client import ALLOWED_ORIGIN, api_of
-from tests.server.real_nodes import running_cluster
+from tests.support.gateway.api_client import ALLOWED_ORIGIN, api_of
+from tests.support.server.real_nodes import running_cluster
 
 KEYSPACES = {
     "leaderless": {"mode": "leaderless"},

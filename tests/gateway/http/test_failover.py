@@ -8,8 +8,8 @@ import pytest
 import kvstore
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
-from tests.gateway.http.api_client import Api
-from tests.server.real_nodes import until
+from tests.support.gateway.api_client import Api
+from tests.support.server.real_nodes import until
 
 pytestmark = [pytest.mark.cluster]
 

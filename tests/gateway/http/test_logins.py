@@ -18,10 +18,10 @@ from kvstore.gateway.http.api import API_ROUTES
 from kvstore.gateway.http.routing import Call
 from kvstore.server.access import authentication, limits
 from kvstore.server.access.passwords import hash_token
-from tests.gateway.http.api_client import Api
-from tests.server.access.locked_cluster import MODES, PASSWORD, SECRET, add_user, change, locked_cluster, may
-from tests.server.real_nodes import until
-from tests.tls.certificate_files import Authority
+from tests.support.certificate_files import Authority
+from tests.support.gateway.api_client import Api
+from tests.support.server.locked_cluster import MODES, PASSWORD, SECRET, add_user, change, locked_cluster, may
+from tests.support.server.real_nodes import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -9,8 +9,8 @@ import pytest
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core import errors
 from kvstore.server.http import connection as http_connection
-from tests.gateway.http.api_client import ALLOWED_ORIGIN, api_of
-from tests.server.real_nodes import running_cluster, until
+from tests.support.gateway.api_client import ALLOWED_ORIGIN, api_of
+from tests.support.server.real_nodes import running_cluster, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 PUT = b"PUT /v1/keyspaces/default/keys/%s HTTP/1.1\r\nHost: localhost\r\n"

@@ -12,7 +12,7 @@ from kvstore.client.aio.space import AsyncSpace
 from kvstore.gateway.http import ranges, watch
 from kvstore.gateway.http.api import API_ROUTES
 from kvstore.gateway.http.keys import JSON_FORM
-from tests.server.real_nodes import until
+from tests.support.server.real_nodes import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 WITHOUT_LEADER = pytest.mark.parametrize("mode", ["leaderless", "multileader"])

@@ -15,7 +15,7 @@ from kvstore.core.errors import SiblingsExceeded
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.fault_store import faults_in_force
 from kvstore.local.topology import Topology
-from tests.gateway.page.browser import DESKTOP, PHONE, Tab, chromium, fill_shop, load
+from tests.support.gateway.browser import DESKTOP, PHONE, Tab, chromium, fill_shop, load
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(300)]
 

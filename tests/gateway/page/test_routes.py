@@ -11,8 +11,8 @@ from kvstore.core.edits import SetFields
 from kvstore.gateway.page import key_counter, keyspaces, overview
 from kvstore.node.config import StorageConfig
 from kvstore.server.admin.api import AdminApi
-from tests.gateway.http.api_client import api_of
-from tests.server.real_nodes import TIMEOUT_S, running_cluster, until
+from tests.support.gateway.api_client import api_of
+from tests.support.server.real_nodes import TIMEOUT_S, running_cluster, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -1,6 +1,6 @@
 import pytest
 
-from tests.gateway.redis.nodes import RedisNodes
+from tests.support.gateway.redis_nodes import RedisNodes
 
 
 @pytest.fixture(scope="module")

@@ -10,7 +10,7 @@ import pytest
 import kvstore
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
-from tests.gateway.redis.nodes import Error, Resp, cluster_client, packed, wait_until
+from tests.support.gateway.redis_nodes import Error, Resp, cluster_client, packed, wait_until
 
 pytestmark = pytest.mark.cluster
 CONNECTIONS = 6

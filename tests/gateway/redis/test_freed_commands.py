@@ -6,8 +6,8 @@ import pytest
 
 from kvstore.gateway.redis.channels import Feed
 from kvstore.gateway.redis.session import Session
-from tests.garbage import VALUE, instances_of, no_values_in_cycles
-from tests.gateway.redis.nodes import packed, wait_until
+from tests.support.garbage import VALUE, instances_of, no_values_in_cycles
+from tests.support.gateway.redis_nodes import packed, wait_until
 
 REFUSED = (b"SET", b"k", VALUE, b"EX", b"0")
 

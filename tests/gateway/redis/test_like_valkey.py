@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from tests.gateway.redis.nodes import RedisNodes, Resp, running_valkey
+from tests.support.gateway.redis_nodes import RedisNodes, Resp, running_valkey
 
 SEEDS = range(int(os.environ.get("KVSTORE_REDIS_SEEDS", 2)))
 SOON = int(time.time()) + 100_000

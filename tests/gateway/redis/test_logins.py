@@ -12,9 +12,9 @@ from kvstore.core.access.actions import AlterRole, AlterUser
 from kvstore.core.errors import TransactionConflict
 from kvstore.node.config import LimitsConfig
 from kvstore.server.access.passwords import hash_password
-from tests.gateway.redis.nodes import RedisNodes, packed, wait_until
-from tests.server.access.locked_cluster import PASSWORD, add_user, change, lock, may
-from tests.tls.certificate_files import Authority
+from tests.support.certificate_files import Authority
+from tests.support.gateway.redis_nodes import RedisNodes, packed, wait_until
+from tests.support.server.locked_cluster import PASSWORD, add_user, change, lock, may
 
 CONNECTIONS_MAX = 6
 NO_AUTH = "NOAUTH Authentication required."

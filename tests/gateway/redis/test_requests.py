@@ -10,7 +10,7 @@ from kvstore.core import errors
 from kvstore.gateway.redis.patterns import compile_pattern
 from kvstore.gateway.redis.replies import RedisError, encode, error_reply
 from kvstore.gateway.redis.requests import LIMITS, LIMITS_BEFORE_LOGIN, ProtocolError, RequestParser
-from tests.gateway.redis.nodes import packed
+from tests.support.gateway.redis_nodes import packed
 
 PIECES = st.sampled_from([b"*", b"$", b"\r\n", b"1", b"0", b"-1", b"a", b"%", b":", b"+", b"~", b"_", b",", b"*1\r\n"])
 

@@ -4,8 +4,8 @@ import pytest
 
 from kvstore.core.access.actions import AlterRole
 from kvstore.gateway.redis.keys import CHANNELS
-from tests.gateway.redis.nodes import RedisNodes
-from tests.server.access.locked_cluster import PASSWORD, add_user, change, lock, may
+from tests.support.gateway.redis_nodes import RedisNodes
+from tests.support.server.locked_cluster import PASSWORD, add_user, change, lock, may
 
 
 @pytest.fixture(scope="module")

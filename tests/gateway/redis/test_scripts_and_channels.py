@@ -7,7 +7,7 @@ import pytest
 
 from kvstore.gateway.redis import channels, connection, keys
 from kvstore.gateway.redis.lua.pool import WORKERS_MAX
-from tests.gateway.redis.nodes import packed, wait_until
+from tests.support.gateway.redis_nodes import packed, wait_until
 
 NAMES = ("n1", "n2", "n3")
 HIT = """local hits = tonumber(redis.call('get', KEYS[1]) or 0) + 1

@@ -13,7 +13,7 @@ from kvstore.core.transaction_messages import decode_lock_request
 from kvstore.gateway.redis import connection, keys
 from kvstore.gateway.redis.commands import cluster as cluster_commands
 from kvstore.node.requests.messages import Failure, ReadRequest
-from tests.gateway.redis.nodes import Error, cluster_client, packed, wait_until
+from tests.support.gateway.redis_nodes import Error, cluster_client, packed, wait_until
 
 
 def server_of(nodes, name="n1"):

@@ -2,7 +2,6 @@
 
 import copy
 import math
-import tomllib
 from dataclasses import FrozenInstanceError, fields, replace
 from typing import Any
 
@@ -21,35 +20,7 @@ from kvstore.node.config import (
     parse_config,
 )
 from kvstore.node.config.schema import split_address
-
-FILE = """
-[node]
-id = "n1"
-zone = "z1"
-data = "./n1"
-
-[listen]
-client = "127.0.0.1:7401"
-peer = "127.0.0.1:7601"
-http = "127.0.0.1:7501"
-
-[cluster]
-id = "demo"
-nodes = [
-  {id = "n1", zone = "z1", client = "127.0.0.1:7401", peer = "127.0.0.1:7601", http = "127.0.0.1:7501"},
-  {id = "n2", zone = "z2", client = "127.0.0.1:7402", peer = "127.0.0.1:7602", http = "127.0.0.1:7502"},
-]
-
-[raft]
-heartbeat_ms = 50
-
-[log]
-format = "json"
-"""
-
-
-def tables() -> dict[str, Any]:
-    return tomllib.loads(FILE)
+from tests.support.node.config_tables import FILE, tables
 
 
 def refusal(changed: dict[str, Any]) -> str:

@@ -11,8 +11,8 @@ from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest
 from kvstore.node.storage import snapshot_parts
 from kvstore.server.monitoring.metrics import raft_group_metrics
 from kvstore.testing import SimCluster
-from tests.node.test_ageing import MIB, log_bytes, table_bytes
-from tests.node.test_hand_over import KEY, changes, founded, write
+from tests.support.node.disks import MIB, log_bytes, table_bytes
+from tests.support.node.hand_overs import KEY, changes, founded, write
 
 SETTINGS = {"raft": {"log_bytes_max": MIB}, "storage": {"flush_interval_ms": 100}}
 KEYS = [b"%02d" % number for number in range(40)]

@@ -24,8 +24,8 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.placement.keyspaces import Settings
-from tests.node.feeds.test_multileader_feed import N1, N2, N3, events, values
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.causal_feeds import N1, N2, N3, events, values
+from tests.support.node.three_nodes import SteppedCluster
 
 
 class Carts:

@@ -13,7 +13,7 @@ from kvstore.node.feeds.expiry_feed import ExpiryFeed
 from kvstore.node.feeds.leader_feed import LogFeed
 from kvstore.node.requests.messages import FeedRequest
 from kvstore.testing import LocalCluster, SimCluster
-from tests.node.feeds.test_watchers import PUT, Watched, changes, cluster, watched
+from tests.support.node.watched import PUT, Watched, changes, cluster, watched
 
 __all__ = ["cluster", "watched"]
 

@@ -23,9 +23,9 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.placement.keyspaces import Settings
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.causal_feeds import N1, N2, N3, events, values
+from tests.support.node.three_nodes import SteppedCluster
 
-N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 KIB = 1 << 10
 
 
@@ -64,18 +64,6 @@ class Notes:
         answer = self.cluster.answer(node, FeedRequest(self.group, after, prefix, wait_ms=500))
         assert isinstance(answer, FeedFound), answer
         return answer
-
-
-def events(found: FeedFound) -> list[tuple[bytes, Versions]]:
-    return [
-        (key, decode(record) if record else EMPTY_VERSIONS)
-        for _, rows in decode_records(found.feed)
-        for key, record in rows
-    ]
-
-
-def values(found: FeedFound) -> list[tuple[bytes, list[bytes]]]:
-    return [(key, sorted(versions.values)) for key, versions in events(found)]
 
 
 def test_every_leader_delivers_the_writes_of_all_leaders_in_their_order() -> None:

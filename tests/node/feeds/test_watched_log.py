@@ -17,7 +17,7 @@ from kvstore.node.requests.messages import (
     WriteRequest,
 )
 from kvstore.placement.keyspaces import Settings
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.three_nodes import SteppedCluster
 
 KEYS = [b"key:%d" % i for i in range(40)]
 

@@ -4,7 +4,7 @@ from contextlib import suppress
 
 from kvstore.core.errors import QuorumUnreachable
 from kvstore.testing import SimCluster
-from tests.garbage import VALUE, no_values_in_cycles
+from tests.support.garbage import VALUE, no_values_in_cycles
 
 
 def test_a_coordinator_without_a_quorum_frees_the_value():

@@ -22,7 +22,7 @@ from kvstore.replication.leaderless.messages import NotStored, Propose, Store
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import log_range
-from tests.node.leaderless.test_partition import Carts
+from tests.support.node.carts import Carts
 
 RECORD = encode(Versions({5: 1}, (Sibling(5, 1, 1, b"v", 0, 0),)))
 

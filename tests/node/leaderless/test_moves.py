@@ -12,7 +12,7 @@ from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import delete_metadata, load_metadata, put_metadata
 from kvstore.storage.keys import log_range
-from tests.node.leaderless.moving import Moving
+from tests.support.node.leaderless_moves import Moving
 
 
 def test_all_replicas_move_and_the_old_ones_are_deleted():

@@ -1,24 +1,19 @@
 """Leaderless partitions on whole nodes: written and read at any node, durable across crashes, repaired when damaged."""
 
-from dataclasses import replace
-
 import msgspec
 import pytest
 
-from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, decode_context, encode_context
+from kvstore.core.causality import EMPTY_VERSIONS, decode_context, encode_context
 from kvstore.core.commands import Command, CommandBatch, Condition, Kind, Status, decode_batch, decode_results, encode
 from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.ids import GroupId, Millis, NodeId
-from kvstore.node.config import LeaderlessConfig, StorageConfig
 from kvstore.node.effects import ClientRequest
 from kvstore.node.requests.messages import (
     Acks,
     AdminResult,
     ComparedPeer,
-    CreateKeyspaceRequest,
     DropKeyspaceRequest,
     Failure,
-    Found,
     OutcomeFound,
     OutcomeRequest,
     PageFound,
@@ -32,63 +27,10 @@ from kvstore.node.requests.messages import (
 )
 from kvstore.node.status import node_status
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.keyspaces import Settings
 from kvstore.storage import entry_log
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import log_range
-from tests.node.three_nodes import SteppedCluster
-
-N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
-
-
-class Carts(SteppedCluster):
-    """Three nodes with a leaderless keyspace."""
-
-    leaderless = LeaderlessConfig()
-
-    def __init__(
-        self, count: int = 3, partitions: int = 1, replicas: int = 3, exchange_ms: int = 2_000, **settings: object
-    ) -> None:
-        leaderless = replace(self.leaderless, exchange_interval_ms=exchange_ms)
-        super().__init__(count, storage=StorageConfig(flush_interval_ms=500), leaderless=leaderless)
-        self.run(3_000)
-        made = Settings("carts", "leaderless", replicas, partitions, **settings)  # type: ignore[arg-type]
-        assert isinstance(self.answer(N1, CreateKeyspaceRequest(made)), AdminResult)
-        self.run(300)
-
-    def group(self, key: bytes = b"k") -> GroupId:
-        return GroupId(self.group_of(key, "carts"))
-
-    def write(
-        self, at: NodeId, key: bytes, value: bytes | None, context: dict[int, int] | None = None, **more: int
-    ) -> Written:
-        answer = self.try_to_write(at, key, value, context, **more)
-        assert isinstance(answer, Written), answer
-        return answer
-
-    def try_to_write(
-        self, at: NodeId, key: bytes, value: bytes | None, context: dict[int, int] | None = None, **more: int
-    ) -> object:
-        self.sequence += 1
-        kind = Kind.DELETE if value is None else Kind.PUT
-        seen = encode_context(context) if context is not None else b""
-        command = Command(self.sequence, kind.value, key, value or b"", 0, 0, seen)
-        data = encode(CommandBatch(77, 0, False, [command]))
-        return self.answer(at, WriteRequest(self.group(key), data, **more))
-
-    def try_to_read(self, at: NodeId, key: bytes, **more: int) -> object:
-        return self.answer(at, ReadRequest(self.group(key), [key], **more))
-
-    def read(self, at: NodeId, key: bytes, **more: int) -> Versions:
-        answer = self.try_to_read(at, key, **more)
-        assert isinstance(answer, Found), answer
-        (record,) = msgspec.msgpack.decode(answer.versions, type=list[bytes | None])
-        return decode(record) if record else EMPTY_VERSIONS
-
-    def records(self, name: NodeId, key: bytes = b"k") -> bytes:
-        host = self.nodes[name].replicas.leaderless_partition(self.group(key))
-        assert host is not None, f"{name} holds no replica"
-        return host.state.record(key)
+from tests.support.node.carts import N1, N2, N3, Carts
 
 
 def test_what_is_written_at_one_node_is_read_at_every_other() -> None:

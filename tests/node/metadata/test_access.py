@@ -10,7 +10,7 @@ from kvstore.node.metadata.access import known_access
 from kvstore.node.requests.cluster_requests import AccessRequest
 from kvstore.node.requests.messages import StatusRequest
 from kvstore.wire.rings import encode_ring
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.three_nodes import SteppedCluster
 
 LOCK = AccessRequest(SetRoot(PasswordHash(b"salt", b"digest", 2, 8, 1), locks=True))
 

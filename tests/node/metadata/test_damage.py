@@ -10,9 +10,8 @@ from kvstore.node.status import problems_of
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import META, VALUE
-from tests.node.replicas.test_replicas import groups_of
-from tests.node.storage.test_scrubber import flip
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.disks import flip, groups_of
+from tests.support.node.three_nodes import SteppedCluster
 
 
 def restart_damaged(cluster: SteppedCluster, name: NodeId, table: bytes = VALUE) -> None:

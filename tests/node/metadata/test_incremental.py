@@ -17,7 +17,7 @@ from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import VALUE, table_range
 from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.wire.rings import RingFeed, encode_compact, encode_keyspace, encode_ring
-from tests.node.metadata.histories import NAMES, handed_over, history
+from tests.support.node.metadata_histories import NAMES, handed_over, history
 
 pytestmark = pytest.mark.parametrize("seed", range(8))
 

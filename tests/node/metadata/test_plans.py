@@ -28,7 +28,7 @@ from kvstore.placement.cluster_plan import (
 from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.move_plan import voters_for
 from kvstore.placement.nodes import MembershipState, NodeInfo
-from tests.node.metadata.model_cluster import MB, ModelCluster
+from tests.support.node.model_cluster import MB, ModelCluster
 
 MODES = ("leader", "leaderless", "multileader")
 

@@ -6,7 +6,7 @@ from kvstore.core.causality import Sibling, Versions, encode
 from kvstore.core.errors import Corruption
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix
-from tests.node.leaderless.moving import FAST, Moving
+from tests.support.node.leaderless_moves import FAST, Moving
 
 
 def damage(moving, node, key):

@@ -9,24 +9,12 @@ from kvstore.node.requests.messages import FeedRequest, OutcomeRequest
 from kvstore.sim.faults import Mend, Partition, between
 from kvstore.sim.machine import NullObserver
 from kvstore.sim.offline_machine import OfflineMachine
-from tests.node.leaderless.moving import Moving
+from tests.support.node.leaderless_moves import Moving
+from tests.support.node.multileader import answer, send
 
 
 def moving_leaders(nodes, replicas, **options):
     return Moving(nodes, replicas, mode="multileader", **options)
-
-
-def send(moving, name, request):
-    """Send a request to a node. Return the list that gets the answer."""
-    answers = []
-    moving.simulator.machines[name].request(moving.simulator.new_handle(), request, 60_000, answers.append)
-    return answers
-
-
-def answer(moving, name, request):
-    answers = send(moving, name, request)
-    moving.wait(lambda: answers)
-    return answers[0]
 
 
 def test_the_hub_of_a_star_leaves_at_the_pace_of_the_throttle_while_a_session_writes():

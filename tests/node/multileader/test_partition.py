@@ -6,19 +6,16 @@ from typing import Any
 import msgspec
 import pytest
 
-from kvstore.core.causality import Versions, decode
 from kvstore.core.commands import Command, Condition, Kind, batch_of, encode
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import MultileaderConfig, StorageConfig
 from kvstore.node.multileader import commit_backlog
-from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests.messages import (
     Acks,
     AdminResult,
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
     Failure,
-    Found,
     OutcomeFound,
     OutcomeRequest,
     PageFound,
@@ -35,7 +32,8 @@ from kvstore.node.requests.messages import (
 )
 from kvstore.node.status import RECOVERY_ADVICE, problems_of
 from kvstore.placement.keyspaces import ALL_TO_ALL, STAR, Settings
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.multileader import host, known, put
+from tests.support.node.three_nodes import SteppedCluster
 
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 QUICK = StorageConfig(flush_interval_ms=20)
@@ -56,25 +54,6 @@ def made(nodes: int = 3, topology: str = ALL_TO_ALL, hub: str = "", **config: in
 @pytest.fixture
 def notes() -> tuple[SteppedCluster, GroupId]:
     return made()
-
-
-def put(cluster: SteppedCluster, group: GroupId, value: bytes, key: bytes = b"k", **more: Any) -> WriteRequest:
-    cluster.sequence += 1
-    batch = batch_of(77, 0, [Command(cluster.sequence, Kind.PUT.value, key, value)])
-    return WriteRequest(group, encode(batch), **more)
-
-
-def known(cluster: SteppedCluster, node: NodeId, group: GroupId, key: bytes = b"k") -> Versions:
-    answer = cluster.answer(node, ReadRequest(group, [key]))
-    assert isinstance(answer, Found), answer
-    (record,) = msgspec.msgpack.decode(answer.versions)
-    return decode(record) if record else Versions({})
-
-
-def host(cluster: SteppedCluster, node: NodeId, group: GroupId) -> MultileaderPartition:
-    found = cluster.nodes[node].replicas.multileader_partition(group)
-    assert found is not None
-    return found
 
 
 def test_commits_that_arrive_together_are_applied_in_several_steps(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -12,7 +12,7 @@ from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk, WipeDisk
 from kvstore.sim.machine import NullObserver
 from kvstore.sim.offline_machine import OfflineMachine
 from kvstore.testing import SimCluster
-from tests.replication.leaderless.cluster import DictTable
+from tests.support.leaderless.cluster import DictTable
 
 NODES = ("n1", "n2", "n3")
 

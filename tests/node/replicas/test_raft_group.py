@@ -18,7 +18,7 @@ from kvstore.node.requests.messages import (
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import HISTORY, META, OUTCOME, VALUE, meta_key, table_range
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.three_nodes import SteppedCluster
 
 FOUNDED_MS = 3_000
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvstore.core.ids import METADATA_GROUP, GroupId, Index, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, Index
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.metadata.group import MetadataState, put_floor
@@ -13,7 +13,8 @@ from kvstore.placement.keyspaces import Settings
 from kvstore.storage import group_metadata
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import hard_state_key, log_range
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.disks import groups_of
+from tests.support.node.three_nodes import SteppedCluster
 
 FOUNDED_MS = 4_000
 
@@ -31,12 +32,6 @@ def step_until(cluster: SteppedCluster, holds: Callable[[], bool], ms: int = 10_
         to, event = cluster.inbox.popleft()
         if to in cluster.nodes:
             cluster.step(to, [event])
-
-
-def groups_of(cluster: SteppedCluster, keyspace: str, by: NodeId) -> list[GroupId]:
-    ring = cluster.nodes[by].ring
-    assert ring is not None
-    return [partition.group for partition in ring.keyspace(keyspace).partitions]
 
 
 def test_a_node_that_dies_right_after_a_metadata_snapshot_opens_its_groups_afterwards() -> None:

@@ -5,7 +5,7 @@ from kvstore.node.requests.cluster_requests import PlanRequest
 from kvstore.node.requests.forwards import HELD_MS_MAX
 from kvstore.node.requests.messages import AdminResult
 from kvstore.placement.cluster_plan import ShowPlan
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.three_nodes import SteppedCluster
 
 
 def frame(cluster, sender, *messages, boot=None):

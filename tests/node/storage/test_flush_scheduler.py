@@ -19,7 +19,7 @@ from kvstore.placement.keyspaces import Settings
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import STATE_TABLES, VALUE, table_range
 from kvstore.testing import SimCluster
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.three_nodes import SteppedCluster
 
 FOUNDED_MS = 3_000
 N1 = NodeId("n1")

@@ -10,7 +10,7 @@ from kvstore.node.status import problems_of
 from kvstore.node.storage.rollback import accept
 from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk, WipeDisk
 from kvstore.testing import SimCluster
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.three_nodes import SteppedCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 

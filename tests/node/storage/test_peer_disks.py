@@ -30,8 +30,8 @@ from kvstore.storage.disk_history import DiskHistory
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import PEER_DISKS
 from kvstore.storage.memory_engine import MemoryEngine
-from tests.node.three_nodes import SteppedCluster
-from tests.sim.raw_client import RawClient, RawClientBehavior
+from tests.support.node.three_nodes import SteppedCluster
+from tests.support.sim.raw_client import RawClient, RawClientBehavior
 
 N1, N2, N3 = (NodeId(f"n{number}") for number in (1, 2, 3))
 

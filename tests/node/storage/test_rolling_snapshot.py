@@ -29,7 +29,7 @@ from kvstore.storage.group_metadata import (
 )
 from kvstore.storage.keys import DELETING, META, OUTCOME, PARTITION, STATE_TABLES, VALUE, table_range
 from kvstore.storage.memory_engine import MemoryEngine
-from tests.node.storage.test_snapshot_transfer import bare
+from tests.support.node.disks import bare
 
 GROUP, OWN = 1, 100
 SETTINGS = PartitionSettings(1, 1, 1, 1)

@@ -6,15 +6,14 @@ import pytest
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import Persisted
-from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.requests.messages import AdminResult, DropKeyspaceRequest, Failure, Scrubbed, ScrubRequest
 from kvstore.node.storage import scrubber
 from kvstore.node.storage.scrubber import ScrubStatus
-from kvstore.storage.engine import DiskBatch
-from kvstore.storage.keys import META, OUTCOME, VALUE, table_range
+from kvstore.storage.keys import META, OUTCOME, VALUE
 from kvstore.testing import SimCluster
-from tests.node.leaderless.test_partition import N1, N2, N3, Carts
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.carts import N1, N2, N3, Carts
+from tests.support.node.disks import flip
+from tests.support.node.three_nodes import SteppedCluster
 
 
 def scrubbed(cluster: SteppedCluster, name: NodeId, ms: int = 6_000) -> Scrubbed:
@@ -27,19 +26,6 @@ def scrubbed(cluster: SteppedCluster, name: NodeId, ms: int = 6_000) -> Scrubbed
 
 def state(cluster: SteppedCluster, name: NodeId) -> ScrubStatus:
     return cluster.nodes[name].scrubber.status
-
-
-def flip(cluster: SteppedCluster, name: NodeId, group: GroupId, table: bytes, end: bytes = b"") -> bytes:
-    """Flip a bit in a row whose key ends so; its key in the engine."""
-    host = cluster.nodes[name].replicas.get(group)
-    assert host is not None
-    data = host.data if isinstance(host, LeaderPartition) else host.group_metadata.data_id
-    rows = [row for row in cluster.engines[name].scan(*table_range(table, data)) if row[0].endswith(end)]
-    key, row = rows[0]
-    batch = DiskBatch()
-    batch.put(key, row[:-1] + bytes([row[-1] ^ 1]))
-    cluster.engines[name].commit(batch)
-    return key
 
 
 def test_a_flipped_bit_in_the_metadata_is_repaired_before_the_next_start() -> None:

@@ -10,7 +10,7 @@ from kvstore.node.requests.messages import OutcomeRequest, ReadLevel, ReadReques
 from kvstore.node.status import problems_of
 from kvstore.placement.recovery_plan import Loss, plan_recovery
 from kvstore.replication.raft.messages import SnapshotChunk
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.three_nodes import SteppedCluster
 
 KEYS = [b"key:%d" % i for i in range(100)]
 OLD, NEW = b"o" * 1_000, b"n" * 1_000

@@ -19,6 +19,7 @@ from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import EXPIRY, HISTORY, META, OUTCOME, STATE_TABLES, VALUE, table_range
 from kvstore.storage.memory_engine import MemoryEngine
+from tests.support.node.disks import bare
 
 GROUP, PEER, OTHER = GroupId(1), NodeId("n2"), NodeId("n3")
 DATA, COPY = 5, 9
@@ -92,11 +93,6 @@ def copied(parts: list[Part]) -> MemoryEngine:
         receiver.store(batch, COPY, decode_part(part.data))
         engine.commit(batch)
     return engine
-
-
-def bare(engine: MemoryEngine, data: int) -> list[tuple[bytes, bytes]]:
-    """The rows of a state without their data id."""
-    return [(key[:1] + key[5:], row) for table in STATE_TABLES for key, row in engine.scan(*table_range(table, data))]
 
 
 @pytest.mark.parametrize("chunk_bytes", [1, 50, 700, 1 << 20])

@@ -11,7 +11,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.leaderless.effects import Refused, WriteRequested
 from kvstore.replication.leaderless.messages import Store
-from tests.replication.leaderless.cluster import LeaderlessCluster
+from tests.support.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 KEYS = [b"a", b"b", b"c"]

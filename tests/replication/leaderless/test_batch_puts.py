@@ -9,7 +9,7 @@ from kvstore.replication.events import Received, TimePassed
 from kvstore.replication.leaderless import replica, writes
 from kvstore.replication.leaderless.effects import Refused, WriteDone, WriteRequested, WritesRequested
 from kvstore.replication.leaderless.messages import Fetch, Fetched, Store
-from tests.replication.leaderless.cluster import LeaderlessCluster
+from tests.support.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 KEYS = [b"k%d" % number for number in range(12)]

@@ -14,7 +14,7 @@ from kvstore.core.errors import InvalidRequest, NotReady
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.events import TimePassed
 from kvstore.replication.leaderless.effects import Refused, WriteDone, WriteRequested
-from tests.replication.leaderless.cluster import LeaderlessCluster
+from tests.support.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 KEY = b"k"

@@ -8,7 +8,7 @@ from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.leaderless.effects import Refused, WriteRequested, WritesRequested
 from kvstore.replication.leaderless.handoff import fallback_nodes_of
 from kvstore.replication.leaderless.messages import NotStored, Store
-from tests.replication.leaderless.cluster import LeaderlessCluster
+from tests.support.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3, N4, N5 = (NodeId(f"n{i}") for i in range(1, 6))
 

@@ -5,7 +5,7 @@ from kvstore.replication.events import PeerDown, TimePassed
 from kvstore.replication.leaderless.effects import ReadDone
 from kvstore.replication.leaderless.hedging import RESERVE
 from kvstore.replication.leaderless.messages import Fetch
-from tests.replication.leaderless.cluster import LeaderlessCluster
+from tests.support.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 KEY = b"k"

@@ -6,8 +6,8 @@ from kvstore.core.causality import Sibling
 from kvstore.core.dropped_values import DroppedValue, Reason, operation_id_of
 from kvstore.core.ids import NodeId, OperationId
 from kvstore.replication.leaderless.effects import WriteDone
-from tests.replication.leaderless.cluster import LeaderlessCluster
-from tests.replication.leaderless.test_causal_runs import KEY, CausalRun
+from tests.support.leaderless.causal_run import KEY, CausalRun
+from tests.support.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3, G1 = NodeId("n1"), NodeId("n2"), NodeId("n3"), NodeId("n4")
 

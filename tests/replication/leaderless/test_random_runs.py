@@ -11,8 +11,8 @@ from kvstore.core.causality import EMPTY_VERSIONS, Versions, merged
 from kvstore.core.ids import NodeId
 from kvstore.replication.events import TimePassed
 from kvstore.replication.leaderless.effects import Answer, ReadDone, WriteDone
-from tests.replication.leaderless.cluster import LeaderlessCluster
-from tests.seeds import heavy_after
+from tests.support.leaderless.cluster import LeaderlessCluster
+from tests.support.seeds import heavy_after
 
 KEY = b"k"
 

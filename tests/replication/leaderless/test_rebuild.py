@@ -5,7 +5,7 @@ import pytest
 from kvstore.core.ids import NodeId
 from kvstore.replication.events import PeerDown, PeerUp, TimePassed
 from kvstore.replication.leaderless.messages import PageFetched
-from tests.replication.leaderless.cluster import LeaderlessCluster
+from tests.support.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3, N4, N5 = map(NodeId, ("n1", "n2", "n3", "n4", "n5"))
 KEYS = [b"a", b"b", b"c"]

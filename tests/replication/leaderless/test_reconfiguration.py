@@ -12,7 +12,7 @@ from kvstore.replication.leaderless.configuration import ChangeStep, Configurati
 from kvstore.replication.leaderless.effects import ReadDone, WriteDone
 from kvstore.replication.leaderless.messages import PageFetched, Store
 from kvstore.replication.leaderless.reconfiguration import unfinished_work
-from tests.replication.leaderless.changing_cluster import ChangingCluster
+from tests.support.leaderless.changing_cluster import ChangingCluster
 
 MAJORITY = 0
 END = ChangeStep.NONE

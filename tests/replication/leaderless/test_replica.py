@@ -14,7 +14,7 @@ from kvstore.replication.leaderless.effects import (
     Refused,
 )
 from kvstore.replication.leaderless.messages import Fetched, Store
-from tests.replication.leaderless.cluster import LeaderlessCluster
+from tests.support.leaderless.cluster import LeaderlessCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 KEY = b"k"

@@ -11,7 +11,7 @@ from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.change_sets import decode_commit
 from kvstore.replication.multileader.effects import WriteDone, WriteRequested, WritesRequested
 from kvstore.replication.multileader.messages import Commits
-from tests.replication.multileader.cluster import MultileaderCluster
+from tests.support.multileader.cluster import MultileaderCluster
 
 N1, N2 = NodeId("n1"), NodeId("n2")
 KEYS = [b"a", b"b", b"c"]

@@ -11,7 +11,7 @@ from kvstore.replication.multileader import writes
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, SIBLINGS, Policy
 from kvstore.replication.multileader.effects import WriteDone, WriteRequested, WritesRequested
 from kvstore.replication.multileader.log import decode_step
-from tests.replication.multileader.cluster import MultileaderCluster
+from tests.support.multileader.cluster import MultileaderCluster
 
 KEYS = [b"key%d" % number for number in range(8)]
 

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.core.ids import NodeId
 from kvstore.replication.events import RowDamaged
-from tests.replication.multileader.cluster import MultileaderCluster
+from tests.support.multileader.cluster import MultileaderCluster
 
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 

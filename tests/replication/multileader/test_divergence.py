@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.replication.multileader.divergence import count_unsendable_writes
-from tests.replication.multileader.cluster import MultileaderCluster
+from tests.support.multileader.cluster import MultileaderCluster
 
 
 def unsendable(cluster):

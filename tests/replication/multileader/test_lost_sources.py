@@ -8,8 +8,8 @@ from kvstore.core.crdt.updates import Type, Update, Verb
 from kvstore.core.ids import NodeId
 from kvstore.replication.multileader.conflict_policies import CRDT, LAST_WRITER_WINS, SIBLINGS
 from kvstore.replication.multileader.messages import Commits, FetchState, Message
-from tests.replication.multileader.cluster import MultileaderCluster
-from tests.replication.multileader.test_state_transfer import join, run_until, same_rows
+from tests.support.multileader.cluster import MultileaderCluster
+from tests.support.multileader.steps import join, run_until, same_rows
 
 N1, N2, N3, N4, LAPTOP = map(NodeId, ("n1", "n2", "n3", "n4", "laptop"))
 KEYS = (b"a", b"b", b"c")

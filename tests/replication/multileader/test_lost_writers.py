@@ -5,7 +5,7 @@ from kvstore.core.ids import NodeId
 from kvstore.replication.events import Received
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS
 from kvstore.replication.multileader.messages import Applied
-from tests.replication.multileader.cluster import MultileaderCluster
+from tests.support.multileader.cluster import MultileaderCluster
 
 N1, N2, N3, LAPTOP = map(NodeId, ("n1", "n2", "n3", "laptop"))
 

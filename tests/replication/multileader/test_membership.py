@@ -14,7 +14,7 @@ from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS, 
 from kvstore.replication.multileader.effects import Refused, WriteDone
 from kvstore.replication.multileader.membership import ALL_LEADERS, Membership
 from kvstore.replication.multileader.messages import Commits
-from tests.replication.multileader.cluster import LeaderDisk, MultileaderCluster
+from tests.support.multileader.cluster import LeaderDisk, MultileaderCluster
 
 OLD, NEW = ("n1", "n2", "n3"), ("n1", "n2", "n4")
 

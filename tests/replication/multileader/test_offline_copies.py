@@ -9,9 +9,9 @@ from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import decode_commit
 from kvstore.replication.multileader.messages import Commits
 from kvstore.server.offline.home_cluster import SyncBarrier
-from tests.replication.multileader.cluster import MultileaderCluster
-from tests.replication.multileader.test_offline_leaders import N1, N2, N3, SOME, all_have
-from tests.replication.multileader.test_random_runs import check_once
+from tests.support.multileader.cluster import MultileaderCluster
+from tests.support.multileader.random_run import check_once
+from tests.support.multileader.steps import N1, N2, N3, SOME, all_have
 
 with_and_without_prefix = pytest.mark.parametrize("prefix", [b"a", b""])
 

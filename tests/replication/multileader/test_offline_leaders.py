@@ -18,11 +18,10 @@ from kvstore.replication.multileader.effects import HomeRefused, Refused
 from kvstore.replication.multileader.log_shipping import OfflineRelation
 from kvstore.replication.multileader.messages import Applied, Commits, StateFetched
 from kvstore.replication.multileader.replica import MultileaderReplica
-from tests.replication.multileader.cluster import MultileaderCluster
-from tests.replication.multileader.test_random_runs import RandomRun, check_end, check_once
-from tests.seeds import heavy_after
-
-N1, N2, N3, SOME, ALL = map(NodeId, ("n1", "n2", "n3", "some", "all"))
+from tests.support.multileader.cluster import MultileaderCluster
+from tests.support.multileader.random_run import RandomRun, check_end, check_once
+from tests.support.multileader.steps import ALL, N1, N2, N3, SOME, all_have
+from tests.support.seeds import heavy_after
 
 
 class OfflineLeaderRun(RandomRun):
@@ -71,10 +70,6 @@ def test_offline_leaders_converge_when_disks_of_the_cluster_are_lost(seed: int) 
 
 def test_examples_in_docstrings_are_true() -> None:
     assert doctest.testmod(log_shipping).failed == 0
-
-
-def all_have(cluster: MultileaderCluster, key: bytes, value: bytes) -> bool:
-    return all(cluster.tables[name].known(key).values == [value] for name in cluster.members)
 
 
 def test_a_lost_disk_is_not_filled_from_a_leader_with_a_prefix() -> None:

@@ -9,7 +9,7 @@ from kvstore.replication.events import RowDamaged
 from kvstore.replication.multileader.conflict_policies import CRDT, SIBLINGS
 from kvstore.replication.multileader.effects import Refused
 from kvstore.replication.multileader.messages import Commits
-from tests.replication.multileader.cluster import MultileaderCluster
+from tests.support.multileader.cluster import MultileaderCluster
 
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 

@@ -18,7 +18,7 @@ from kvstore.replication.multileader.change_sets import Change, Commit, decode_c
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS
 from kvstore.replication.multileader.effects import PageDone, Refused, WriteRequested, WritesRequested
 from kvstore.replication.multileader.messages import Applied, Commits, StateFetched, Truncated
-from tests.replication.multileader.cluster import MultileaderCluster
+from tests.support.multileader.cluster import MultileaderCluster
 
 N1, N2, N3 = map(NodeId, ("n1", "n2", "n3"))
 

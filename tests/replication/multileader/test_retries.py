@@ -7,7 +7,7 @@ from kvstore.replication.attempts import Attempt
 from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS
 from kvstore.replication.multileader.effects import WriteRequested, WritesRequested
-from tests.replication.multileader.cluster import MultileaderCluster
+from tests.support.multileader.cluster import MultileaderCluster
 
 
 @pytest.mark.parametrize(("leader", "values"), [("n1", [b"retried"]), ("n2", [])])

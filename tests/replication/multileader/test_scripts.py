@@ -1,10 +1,10 @@
-"""Every script in tests/scripts/multileader gives its recorded output. `python -m tests.golden` rewrites them."""
+"""Every script in tests/scripts/multileader gives its recorded output; see `tests.support.golden`."""
 
 from pathlib import Path
 
 import pytest
 
-from tests import golden
+from tests.support import golden
 
 
 @pytest.mark.parametrize("path", golden.scripts("multileader"), ids=lambda path: path.stem)

@@ -1,52 +1,19 @@
 """Leaders that catch up from one that takes writes meanwhile, collects tombstones, goes away, or loses its disk."""
 
-from collections.abc import Callable
-
 import pytest
 
 from kvstore.core.ids import NodeId
 from kvstore.placement.hashing import key_hash
 from kvstore.placement.keyspaces import TOPOLOGIES
-from kvstore.replication.events import PeerUp, TimePassed
+from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS
 from kvstore.replication.multileader.log_shipping import Link
 from kvstore.replication.multileader.messages import Commits, FetchState, Message
 from kvstore.replication.multileader.state_transfer import LEAVES
-from tests.replication.multileader.cluster import MultileaderCluster
+from tests.support.multileader.cluster import MultileaderCluster
+from tests.support.multileader.steps import join, run_until, same_rows
 
 N1, N2, N3, N4 = map(NodeId, ("n1", "n2", "n3", "n4"))
-
-
-def run_until(
-    cluster: MultileaderCluster, is_enough: Callable[[], object], on_next: Callable[[Message], bool] = lambda _: True
-) -> None:
-    """Deliver message by message. `on_next` is called before each, and returns whether it arrives."""
-    for _ in range(1_000):
-        for name in cluster.names:
-            cluster.sync(name)
-        if is_enough():
-            return
-        if not cluster.in_flight:
-            cluster.now += 100
-            for name in cluster.names:
-                cluster.handle_event(name, TimePassed())
-        elif on_next(cluster.in_flight[0][2]):
-            cluster.deliver()
-        else:
-            del cluster.in_flight[0]
-    raise AssertionError("that never happens")
-
-
-def join(cluster: MultileaderCluster, one: NodeId, other: NodeId) -> None:
-    """Reconnect these leaders."""
-    cluster.cut.discard(frozenset((one, other)))
-    cluster.handle_event(one, PeerUp(other))
-    cluster.handle_event(other, PeerUp(one))
-
-
-def same_rows(cluster: MultileaderCluster) -> bool:
-    first, *others = (table.rows for table in cluster.tables.values())
-    return all(rows == first for rows in others)
 
 
 @pytest.mark.parametrize("topology", TOPOLOGIES)

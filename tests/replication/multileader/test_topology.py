@@ -10,7 +10,7 @@ from kvstore.core.ids import NodeId
 from kvstore.placement.keyspaces import ALL_TO_ALL, RING, STAR, TOPOLOGIES
 from kvstore.replication.multileader.log_shipping import ShippingScope, current_hub, shares
 from kvstore.replication.multileader.messages import Commits
-from tests.replication.multileader.cluster import MultileaderCluster
+from tests.support.multileader.cluster import MultileaderCluster
 
 NEVER = 1_000_000_000
 N1, N2, N3, N4 = (NodeId(f"n{number}") for number in range(1, 5))

@@ -6,22 +6,11 @@ from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.replication.raft.effects import Persisted, ProposalRequested, Received, TransferLeadership
 from kvstore.replication.raft.messages import AppendReply, AppendRequest
-from kvstore.replication.raft.replica import RaftSettings
-from tests.raft_cluster import RaftCluster
-from tests.replication.raft.invariants import RaftInvariants
+from tests.support.raft.invariants import RaftInvariants
+from tests.support.raft.raft_cluster import RaftCluster
+from tests.support.raft.steps import appends, led_by_n1
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
-
-
-def led_by_n1(count: int = 3, **settings: int) -> RaftCluster:
-    names = [f"n{number}" for number in range(1, count + 1)]
-    cluster = RaftCluster(names, settings=RaftSettings(**settings), watch=RaftInvariants())  # type: ignore[arg-type]
-    cluster.elect("n1")
-    return cluster
-
-
-def appends(cluster: RaftCluster, to: str) -> list[AppendRequest]:
-    return [m.message for m in cluster.in_flight if m.to == to and isinstance(m.message, AppendRequest)]
 
 
 def rejection(rejected: int, hint: LogPosition, match: int = 0) -> Received:

@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.replication.raft.effects import TransferLeadership
-from tests.replication.raft.test_append import appends, led_by_n1
+from tests.support.raft.steps import appends, led_by_n1
 
 DEFER_MS = 10
 

@@ -13,8 +13,8 @@ from kvstore.replication.raft.messages import (
     VoteRequest,
 )
 from kvstore.replication.raft.replica import Role
-from tests.raft_cluster import RaftCluster
-from tests.replication.raft.invariants import RaftInvariants
+from tests.support.raft.invariants import RaftInvariants
+from tests.support.raft.raft_cluster import RaftCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 

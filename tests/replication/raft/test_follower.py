@@ -3,8 +3,8 @@
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Damaged, Received
 from kvstore.replication.raft.messages import Heartbeat
-from tests.raft_cluster import RaftCluster
-from tests.replication.raft.invariants import RaftInvariants
+from tests.support.raft.invariants import RaftInvariants
+from tests.support.raft.raft_cluster import RaftCluster
 
 N1, N2 = NodeId("n1"), NodeId("n2")
 

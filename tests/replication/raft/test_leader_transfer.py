@@ -6,8 +6,8 @@ from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import PeerDown, PeerUp, Received, TransferLeadership
 from kvstore.replication.raft.messages import AppendReply, TimeoutNow
 from kvstore.replication.raft.replica import RaftSettings
-from tests.raft_cluster import RaftCluster, StepObserver
-from tests.replication.raft.invariants import RaftInvariants
+from tests.support.raft.invariants import RaftInvariants
+from tests.support.raft.raft_cluster import RaftCluster, StepObserver
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 

@@ -5,8 +5,8 @@ from msgspec.structs import replace
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Received, TimePassed
 from kvstore.replication.raft.messages import AppendReply, HeartbeatReply
-from tests.raft_cluster import RaftCluster, StepObserver
-from tests.replication.raft.invariants import RaftInvariants
+from tests.support.raft.invariants import RaftInvariants
+from tests.support.raft.raft_cluster import RaftCluster, StepObserver
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 

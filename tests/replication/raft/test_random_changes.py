@@ -11,7 +11,7 @@ from kvstore.core.voter_status import VoterStatus
 from kvstore.replication.raft.configuration import Configuration, Membership, RefusedChangeError
 from kvstore.replication.raft.configuration_log import ConfigurationLog, decode_configuration
 from kvstore.replication.raft.effects import ChangeRequested, Damaged, PeerDown, PreferenceChanged
-from tests.replication.raft.random_events import RandomRun
+from tests.support.raft.random_events import RandomRun
 
 SEEDS, STEPS = 25, 4_000
 

@@ -16,10 +16,10 @@ from hypothesis import strategies as st
 from kvstore.replication.raft.effects import Effects, Event
 from kvstore.replication.raft.messages import VoteReply, VoteRequest
 from kvstore.replication.raft.replica import RaftSettings
-from tests.raft_cluster import RaftCluster, RaftNode
-from tests.replication.raft.invariants import RaftInvariants
-from tests.replication.raft.random_events import RandomRun
-from tests.seeds import heavy_after
+from tests.support.raft.invariants import RaftInvariants
+from tests.support.raft.raft_cluster import RaftCluster, RaftNode
+from tests.support.raft.random_events import RandomRun
+from tests.support.seeds import heavy_after
 
 SEEDS, STEPS = 200, 4_000
 ROOT = Path(__file__).parents[3]

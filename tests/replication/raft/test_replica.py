@@ -12,8 +12,8 @@ from kvstore.replication.raft import effects, messages
 from kvstore.replication.raft.effects import Effects, Persisted, Received, TimePassed
 from kvstore.replication.raft.messages import AppendRequest, Heartbeat, RecoveryReply, TermQuery, VoteRequest
 from kvstore.replication.raft.replica import RaftReplica, RaftSettings
-from tests.raft_cluster import RaftCluster
-from tests.replication.raft.invariants import RaftInvariants
+from tests.support.raft.invariants import RaftInvariants
+from tests.support.raft.raft_cluster import RaftCluster
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 

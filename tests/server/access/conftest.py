@@ -1,7 +1,7 @@
 import pytest_asyncio
 
 from kvstore.node import config
-from tests.server.access.locked_cluster import locked_cluster
+from tests.support.server.locked_cluster import locked_cluster
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

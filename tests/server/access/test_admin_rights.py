@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from contextlib import suppress
 
 import grpc
 import msgspec
@@ -34,9 +33,9 @@ from kvstore.server.grpc_api import admission
 from kvstore.server.main import _SERVICES
 from kvstore.v1 import access_pb2, coordination_pb2, kv_pb2, peer_pb2, sync_pb2, testing_pb2
 from kvstore.v1 import admin_pb2 as pb
-from kvstore.wire.client_messages import decode_failure
-from tests.server.access.locked_cluster import SECRET, User, add_user, change, denied, may, shares_the_loop
-from tests.server.real_nodes import refused, until
+from tests.support.server.locked_cluster import SECRET, User, add_user, change, denied, may, shares_the_loop
+from tests.support.server.offline_requests import lead, refusal_of
+from tests.support.server.real_nodes import refused, until
 
 pytestmark = shares_the_loop
 OWN_SERVICES = [
@@ -167,27 +166,6 @@ async def test_the_conflict_ledger_shows_only_allowed_keys(cluster):
 
 
 # ── offline leaders ──
-
-
-async def lead(user, prefix, *messages):
-    """Return the stream of an offline leader that has sent these messages."""
-    timeline, stream = user.cluster.one.node.ring.timeline, user.sync.Lead()
-    names = {"cluster": "stage", "keyspace": "multileader", "name": f"of-{user.name}"}
-    await stream.write(
-        sync_pb2.SyncMessage(hello=sync_pb2.SyncHello(timeline=timeline, prefix=prefix, session=7, **names))
-    )
-    for message in messages:
-        await stream.write(sync_pb2.SyncMessage(messages=[peer_pb2.Addressed(**message)]))
-    return stream
-
-
-async def refusal_of(stream):
-    with suppress(asyncio.InvalidStateError):  # it was refused already
-        await stream.done_writing()
-    while (message := await stream.read()) is not grpc.aio.EOF:
-        if message.HasField("refused"):
-            return decode_failure(message.refused).error()
-    return None
 
 
 def commit(key, proof=99, left_out=0, stamp=1, origin=None, **fields):

@@ -37,7 +37,7 @@ from kvstore.server.access.operation_ids import client_id_of
 from kvstore.v1 import coordination_pb2 as coordination
 from kvstore.v1 import coordination_pb2_grpc as services
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.access.locked_cluster import (
+from tests.support.server.locked_cluster import (
     MODES,
     SECRET,
     add_user,
@@ -47,7 +47,7 @@ from tests.server.access.locked_cluster import (
     may,
     shares_the_loop,
 )
-from tests.server.real_nodes import refused
+from tests.support.server.real_nodes import refused
 
 pytestmark = shares_the_loop
 MINE, THEIRS = b"mine:key", b"theirs:key"

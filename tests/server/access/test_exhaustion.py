@@ -15,10 +15,10 @@ from kvstore.server.access import limits
 from kvstore.server.http import connection as http_connection
 from kvstore.server.http import server as http_server
 from kvstore.v1 import kv_pb2 as pb
-from tests.gateway.http.api_client import api_of
-from tests.server.access.locked_cluster import add_user, locked_cluster, may
-from tests.server.real_nodes import refused, running_cluster, until
-from tests.tls.certificate_files import Authority
+from tests.support.certificate_files import Authority
+from tests.support.gateway.api_client import api_of
+from tests.support.server.locked_cluster import add_user, locked_cluster, may
+from tests.support.server.real_nodes import refused, running_cluster, until
 
 pytestmark = [pytest.mark.asyncio]
 MIB = 1 << 20

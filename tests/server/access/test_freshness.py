@@ -9,9 +9,9 @@ from kvstore.node.config import AuthConfig
 from kvstore.node.requests.messages import FeedRequest
 from kvstore.sim.faults import NetworkFaults, Weather
 from kvstore.v1 import admin_pb2 as pb
-from tests.server.access.gated_simulation import GatedCluster
-from tests.server.access.locked_cluster import PASSWORD, add_user, lock, may
-from tests.server.real_nodes import running_cluster, until
+from tests.support.server.gated_simulation import GatedCluster
+from tests.support.server.locked_cluster import PASSWORD, add_user, lock, may
+from tests.support.server.real_nodes import running_cluster, until
 
 ADMIN, READ = may("a", ""), may("r", "default")
 

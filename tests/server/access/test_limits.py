@@ -12,8 +12,8 @@ from kvstore.core.transaction_messages import CommitBatch, CommitRequest, Prepar
 from kvstore.node.requests.messages import FeedRequest, Found, ReadRequest, WriteRequest
 from kvstore.server.access import fairness, limits
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.access.locked_cluster import User, add_user, error_of, may, shares_the_loop
-from tests.server.real_nodes import DEADLINE_MS, RawFramedSession, get, refused, running_cluster, until
+from tests.support.server.locked_cluster import User, add_user, error_of, may, shares_the_loop
+from tests.support.server.real_nodes import DEADLINE_MS, RawFramedSession, get, refused, running_cluster, until
 
 pytestmark = shares_the_loop
 

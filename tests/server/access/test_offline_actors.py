@@ -12,9 +12,9 @@ from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import Change, Commit, encode_commit
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.v1 import peer_pb2
-from tests.server.access.locked_cluster import PASSWORD, add_user, lock, may, shares_the_loop
-from tests.server.access.test_admin_rights import lead, refusal_of
-from tests.server.real_nodes import running_cluster, until
+from tests.support.server.locked_cluster import PASSWORD, add_user, lock, may, shares_the_loop
+from tests.support.server.offline_requests import lead, refusal_of
+from tests.support.server.real_nodes import running_cluster, until
 
 pytestmark = shares_the_loop
 KEYSPACE = "multileader"

@@ -16,7 +16,7 @@ from kvstore.server.grpc_api import admission, record_encoding
 from kvstore.server.grpc_api.kv_service import KvService
 from kvstore.server.grpc_api.watch import WAIT_MS as POLL_MS
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.access.locked_cluster import (
+from tests.support.server.locked_cluster import (
     SECRET,
     User,
     add_user,
@@ -27,7 +27,7 @@ from tests.server.access.locked_cluster import (
     may,
     shares_the_loop,
 )
-from tests.server.real_nodes import RawFramedSession, RawSession, refused, running_cluster, until
+from tests.support.server.real_nodes import RawFramedSession, RawSession, refused, running_cluster, until
 
 pytestmark = shares_the_loop
 WAIT_MS = 300_000

@@ -13,7 +13,7 @@ from kvstore.core.errors import KvError, UnknownKeyspace
 from kvstore.core.rights import Grant, Right
 from kvstore.node.config import AuthConfig
 from kvstore.v1 import access_pb2, admin_pb2
-from tests.server.access.gated_simulation import GatedCluster
+from tests.support.server.gated_simulation import GatedCluster
 
 SEEDS = int(os.environ.get("KVSTORE_ACCESS_SEEDS", "1"))
 BOUND_MS = 2_000

@@ -11,8 +11,8 @@ from kvstore.core.transaction_messages import CommitBatch, CommitRequest, Prepar
 from kvstore.node.requests.messages import PageRequest, ReadLevel, ReadRequest, WriteRequest
 from kvstore.sim.faults import ClockJump
 from kvstore.v1 import admin_pb2
-from tests.server.access.gated_simulation import GatedCluster
-from tests.server.access.locked_cluster import may
+from tests.support.server.gated_simulation import GatedCluster
+from tests.support.server.locked_cluster import may
 
 SNAPSHOT = ReadLevel.SNAPSHOT
 

@@ -18,7 +18,7 @@ from kvstore.server.access.authentication import Credentials, parse_authorizatio
 from kvstore.server.access.root_password import RESET_FILE
 from kvstore.v1 import access_pb2 as pb
 from kvstore.v1 import kv_pb2
-from tests.server.real_nodes import InProcessCluster, refused, running_cluster, until
+from tests.support.server.real_nodes import InProcessCluster, refused, running_cluster, until
 
 ROOT, ADA = "root:root-secret", "ada:ada-secret"
 QUICK = RaftConfig(election_timeout_ms_min=100, election_timeout_ms_max=200, heartbeat_ms=20)

@@ -8,8 +8,8 @@ from kvstore.core.errors import StorageFull
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.node.requests.messages import WriteRequest
 from kvstore.server.access.admin_rules import CREATE_WATCH_GROUPS
-from tests.server.access.gated_simulation import GatedCluster
-from tests.server.access.locked_cluster import may
+from tests.support.server.gated_simulation import GatedCluster
+from tests.support.server.locked_cluster import may
 
 
 def test_the_state_of_watch_groups_has_a_quota_that_an_administrator_can_raise(monkeypatch):

@@ -19,9 +19,9 @@ from kvstore.server.admin.maintenance import merge_pages
 from kvstore.storage.keys import value_prefix
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1 import kv_pb2
-from tests.server.http.test_http_server import fetch
-from tests.server.real_nodes import InProcessCluster, refused, running_cluster, until
-from tests.server.test_failures import rot
+from tests.support.server.damage import rot
+from tests.support.server.http_requests import fetch
+from tests.support.server.real_nodes import InProcessCluster, refused, running_cluster, until
 
 
 def replica(cluster: InProcessCluster, name: str) -> tuple[int, bytes]:

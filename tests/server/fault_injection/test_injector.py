@@ -17,7 +17,7 @@ from kvstore.server.fault_injection import disk
 from kvstore.server.fault_injection.injector import FILE, NodeFaultInjector
 from kvstore.v1 import testing_pb2 as pb
 from kvstore.v1 import testing_pb2_grpc
-from tests.server.real_nodes import (
+from tests.support.server.real_nodes import (
     TIMEOUT_S,
     InProcessCluster,
     RawSession,
@@ -28,7 +28,7 @@ from tests.server.real_nodes import (
     until,
     values_of,
 )
-from tests.server.real_nodes import pb as kv
+from tests.support.server.real_nodes import pb as kv
 
 FAULTS = config.TestingConfig(faults=True)
 KEY = b"key"

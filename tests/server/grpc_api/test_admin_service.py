@@ -14,7 +14,7 @@ from kvstore.placement.keyspaces import Settings
 from kvstore.v1 import admin_pb2 as pb
 from kvstore.v1 import kv_pb2
 from kvstore.wire.rings import decode_ring
-from tests.server.real_nodes import InProcessCluster, refused, running_cluster, until
+from tests.support.server.real_nodes import InProcessCluster, refused, running_cluster, until
 
 INVALID, NOT_FOUND = grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.NOT_FOUND
 

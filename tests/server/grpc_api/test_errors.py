@@ -24,8 +24,8 @@ from kvstore.server.grpc_api.errors import (
 from kvstore.v1 import admin_pb2, details_pb2
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import decode_failure
-from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster
-from tests.server.test_integer_limits import REQUESTS
+from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster
+from tests.support.server.unary_requests import REQUESTS
 
 METADATA_BYTES_MAX = 8 << 10
 """What grpc-java takes by default; each entry counts 32 bytes more than its name and value."""

@@ -6,8 +6,8 @@ from pathlib import Path
 import grpc
 
 from kvstore.v1 import kv_pb2 as pb
-from tests.garbage import VALUE, no_values_in_cycles
-from tests.server.real_nodes import running_cluster
+from tests.support.garbage import VALUE, no_values_in_cycles
+from tests.support.server.real_nodes import running_cluster
 
 
 async def test_a_failed_put_frees_its_value(tmp_path: Path) -> None:

@@ -11,8 +11,8 @@ from grpc_health.v1 import health_pb2_grpc
 
 from kvstore.node.config import RaftConfig
 from kvstore.v1 import admin_pb2
-from tests.server.http.test_http_server import fetch
-from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster
+from tests.support.server.http_requests import fetch
+from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster
 
 SERVING, NOT_SERVING, UNKNOWN = (
     pb.HealthCheckResponse.ServingStatus.Value(name) for name in ("SERVING", "NOT_SERVING", "SERVICE_UNKNOWN")

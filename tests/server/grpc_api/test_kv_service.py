@@ -14,7 +14,7 @@ from kvstore.node.node import Node
 from kvstore.server.grpc_api import kv_service
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster
+from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster
 
 INVALID, NOT_FOUND = grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.NOT_FOUND
 MIB = 1 << 20

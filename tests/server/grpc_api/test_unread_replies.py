@@ -11,7 +11,7 @@ from kvstore.server.grpc_api import unread_replies
 from kvstore.server.grpc_api.unread_replies import UnreadReplies
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import kv_pb2_grpc
-from tests.server.real_nodes import running_cluster, until
+from tests.support.server.real_nodes import running_cluster, until
 
 MIB = 1 << 20
 CALLS = 12

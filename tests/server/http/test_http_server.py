@@ -12,14 +12,8 @@ from kvstore.server.http import server as http_server
 from kvstore.storage.lmdb_engine import LmdbEngine
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster
-
-
-async def fetch(cluster: InProcessCluster, name: str, path: str) -> tuple[int, str]:
-    listen = cluster.config(name).listen
-    assert listen is not None
-    async with aiohttp.ClientSession() as session, session.get(f"http://{listen.http}{path}") as response:
-        return response.status, await response.text()
+from tests.support.server.http_requests import fetch
+from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster
 
 
 async def test_a_node_that_waits_for_its_founding_is_live_but_not_ready(tmp_path: Path) -> None:

@@ -27,7 +27,7 @@ from kvstore.server.offline.offline_sync import SyncStream
 from kvstore.v1 import admin_pb2, peer_pb2, sync_pb2_grpc
 from kvstore.v1 import sync_pb2 as pb
 from kvstore.wire.client_messages import decode_failure
-from tests.server.real_nodes import DEADLINE_MS, InProcessCluster, running_cluster, until
+from tests.support.server.real_nodes import DEADLINE_MS, InProcessCluster, running_cluster, until
 
 
 @pytest.fixture

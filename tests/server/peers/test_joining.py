@@ -23,7 +23,8 @@ from kvstore.server.peers import joining
 from kvstore.server.peers.joining import join_cluster
 from kvstore.server.process.shared_machine import configs_on_machine
 from kvstore.server.storage.data_directory import make_unused
-from tests.server.real_nodes import TIMEOUT_S, config_of, members_on, running_cluster, until
+from tests.support.server.joining import joined, new_node
+from tests.support.server.real_nodes import TIMEOUT_S, config_of, members_on, running_cluster, until
 
 
 @pytest.fixture
@@ -32,19 +33,6 @@ async def cluster(tmp_path, monkeypatch):
     monkeypatch.setattr(PlanCoordinator, "on_heartbeat", lambda *arguments: False)
     async with running_cluster(tmp_path, 1) as cluster:
         yield cluster
-
-
-def new_node(cluster, name, ports=None):
-    line = replace(members_on(ports or free_ports(3))[0], id=name)
-    config = config_of(line, (line,), cluster.folder / name)
-    return replace(config, cluster=replace(config.cluster, join=(cluster.members[0].client,)))
-
-
-async def joined(cluster, config):
-    runtime = await cluster.start(config.node.id, config)
-    await join_cluster(runtime)
-    await until(lambda: runtime.node.is_ready, "the node has not joined")
-    return runtime
 
 
 async def remove(cluster, name):

@@ -22,7 +22,7 @@ from kvstore.server.peers.peer_connections import OutgoingPeerConnection
 from kvstore.v1 import admin_pb2, kv_pb2
 from kvstore.v1 import peer_pb2 as pb
 from kvstore.wire.frames import FRAME_BYTES_MAX, HEAD, encode_frame, encode_greeting
-from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster, until
+from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster, until
 
 MEMBERS = [NodeId("n1"), NodeId("n2"), NodeId("n3")]
 

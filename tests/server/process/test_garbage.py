@@ -12,7 +12,7 @@ from kvstore.replication.leaderless.replica import LeaderlessReplica
 from kvstore.server.process import garbage
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
-from tests.server.real_nodes import running_cluster, until
+from tests.support.server.real_nodes import running_cluster, until
 
 
 def count_replicas() -> int:

@@ -15,7 +15,7 @@ from kvstore.server.sessions import framed_endpoint
 from kvstore.server.sessions.framed_endpoint import FramedEndpoint
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, TOKEN_BYTES, encode_session_frame
-from tests.server.real_nodes import (
+from tests.support.server.real_nodes import (
     InProcessCluster,
     RawFramedSession,
     RawSession,

@@ -4,8 +4,8 @@ from pathlib import Path
 
 from kvstore.server.sessions.session import ServerSession
 from kvstore.v1 import kv_pb2 as pb
-from tests.garbage import VALUE, instances_of, no_values_in_cycles
-from tests.server.real_nodes import RawFramedSession, get, running_cluster, until
+from tests.support.garbage import VALUE, instances_of, no_values_in_cycles
+from tests.support.server.real_nodes import RawFramedSession, get, running_cluster, until
 
 
 async def test_a_lost_connection_frees_its_incomplete_message(tmp_path: Path) -> None:

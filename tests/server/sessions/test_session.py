@@ -14,8 +14,8 @@ from kvstore.node.requests.messages import AdminResult
 from kvstore.server.sessions import session
 from kvstore.storage.engine import DiskBatch
 from kvstore.v1 import kv_pb2 as pb
-from tests.node.three_nodes import config_of
-from tests.server.real_nodes import (
+from tests.support.node.three_nodes import config_of
+from tests.support.server.real_nodes import (
     DEADLINE_MS,
     InProcessCluster,
     RawFramedSession,

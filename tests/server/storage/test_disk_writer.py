@@ -15,8 +15,8 @@ from kvstore.core.errors import EmptyKey, KeyTooLarge, OutcomeUnknown, Overloade
 from kvstore.server.storage import lmdb_writer
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine, WriteTransaction
-from tests.server.disk_writer_fixture import KIB, MIB, WriterHarness, batch_of, harness_on, put
-from tests.sigkill import last_output
+from tests.support.server.disk_writer_fixture import KIB, MIB, WriterHarness, batch_of, harness_on, put
+from tests.support.sigkill import last_output
 
 ROOT = Path(__file__).parents[3]
 

@@ -16,8 +16,8 @@ from kvstore.storage.engine import DiskBatch
 from kvstore.storage.journal import load_position
 from kvstore.storage.keys import JOURNAL_POSITION, log_key, log_range
 from kvstore.storage.lmdb_engine import LmdbEngine
-from tests.server.data_folder import KIB, SIZE, DataFolder, G, append, append_all, entry, hand_over
-from tests.server.disk_writer_fixture import rows_in
+from tests.support.server.data_folder import KIB, SIZE, DataFolder, G, append, append_all, entry, hand_over
+from tests.support.server.disk_writer_fixture import rows_in
 
 
 @pytest.fixture

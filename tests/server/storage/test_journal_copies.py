@@ -15,7 +15,7 @@ from kvstore.storage.journal import load_position
 from kvstore.storage.keys import group_metadata_key, log_key, log_range, meta_key
 from kvstore.storage.lmdb_engine import WriteTransaction
 from kvstore.storage.memory_engine import MemoryEngine
-from tests.server.disk_writer_fixture import (
+from tests.support.server.disk_writer_fixture import (
     GROUP,
     KIB,
     MIB,
@@ -29,7 +29,7 @@ from tests.server.disk_writer_fixture import (
     rows_after_a_crash,
     rows_in,
 )
-from tests.server.real_nodes import until
+from tests.support.server.real_nodes import until
 
 LARGE = b"v" * 2 * KIB
 """An entry of this size starts a copy."""

@@ -26,7 +26,7 @@ from kvstore.storage.keys import (
 )
 from kvstore.storage.lmdb_engine import LmdbEngine, WriteTransaction
 from kvstore.storage.memory_engine import MemoryEngine
-from tests.server.disk_writer_fixture import (
+from tests.support.server.disk_writer_fixture import (
     KIB,
     MIB,
     WriterHarness,
@@ -39,7 +39,7 @@ from tests.server.disk_writer_fixture import (
     rows_after_a_crash,
     rows_in,
 )
-from tests.server.real_nodes import until
+from tests.support.server.real_nodes import until
 
 ROOT = Path(__file__).parents[3]
 G = GroupId(1)

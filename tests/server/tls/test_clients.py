@@ -16,8 +16,8 @@ from kvstore.server.peers.joining import error_of
 from kvstore.tls.certificates import TlsFiles
 from kvstore.tls.channels import open_channel
 from kvstore.v1 import admin_pb2, admin_pb2_grpc
-from tests.server.real_nodes import running_cluster, until
-from tests.tls.certificate_files import Authority
+from tests.support.certificate_files import Authority
+from tests.support.server.real_nodes import running_cluster, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -16,9 +16,9 @@ from kvstore.server.tls import listener
 from kvstore.tls import authority as making
 from kvstore.tls.certificates import TlsFiles
 from kvstore.wire.frames import encode_greeting
-from tests.server.peers.test_joining import joined, new_node
-from tests.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster, until
-from tests.tls.certificate_files import Authority
+from tests.support.certificate_files import Authority
+from tests.support.server.joining import joined, new_node
+from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, running_cluster, until
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ import pytest
 from kvstore.node.config.schema import split_address
 from kvstore.server.tls import node_tls
 from kvstore.tls.certificates import TlsFiles, subject_values
-from tests.server.real_nodes import InProcessCluster, until
-from tests.tls.certificate_files import Authority
+from tests.support.certificate_files import Authority
+from tests.support.server.real_nodes import InProcessCluster, until
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from chaos.checkers.isolation.check import check_lists, check_registers
 from chaos.checkers.isolation.levels import LEVELS
 from chaos.checkers.verdict import Answer
 from chaos.history import Operation, Outcome
-from tests.chaos.naive_isolation import explained
+from tests.support.chaos.naive_isolation import explained
 
 NAMES = (
     "snapshot-isolation",

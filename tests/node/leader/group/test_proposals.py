@@ -5,7 +5,7 @@ import pytest
 from kvstore.core.commands import Command, Kind
 from kvstore.node.config import RaftConfig
 from kvstore.node.requests.messages import Acks, Written
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.three_nodes import SteppedCluster
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.placement.keyspaces import Settings
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.three_nodes import SteppedCluster
 
 FOUNDED_MS = 3_000
 KEY = b"key"

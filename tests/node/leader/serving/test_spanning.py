@@ -16,7 +16,7 @@ from kvstore.core.transaction_messages import (
     decode_commit_results,
     decode_logged,
 )
-from kvstore.node.config import RaftConfig, StorageConfig
+from kvstore.node.config import StorageConfig
 from kvstore.node.effects import ClientRequest
 from kvstore.node.leader.group import log_retention
 from kvstore.node.leader.serving import spanning as spanning_requests
@@ -37,29 +37,11 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.placement.keyspaces import Settings
-from tests.node.test_hand_over import steps
-from tests.node.three_nodes import SteppedCluster
+from tests.support.node.hand_overs import steps
+from tests.support.node.spanning import KEYS, cluster, from_node, prepare, puts, spanning
+from tests.support.node.three_nodes import SteppedCluster
 
-KEYS = [b"key:%d" % i for i in range(24)]
-
-
-@pytest.fixture
-def cluster():
-    cluster = SteppedCluster(raft=RaftConfig(log_entries_max=16), storage=StorageConfig(flush_interval_ms=300))
-    cluster.run(3_000)
-    cluster.leader = cluster.leader_of(KEYS[0])
-    cluster.other_key = next(key for key in KEYS if cluster.group_of(key) != cluster.group_of(KEYS[0]))
-    return cluster
-
-
-def puts(cluster, value, keys=KEYS, **fields):
-    commands = [Command(cluster.sequence + 1 + i, Kind.PUT, key, value, **fields) for i, key in enumerate(keys)]
-    cluster.sequence += len(keys)
-    return commands
-
-
-def spanning(cluster, commands, acks=0):
-    return WriteRequest(cluster.group_of(KEYS[0]), encode(batch_of(77, 0, commands)), acks, spans=True)
+__all__ = ["cluster"]  # fixtures
 
 
 def read_all(cluster, name=None, **fields):
@@ -78,23 +60,6 @@ def each_value(cluster, name):
 
 def assert_refused(answer):
     assert isinstance(answer, Failure) and (answer.code, answer.definite) == ("WrongPartition", True), answer
-
-
-def from_node(cluster, batch, key):
-    """Append what only a coordinator may send, without waiting for its answer."""
-    node, cluster.handles = cluster.nodes[cluster.leader], cluster.handles + 1
-    node.open_requests.admit_internal(cluster.handles, cluster.now + 5_000)
-    node.replicas.partition(cluster.group_of(key)).write(
-        type("Out", (), {"now": cluster.instant()}),
-        cluster.handles,
-        WriteRequest(0, encode(batch), Acks.MAJORITY),
-        batch,
-    )
-    node.replicas.touch_partition(cluster.group_of(key))
-
-
-def prepare(cluster, key):
-    from_node(cluster, PrepareRequest(9, 0, 1, 0, [], [], [Command(0, Kind.PUT, key, b"tx")], anchor=999), key)
 
 
 @pytest.mark.parametrize("is_forwarded", [False, True])

@@ -12,7 +12,7 @@ from kvstore.core.limits import OUTCOME_WINDOW_MS, VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import Entry
 from kvstore.node.leader.state.edit_commands import check_edits
 from kvstore.storage.keys import EDIT_REPLY, table_range, value_prefix
-from tests.node.crashing_state import DATA, Replica
+from tests.support.node.crashing_state import DATA, Replica
 
 START = 1_800_000_000_000
 KEYS = (b"a", b"b", b"c")

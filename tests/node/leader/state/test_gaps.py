@@ -10,8 +10,8 @@ from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry
 from kvstore.core.transaction_messages import digest_of
 from kvstore.node.leader.state import gaps, mvcc_store, state_machine
-from tests.node.crashing_state import Replica
-from tests.node.partition_model import PartitionModel
+from tests.support.node.crashing_state import Replica
+from tests.support.node.partition_model import PartitionModel
 
 
 class Partition:

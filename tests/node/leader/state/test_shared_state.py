@@ -43,78 +43,13 @@ from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.node.storage.flush_scheduler import PIECE_ROWS_MAX
-from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import (
-    GroupMetadata,
-    delete_partition,
     load_partitions,
-    next_data_id,
-    put_metadata,
-    put_partition,
 )
 from kvstore.storage.keys import HISTORY, STATE_TABLES, table_range
-from kvstore.storage.memory_engine import MemoryEngine
-from tests.node.partition_model import PartitionModel, whole
-
-GROUP, DATA = GroupId(9), 1
-KEYS = [b"a", b"b", b"c"]
-SECOND = 1000 << COUNTER_BITS
-
-
-class Replica:
-    """A replica on its own disk, as its group uses it."""
-
-    def __init__(self) -> None:
-        self.engine = MemoryEngine()
-        batch = DiskBatch()
-        put_metadata(batch, GROUP, GroupMetadata(DATA))
-        self.engine.commit(batch)
-        self.open()
-
-    def open(self) -> None:
-        self.snapshots = SnapshotStore(self.engine, 1000, next_data_id(self.engine))
-        rows = dict(load_partitions(self.engine))
-        self.state = SharedState(GROUP, self.engine, DATA, rows, self.snapshots, alone=False, sealed_rows=pytest.fail)
-        self.slice: DiskBatch | None = None
-
-    def apply(self, entry: Entry) -> list[object]:
-        answers = self.state.apply(entry)
-        batch = DiskBatch()
-        for partition, row in self.state.partitions.changed_rows.items():
-            put_partition(batch, partition, row)
-        self.state.partitions.changed_rows.clear()
-        self.engine.commit(batch)
-        return [None if batch is None else [whole(one) for one in batch] for batch in answers]
-
-    def continue_flush(self, rows_max: int) -> None:
-        """One step: a piece of a slice is made, or the slice is written."""
-        if self.slice is not None and (not self.state.has_slices or rows_max % 2):
-            self.engine.commit(self.slice)
-            self.slice = None
-            if self.state.end_slice():
-                self._remove_dropped()
-        elif self.state.has_slices or self.state.needs_flush:
-            if not self.state.is_flushing:
-                self.state.begin_flush()
-            self.slice = self.slice or DiskBatch()
-            assert self.state.flush_slice(self.slice, rows_max) >= 1
-
-    def _remove_dropped(self) -> None:
-        batch = DiskBatch()
-        for partition, row in self.state.partitions.pop_removable().items():
-            delete_partition(batch, partition, row)
-            self.snapshots.schedule_deletion(batch, row.data_id)
-        self.engine.commit(batch)
-
-    def reclaim(self) -> None:
-        batch = DiskBatch()
-        self.state.reclaim(batch, everything=False)
-        self.engine.commit(batch)
-
-    def flush(self) -> None:
-        while self.state.needs_flush or self.state.is_flushing:
-            self.continue_flush(3)
+from tests.support.node.partition_model import PartitionModel, whole
+from tests.support.node.shared_replica import DATA, KEYS, SECOND, Replica
 
 
 class Log:

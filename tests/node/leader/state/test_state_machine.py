@@ -19,8 +19,8 @@ from kvstore.node.storage import client_table
 from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import EXPIRY, HISTORY, VALUE, expiry_key, table_range
-from tests.node.crashing_state import DATA, Replica
-from tests.node.partition_model import PartitionModel, whole
+from tests.support.node.crashing_state import DATA, Replica
+from tests.support.node.partition_model import PartitionModel, whole
 
 KEYS = [b"a", b"a\0", b"ab", b"b", b"c"]
 CLIENTS = [1, 2, CLIENT_ID_MAX]

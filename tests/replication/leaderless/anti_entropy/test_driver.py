@@ -13,7 +13,7 @@ from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
 from kvstore.replication.merkle import Tree
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix
-from tests.node.leaderless.test_partition import N1, N2, N3, Carts
+from tests.support.node.carts import N1, N2, N3, Carts
 
 LATER_MS = 12_000
 """Each pair is compared in between."""

@@ -14,7 +14,7 @@ from kvstore.placement.hashing import key_hash
 from kvstore.replication.leaderless.anti_entropy import merkle_exchange
 from kvstore.replication.leaderless.messages import HashesFetched, ListLeaves, Pull, Pulled, Repair
 from kvstore.replication.merkle import Tree
-from tests.replication.leaderless.exchange_cluster import (
+from tests.support.leaderless.exchange_cluster import (
     N1,
     N2,
     START,

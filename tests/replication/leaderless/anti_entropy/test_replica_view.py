@@ -6,7 +6,7 @@ from kvstore.core.causality import EMPTY_VERSIONS, encode, merged
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Millis
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import is_young
-from tests.replication.leaderless.exchange_cluster import versions_of
+from tests.support.leaderless.exchange_cluster import versions_of
 
 WALL, SETTLE = Millis(10_000), Millis(500)
 

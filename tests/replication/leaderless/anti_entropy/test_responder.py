@@ -21,7 +21,7 @@ from kvstore.replication.leaderless.messages import (
     TreesCompared,
 )
 from kvstore.replication.leaderless.settings import ExchangeSettings
-from tests.replication.leaderless.exchange_cluster import N1, N2, START, Map, filled, key, versions_of
+from tests.support.leaderless.exchange_cluster import N1, N2, START, Map, filled, key, versions_of
 
 NONSENSE = [
     FetchHashes(1, 8, [256], 10),

@@ -22,7 +22,7 @@ from kvstore.replication.leaderless.messages import (
     TreesCompared,
 )
 from kvstore.replication.leaderless.settings import ExchangeSettings, Throttle
-from tests.replication.leaderless.exchange_cluster import (
+from tests.support.leaderless.exchange_cluster import (
     N1,
     N2,
     N3,
@@ -34,7 +34,7 @@ from tests.replication.leaderless.exchange_cluster import (
     union,
     versions_of,
 )
-from tests.wire.messages import LEADERLESS
+from tests.support.wire.messages import LEADERLESS
 
 
 @settings(max_examples=15)

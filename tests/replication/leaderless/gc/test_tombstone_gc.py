@@ -12,7 +12,7 @@ from kvstore.replication import table_scans
 from kvstore.replication.events import Received, TimePassed
 from kvstore.replication.leaderless.effects import Refused, TombstoneKept, WhyNotGcRequested
 from kvstore.replication.leaderless.messages import Collect, Fetch, Fetched, Message, Propose, Store, Voted
-from tests.replication.leaderless.cluster import WALL, DictTable, LeaderlessCluster
+from tests.support.leaderless.cluster import WALL, DictTable, LeaderlessCluster
 
 N1, N2, N3, N4, N5 = (NodeId(f"n{i}") for i in range(1, 6))
 KEY = b"k"

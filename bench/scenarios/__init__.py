@@ -1,0 +1,1 @@
+"""Subcommands that measure one feature or kind of load, and the programs that they start (`flood`, `baseline_echo`)."""

@@ -1,0 +1,1 @@
+"""Rules of the modes leaderless and multileader, and of the values that they merge."""

@@ -1,0 +1,1 @@
+"""Rules of running a cluster: its members, plans, disks, clocks, backups and security."""

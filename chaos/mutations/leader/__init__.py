@@ -1,0 +1,1 @@
+"""Rules of mode leader: Raft, shared groups, the state machine and transactions."""

@@ -1,0 +1,470 @@
+"""Oracle: the committed log of each group, as it was first applied on any node, and the state that it produces.
+
+Every node's log, state and responses are compared with this. It is a second implementation of the state machine in the
+simplest form, without windows, flushes or caches: a dictionary that remembers everything.
+
+The time of the log is that of its largest stamp so far. A value expires when that time reaches the end of its time to
+live.
+
+A group that carries many partitions has an oracle for its log, and one for each partition. The oracle of a partition
+counts in positions, and finds their entries in the logs of the groups that carried it one after the other.
+"""
+
+from bisect import bisect_right
+from collections.abc import Iterator
+from copy import copy
+from itertools import groupby, islice
+from typing import NamedTuple
+
+from chaos.simulation.checks.transaction_oracle import TransactionOracle, apply_together
+from kvstore.core import format_levels
+from kvstore.core.commands import (
+    Command,
+    CommandBatch,
+    Condition,
+    Kind,
+    PutBatch,
+    Status,
+    WriteBatch,
+    decode_batch,
+    decode_payload,
+    encode,
+)
+from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.ids import GroupId
+from kvstore.core.log_entries import (
+    GROUPS_LEVEL,
+    AdoptPartition,
+    AlterPartition,
+    DropPartitions,
+    Entry,
+    OpenPartitions,
+    PartitionChange,
+    RetainFeeds,
+    SealPartition,
+    Share,
+    UnsealPartition,
+    decode_entry,
+    has_commands,
+)
+from kvstore.core.transaction_messages import PrepareRequest, decode_logged
+from kvstore.node.leader.state.mvcc_store import History, PageRow, Row
+from kvstore.node.leader.state.row_format import Version
+
+Result = tuple[int, int]
+"""(status, stamp) of one command."""
+ONE_GROUP = "one group serves a partition"
+
+
+class Violation(Exception):
+    """An invariant was violated. `check` is its name."""
+
+    def __init__(self, check: str, message: str) -> None:
+        super().__init__(f"{check}: {message}")
+        self.check = check
+
+
+class AppliedWrite(NamedTuple):
+    """A write that happened: index of its entry, number of the command there (from 1 on), and the key's new value."""
+
+    entry: int
+    part: int
+    stamp: int
+    key: bytes
+    value: bytes | None
+    expires: int
+
+
+class GroupOracle:
+    """One partition's log, and the state that it produces. Of the metadata group only the entries are compared."""
+
+    def __init__(self, group: GroupId, partitions: "dict[GroupId, GroupOracle] | None" = None) -> None:
+        """`partitions` are the oracles of the cluster by partition. Entries of this log add to them."""
+        self.group = group
+        self._partitions = {} if partitions is None else partitions
+        self._spans: list[tuple[int, GroupOracle, int]] = [(0, self, 0)]
+        """The logs that had the partition: its first position there, the log, and position minus index."""
+        self.seal: tuple[int, int] | None = None
+        """The hand-over and position at which the partition was sealed."""
+        self.closed_timestamp = 0
+        self.retains_feed = True
+        """False from the opening in a shared group until `RetainFeeds`."""
+        self.adopted = 0
+        """The number of the last hand-over to this group."""
+        self.carried: dict[GroupId, GroupOracle] = {}
+        """The partitions that the group carries, if it may carry many."""
+        self.opened = 0
+        """The largest number of a partition that was opened."""
+        self.entries: list[tuple[int, bytes]] = []
+        """(term, payload) by index - 1."""
+        self.committed_in: list[int] = []
+        """By entry: a term by which it was certainly committed."""
+        self.answers: dict[tuple[int, int], Result] = {}
+        self.answered_at: dict[tuple[int, int], int] = {}
+        """By operation: the index of the entry that decided it."""
+        self.writes: list[AppliedWrite] = []
+        """In the order of the log."""
+        self._first_stamp = 0
+        """First stamp of the entry that is being applied."""
+        self.stamp = 0
+        self.history = History(16, 60)
+        """How much history the keyspace keeps."""
+        self.revision = 0
+        """The revision of the keyspace that the log has set last."""
+        self.next_stamp = 0
+        """The stamp after those of the last entry."""
+        self.time = 0
+        """Time of the log, in milliseconds since 1970."""
+        self._times: list[int] = []
+        """Time of the log after each entry."""
+        self.stamps: list[int] = []
+        """Largest stamp after each entry."""
+        self._indexes: dict[bytes, list[int]] = {}
+        self._versions: dict[bytes, list[Version]] = {}
+        self._effective_stamps: dict[int, int] = {}
+        """By the stamp of a write: the stamp at which it counts as having happened, which is earlier for writes of
+        transactions.
+        """
+        self.transactions = TransactionOracle(self)
+
+    @property
+    def length(self) -> int:
+        return len(self.entries)
+
+    def locate(self, position: int) -> "tuple[GroupOracle, int]":
+        """Return the log that has the entry at a position of this partition, and its index there."""
+        _, log, offset = next(span for span in reversed(self._spans) if span[0] <= position)
+        return log, position - offset
+
+    def position_of(self, log: "GroupOracle", index: int) -> int:
+        """Return the position of this partition at an entry of a log that carries it then."""
+        return next(index + by for first, each, by in reversed(self._spans) if each is log and first <= index + by)
+
+    def stamp_at(self, position: int) -> int:
+        """Return the largest stamp up to a position."""
+        log, index = self.locate(position)
+        return log.stamps[index - 1]
+
+    def _is_open_in(self, log: "GroupOracle") -> bool:
+        return self._spans[-1][1] is log and self.seal is None
+
+    def committed_before(self, term: int) -> int:
+        """Return the last index that was certainly committed in an earlier term."""
+        for index in range(self.length, 0, -1):
+            if self.committed_in[index - 1] < term:
+                return index
+        return 0
+
+    # --- the log ------------------------------------------------------------------------------------------------------
+
+    def add_entry(self, node: str, entry: Entry, term: int) -> None:
+        """Add an entry that a node in `term` has applied. The first node to apply an index defines its entry; others
+        must agree.
+
+        Raises Violation.
+        """
+        known = self.length
+        if entry.index <= known:
+            expected = self.entries[entry.index - 1]
+            if expected != (entry.term, entry.payload):
+                raise Violation(
+                    "state-machine safety",
+                    f"group {self.group}: {node} applied at {entry.index} an entry of term {entry.term}, "
+                    f"others one of term {expected[0]}",
+                )
+            return
+        if entry.index != known + 1:
+            raise Violation(
+                "log matching", f"group {self.group}: {node} applied {entry.index}, but no node has applied {known + 1}"
+            )
+        if self.entries and entry.term < self.entries[-1][0]:
+            raise Violation("log matching", f"group {self.group}: term {entry.term} after {self.entries[-1][0]}")
+        self.entries.append((entry.term, entry.payload))
+        self.committed_in.append(term)
+        if has_commands(entry.payload) and self.group != 0:
+            if format_levels.unmark(entry.payload)[0] >= GROUPS_LEVEL:
+                self._apply_group_entry(entry)
+            else:
+                self._apply(entry)
+        self._times.append(self.time)
+        self.stamps.append(self.stamp)
+
+    # --- state --------------------------------------------------------------------------------------------------------
+
+    def _apply(self, entry: Entry) -> None:
+        payload = decode_payload(entry.payload)
+        self._check_stamp(entry, payload.first_stamp)
+        if payload.batches and self.seal is not None:
+            raise Violation(ONE_GROUP, f"group {self.group}: entry {entry.index} has writes after the seal")
+        self._first_stamp = payload.first_stamp
+        self._end_entry(payload.first_stamp, self._apply_batches(entry.index, payload.first_stamp, payload.batches))
+        self.closed_timestamp = max(self.closed_timestamp, payload.closed_timestamp)
+
+    def _check_stamp(self, entry: Entry, first: int) -> None:
+        if first <= self.stamp:
+            raise Violation(
+                "stamps rise",
+                f"group {self.group}: entry {entry.index} starts at stamp {first}, but {self.stamp} was used before",
+            )
+
+    def _apply_batches(self, index: int, stamp: int, batches: list[bytes]) -> int:
+        """Apply the batches of a partition in one entry. Return the stamp after them."""
+        self.time = wall_of(Stamp(stamp))
+        for data in batches:
+            batch = decode_logged(data)
+            if isinstance(batch, CommandBatch | PutBatch):
+                self._apply_batch(index, batch, stamp)
+            else:
+                self.transactions.apply(index, batch, stamp)
+            stamp += len(batch)
+        return stamp
+
+    def _end_entry(self, first: int, after: int) -> None:
+        self.stamp, self.time, self.next_stamp = max(first, after - 1), wall_of(Stamp(after)), after
+
+    # --- entries of a group that carries many partitions --------------------------------------------------------------
+
+    def _apply_group_entry(self, entry: Entry) -> None:
+        content = decode_entry(entry.payload)
+        self._check_stamp(entry, content.first_stamp)
+        for change in content.changes:
+            self._apply_change(entry.index, content.first_stamp, change)
+        stamp = content.first_stamp
+        for joint, shares in groupby(_by_partition(content.shares), key=lambda share: share.joint):
+            together: list[tuple[GroupOracle, int, PrepareRequest, int]] = []
+            for share in shares:
+                if share.first_stamp != stamp:
+                    raise Violation("stamps rise", f"group {self.group}: partition {share.partition} after a gap")
+                partition = self.carried.get(GroupId(share.partition))
+                if partition is None:
+                    raise Violation("partitions are open", f"group {self.group}: a write for {share.partition}")
+                if not partition._is_open_in(self):
+                    raise Violation(ONE_GROUP, f"group {self.group}: a write for {share.partition} after its seal")
+                partition._first_stamp, position = content.first_stamp, entry.index + partition._spans[-1][2]
+                if not joint:
+                    stamp = partition._apply_batches(position, stamp, share.batches)
+                    continue
+                batch = decode_logged(share.batches[0])
+                assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
+                together.append((partition, position, batch, stamp))
+                stamp += len(batch)
+            if together:
+                apply_together(together)
+        if stamp != content.next_stamp:
+            raise Violation("stamps rise", f"group {self.group}: entry {entry.index} ends at {content.next_stamp}")
+        self.closed_timestamp = max(self.closed_timestamp, content.closed_timestamp)
+        for oracle in (self, *(each for each in self.carried.values() if each._is_open_in(self))):
+            oracle._end_entry(content.first_stamp, stamp)
+
+    def _apply_change(self, index: int, stamp: int, change: PartitionChange) -> None:
+        match change:
+            case OpenPartitions(first=first, count=count, settings=settings):
+                for number in map(GroupId, range(max(first, self.opened + 1), first + count)):
+                    if number in self._partitions and self._partitions[number]._spans[-1][1].entries:
+                        raise Violation(ONE_GROUP, f"group {self.group} opens {number}, which existed before")
+                    oracle = self.carried[number] = self._partitions[number] = GroupOracle(number)
+                    oracle._spans, oracle.retains_feed = [(0, self, 0)], False
+                    oracle.history, self.opened = History(settings.history_versions, settings.history_seconds), number
+            case DropPartitions(first=first, count=count):
+                for number in map(GroupId, range(first, first + count)):
+                    self.carried.pop(number, None)
+            case SealPartition() | UnsealPartition():
+                self._apply_seal(index, stamp, change)
+            case AdoptPartition() if change.seal.hand_over > self.adopted:
+                self._adopt(index, stamp, change)
+            case AlterPartition():
+                self._alter(stamp, change)
+            case RetainFeeds(first=first, count=count):
+                for number in map(GroupId, range(first, first + count)):
+                    self._partitions[number].retains_feed |= self._partitions[number]._is_open_in(self)
+
+    def _alter(self, stamp: int, change: AlterPartition) -> None:
+        partition = self._partitions[change.partition]
+        if partition._is_open_in(self) and change.revision > partition.revision:
+            start = partition.history.complete_from(stamp, change.history_versions)
+            partition.history = History(change.history_versions, change.history_seconds, start)
+            partition.revision = change.revision
+
+    def _apply_seal(self, index: int, stamp: int, change: SealPartition | UnsealPartition) -> None:
+        partition = self._partitions[change.partition]
+        if partition._spans[-1][1] is not self:
+            raise Violation(ONE_GROUP, f"group {self.group} logs {change}, but another group has the partition")
+        if isinstance(change, UnsealPartition):
+            if partition.seal is not None and partition.seal[0] == change.hand_over:
+                partition.seal = None
+        elif partition.seal is None:
+            partition.seal = (change.hand_over, index + partition._spans[-1][2])
+            partition.stamp, partition.closed_timestamp = stamp, self.closed_timestamp
+
+    def _adopt(self, index: int, stamp: int, change: AdoptPartition) -> None:
+        partition, seal = self._partitions[change.partition], change.seal
+        if partition.seal != (seal.hand_over, seal.position):
+            raise Violation(ONE_GROUP, f"group {self.group} logs {change}, but the seal is {partition.seal}")
+        if partition._spans[-1][1] is partition:  # its own log may continue, so the partition needs another oracle
+            log, partition = partition, copy(partition)
+            partition.transactions = copy(log.transactions)
+            partition.transactions.group = self._partitions[change.partition] = partition
+            partition._spans = list(log._spans)
+            partition.stamp, partition.closed_timestamp = log.stamp_at(seal.position), seal.closed_timestamp
+        if stamp <= max(partition.stamp, partition.closed_timestamp):
+            raise Violation("stamps rise", f"group {self.group} adopts {change.partition} at the earlier stamp {stamp}")
+        partition.seal = None
+        partition._spans.append((seal.position + 1, self, seal.position + 1 - index))
+        self.carried[change.partition] = partition
+        self.opened, self.adopted = max(self.opened, change.partition), seal.hand_over
+
+    @property
+    def prepared(self) -> int:
+        """Number of prepared transactions that await the decision, in all partitions of the group."""
+        return self.transactions.prepared + sum(partition.transactions.prepared for partition in self.carried.values())
+
+    def _apply_batch(self, index: int, batch: WriteBatch, stamp: int) -> None:
+        if any(map(self.transactions.blocks_write, batch.keys)):
+            return  # it is not applied now, and will be logged again
+        if batch.atomic:
+            self._apply_atomic(index, batch, stamp)
+            return
+        for offset, command in enumerate(batch.commands):
+            self._apply_command(index, batch.client, command, stamp + offset)
+
+    def _apply_command(self, index: int, client: int, command: Command, stamp: int) -> None:
+        operation = (client, command.sequence)
+        if operation in self.answers:
+            return
+        refusal = self._refusal(command)
+        self.record_answer(operation, index, refusal if refusal is not None else self._write(index, command, stamp))
+
+    def _apply_atomic(self, index: int, batch: WriteBatch, stamp: int) -> None:
+        operations = [(batch.client, command.sequence) for command in batch.commands]
+        if all(operation in self.answers for operation in operations):
+            return
+        refusals = [self._refusal(command) for command in batch.commands]
+        refused = any(refusal is not None for refusal in refusals)
+        for offset, (operation, command, refusal) in enumerate(zip(operations, batch.commands, refusals, strict=True)):
+            if refusal is not None:
+                self.record_answer(operation, index, refusal)
+            elif refused:
+                self.record_answer(operation, index, (Status.NOT_EXECUTED.value, 0))
+            else:
+                self.record_answer(operation, index, self._write(index, command, stamp + offset, stamp))
+
+    def record_answer(self, operation: tuple[int, int], index: int, result: Result) -> None:
+        """Record the result of an operation."""
+        self.answers[operation] = result
+        self.answered_at[operation] = index
+
+    def _refusal(self, command: Command) -> Result | None:
+        if command.condition == Condition.NONE:
+            return None
+        current = self.read(command.key)
+        stamp = 0 if current is None else current[0]
+        holds = stamp == 0 if command.condition == Condition.ABSENT else stamp == command.stamp and stamp != 0
+        return None if holds else (Status.FAILED_CONDITION.value, stamp)
+
+    def _write(self, index: int, command: Command, stamp: int, happened: int = 0) -> Result:
+        if command.kind == Kind.DELETE and self.read(command.key) is None:
+            return (Status.NOT_FOUND.value, 0)
+        self.put(index, command, stamp, happened or stamp)
+        return (Status.WRITTEN.value, stamp)
+
+    def put(self, index: int, command: Command, stamp: int, happened: int) -> None:
+        """Apply a write that counts as having happened at the stamp `happened`."""
+        self._effective_stamps[stamp] = happened
+        value = None if command.kind == Kind.DELETE else command.value
+        self._indexes.setdefault(command.key, []).append(index)
+        expires = self.time + command.ttl_ms if command.ttl_ms else 0
+        self._versions.setdefault(command.key, []).append((stamp, value, expires))
+        self.writes.append(AppliedWrite(index, stamp - self._first_stamp + 1, stamp, command.key, value, expires))
+
+    # --- reads --------------------------------------------------------------------------------------------------------
+
+    def read(self, key: bytes, index: int | None = None) -> Row | None:
+        """Return the row of a key after the entry at `index` (None: the latest)."""
+        versions = self._versions.get(key)
+        if not versions:
+            return None
+        place = len(versions) if index is None else bisect_right(self._indexes[key], index)
+        if place == 0:
+            return None
+        stamp, value, expires = versions[place - 1]
+        time = self.time if index is None else self._time_at(index)
+        if value is None or 0 < expires <= time:
+            return None
+        return (stamp, value, expires) if expires else (stamp, value)
+
+    def _time_at(self, position: int) -> int:
+        log, index = self.locate(position)
+        return log._times[index - 1]
+
+    def changed_after(self, key: bytes, stamp: int) -> bool:
+        """Return whether the key was written or deleted after this stamp. For a missing key the store remembers that
+        for a limited time; for older stamps the result is True.
+        """
+        versions = self._versions.get(key, [])
+        if self.read(key) is None:
+            remembered = self.history.horizon(self.next_stamp) if self.history.is_kept else self.next_stamp
+            if stamp < remembered:
+                return True
+            if not versions or versions[-1][1] is not None:
+                return False
+        return self._effective_stamps[versions[-1][0]] > stamp
+
+    def read_at(self, key: bytes, as_of: int) -> Row | None:
+        """Return the row of a key at a stamp, according to the log so far."""
+        for stamp, value, expires in reversed(self._versions.get(key, [])):
+            if self._effective_stamps[stamp] <= as_of:
+                if value is None or 0 < expires <= wall_of(Stamp(as_of)):
+                    return None
+                return (stamp, value, expires) if expires else (stamp, value)
+        return None
+
+    def has_deleted(self, key: bytes, stamp: int) -> bool:
+        """Return whether a delete at that stamp changed anything, or should have."""
+        before = [version for version in self._versions.get(key, ()) if version[0] <= stamp]
+        if not before:
+            return False
+        last, value, expires = before[-1]
+        return last == stamp or (value is not None and not 0 < expires <= wall_of(Stamp(stamp)))
+
+    def rows(self, index: int | None = None) -> list[PageRow]:
+        """Return all existing keys with their rows after the entry at `index` (None: the latest), in key order."""
+        found = ((key, self.read(key, index)) for key in sorted(self._versions))
+        return [(key, *row) for key, row in found if row is not None]
+
+
+def _by_partition(shares: list[Share]) -> Iterator[Share]:
+    """Replace each share that spans partitions by the shares that it stands for."""
+    for share in shares:
+        if not share.runs:
+            yield share
+            continue
+        batch, stamp = decode_batch(share.batches[0]), share.first_stamp
+        commands = iter(batch.commands)
+        for partition, count in share.runs:
+            yield Share(partition, stamp, [encode(CommandBatch(batch.client, 0, False, list(islice(commands, count))))])
+            stamp += count
+
+
+class Oracle:
+    """The oracles of all groups of a cluster."""
+
+    def __init__(self) -> None:
+        self._logs: dict[GroupId, GroupOracle] = {}
+        self._partitions: dict[GroupId, GroupOracle] = {}
+
+    def log(self, group: GroupId) -> GroupOracle:
+        """Return the oracle of a group's log."""
+        found = self._logs.get(group)
+        if found is None:
+            found = self._logs[group] = GroupOracle(group, self._partitions)
+            self._partitions[group] = found
+        return found
+
+    def group(self, partition: GroupId) -> GroupOracle:
+        """Return the oracle of a partition. That of a group with a single partition is also the one of its log."""
+        return self._partitions.get(partition) or self.log(partition)
+
+    @property
+    def hand_overs(self) -> int:
+        """Number of partitions that were adopted, counted each time."""
+        return sum(len(partition._spans) - 1 for partition in self._partitions.values())

@@ -1,0 +1,91 @@
+"""Invariants of reads of the past: change feeds and snapshot reads, compared with the oracle.
+
+A feed equals the log between two positions: each response is compared with what was committed between the position in
+the request and that in the response. A client that continues from there has received everything, once and in order,
+whatever happened to leaders meanwhile.
+
+What a snapshot read returns for a timestamp is correct, and no later write changes it.
+"""
+
+from bisect import bisect_right
+
+from chaos.simulation.checks.oracle import AppliedWrite, GroupOracle, Oracle, Violation
+from kvstore.core.change_feed import COMMANDS_OF_NEXT, decode_changes
+from kvstore.core.ids import GroupId
+from kvstore.core.session_token import LOG, decode_position
+from kvstore.node.requests.messages import FeedFound, FeedRequest
+
+
+def check_feed(oracle: GroupOracle, node: str, request: FeedRequest, answer: FeedFound) -> None:
+    """Check that a leader returned exactly what was committed. Raises Violation.
+
+    The feed may contain a delete in a transaction that found nothing.
+    """
+    if not oracle.retains_feed:
+        raise Violation("cursors are retained", f"group {oracle.group}: {node} returns a cursor before RetainFeeds")
+    if not request.after:
+        return
+    begin, end = _command_before(request.after), _command_before(answer.position)
+    first, last = (bisect_right(oracle.writes, place, key=_command_of) for place in (begin, end))
+    expected = [
+        (wrote.key, wrote.stamp, wrote.value, wrote.expires)
+        for wrote in oracle.writes[first:last]
+        if (wrote.key == request.prefix if request.is_key else wrote.key.startswith(request.prefix))
+    ]
+    received = [
+        (change.key, change.stamp, change.value, change.expires)
+        for _, together in decode_changes(answer.feed)
+        for change in together
+        if change.value is not None or oracle.has_deleted(change.key, change.stamp)
+    ]
+    if received != expected or end < begin:
+        missing, more = (
+            [one for one in expected if one not in received],
+            [one for one in received if one not in expected],
+        )
+        raise Violation(
+            "change feed matches the log",
+            f"group {oracle.group}: {node} returns {len(received)} writes from {begin} to {end}, "
+            f"the log has {len(expected)}; missing {missing[:3]}, too many {more[:3]}",
+        )
+
+
+def _command_before(position: bytes) -> tuple[int, int]:
+    """Return the last command that a position covers: its entry, and its number there."""
+    at = decode_position(position)
+    return at.get(LOG, 0) + 1, at.get(COMMANDS_OF_NEXT, 0)
+
+
+def _command_of(wrote: AppliedWrite) -> tuple[int, int]:
+    return wrote.entry, wrote.part
+
+
+SnapshotRead = tuple[GroupId, bytes, int, tuple[int | bytes, ...] | None]
+"""(group, key, timestamp, returned version)."""
+
+
+class SnapshotReadInvariants:
+    """Remembers the results of all snapshot reads."""
+
+    def __init__(self, oracle: Oracle) -> None:
+        self._oracle = oracle
+        self._reads: list[SnapshotRead] = []
+
+    def add(self, group: GroupId, key: bytes, as_of: int, version: tuple[int | bytes, ...] | None) -> None:
+        """Record and check a result. Raises Violation."""
+        self._reads.append((group, key, as_of, version))
+        self._check(self._reads[-1])
+
+    def check_all(self) -> None:
+        """Check all results again, against everything that was written since. Raises Violation."""
+        for read in self._reads:
+            self._check(read)
+
+    def _check(self, read: SnapshotRead) -> None:
+        group, key, as_of, version = read
+        expected = self._oracle.group(group).read_at(key, as_of)
+        if expected != version:
+            raise Violation(
+                "snapshot reads are repeatable",
+                f"group {group}: {key!r} was {version} at {as_of}, the log has {expected}",
+            )

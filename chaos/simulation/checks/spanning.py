@@ -1,0 +1,62 @@
+"""Turns a request that spans partitions, and its answer, into those that it stands for, so that each can be checked."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Any
+
+from msgspec.msgpack import decode, encode
+from msgspec.structs import replace
+
+from chaos.simulation.checks.oracle import Oracle
+from kvstore.core.commands import CommandBatch, decode_batch, decode_results
+from kvstore.core.ids import GroupId
+from kvstore.core.transaction_messages import CommitBatch, CommitRequest, decode_any, decode_commit_results
+from kvstore.node.requests.messages import Found, ReadRequest, WriteRequest, Written
+from kvstore.placement.keyspace_table import Place
+
+
+def by_partition(
+    oracle: Oracle, place: Place | None, request: WriteRequest | ReadRequest, answer: Written | Found
+) -> Iterator[tuple[WriteRequest, Written] | tuple[ReadRequest, Found]]:
+    """Yield a request and an answer for each partition; nothing if the keyspace was dropped meanwhile."""
+    if place is None:
+        return
+    if isinstance(request, WriteRequest):
+        batch = decode_batch(request.commands)
+        keys, commands = batch.keys, batch.commands
+    else:
+        keys = request.keys
+    results: list[Any] = decode_results(answer.results) if isinstance(answer, Written) else decode(answer.versions)
+    positions: defaultdict[GroupId, list[int]] = defaultdict(list)
+    has_locks = isinstance(request, ReadRequest) and bool(request.lock)
+    for position, key in enumerate(keys):
+        if has_locks:
+            if results[position] is None:
+                continue  # the client sends it again
+            _, results[position] = results[position]
+        positions[place.keyspace.partitions[place.keyspace.partition_of(key)].group].append(position)
+    log, index = oracle.group(request.group).locate(answer.receipt.index)
+    for partition, some in positions.items():
+        receipt = replace(answer.receipt, group=partition, index=oracle.group(partition).position_of(log, index))
+        found = encode([results[position] for position in some])
+        if isinstance(request, ReadRequest):
+            own = replace(request, group=partition, keys=[keys[position] for position in some], lock=b"", spans=False)
+            yield own, Found(found, receipt)
+        else:
+            part = encode(CommandBatch(batch.client, 0, False, [commands[position] for position in some]))
+            yield replace(request, group=partition, commands=part, spans=False), Written(found, receipt)
+
+
+def by_transaction(oracle: Oracle, request: WriteRequest, answer: Written) -> Iterator[tuple[WriteRequest, Written]]:
+    """Yield a request and an answer for each transaction of a CommitBatch that has a result."""
+    batch = decode_any(request.commands)
+    assert isinstance(batch, CommitBatch), "the caller has checked that"
+    for shares, result in zip(batch.transactions, decode_commit_results(answer.results), strict=True):
+        if result is not None:
+            anchor, first = next(iter(shares.items()))
+            log, index = oracle.group(GroupId(answer.receipt.group)).locate(answer.receipt.index)
+            receipt = replace(answer.receipt, group=anchor, index=oracle.group(anchor).position_of(log, index))
+            commit = CommitRequest(
+                first.client, 0, first.sequence, [(each, encode(share)) for each, share in shares.items()]
+            )
+            yield replace(request, group=anchor, commands=encode(commit)), Written(encode([result]), receipt)

@@ -1,0 +1,67 @@
+"""Invariant of tombstone collection in leaderless groups: a value that a removed tombstone covered is gone for good.
+
+The history of the clients shows a value that came back only if a read comes between its return and the next write.
+This check follows the logs of the replicas instead.
+"""
+
+from collections.abc import Callable, Iterator
+
+from chaos.simulation.checks.leaderless_disk_state import DiskView
+from chaos.simulation.checks.oracle import Violation
+from kvstore.core.causality import EMPTY_VERSIONS, Versions, covers, decode, merged
+from kvstore.core.errors import Corruption
+from kvstore.core.ids import GroupId, NodeId
+from kvstore.node.leaderless.log import LoggedStep, read_step
+from kvstore.sim.cluster import Simulator
+from kvstore.sim.machine import Machine
+from kvstore.storage import entry_log
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.keys import LOG
+
+CHECK = "deleted values stay deleted"
+_INDEX_BYTES = 8
+
+
+class TombstoneInvariants:
+    def __init__(self, cluster: Simulator, disk_of: Callable[[NodeId, GroupId], DiskView]) -> None:
+        self._cluster, self._disk_of = cluster, disk_of
+        self._removed: dict[tuple[GroupId, bytes], Versions] = {}
+        """The merge of all tombstones of each key that a replica has removed."""
+
+    def check_step(self, machine: Machine, group: GroupId, step: LoggedStep) -> None:
+        """Check what a step logs. It is not on disk yet, so the disk still has the removed tombstones."""
+        for key in step.removed:
+            tombstone = self._disk_of(machine.name, group).versions_of(key)
+            self._removed[group, key] = merged(self._removed.get((group, key), EMPTY_VERSIONS), tombstone)
+            self._check_replicas(group, key)
+        for key, record in step.records:
+            if (group, key) in self._removed:
+                self._check_record(machine.name, group, key, decode(record))
+
+    def _check_replicas(self, group: GroupId, key: bytes) -> None:
+        for name, machine in self._cluster.machines.items():
+            host = machine.node.replicas.leaderless_partition(group) if machine.node is not None else None
+            try:
+                if host is not None and host.replica.is_coordinator and not host.replica.is_recovering:
+                    self._check_record(name, group, key, host.state.known(key))
+            except Corruption:
+                continue
+
+    def _check_record(self, name: NodeId, group: GroupId, key: bytes, record: Versions) -> None:
+        tombstone = self._removed[group, key]
+        expired = {each.dot for each in tombstone.siblings}
+        for each in record.siblings:
+            if each.value is not None and covers(tombstone.context, each.dot) and each.dot not in expired:
+                raise Violation(CHECK, f"group {group}: {name} has {each} of {key!r}, after the removal of {tombstone}")
+
+
+def logged_steps(machine: Machine, batch: DiskBatch) -> Iterator[tuple[GroupId, LoggedStep]]:
+    """Yield the entries that the node's leaderless replicas append."""
+    assert machine.node is not None, "a machine without a node does not step"
+    for key, row, _ in batch.operations:
+        if row is not None and key[:1] == LOG:
+            group = GroupId(int.from_bytes(key[1:-_INDEX_BYTES], "big"))
+            if machine.node.replicas.leaderless_partition(group) and (
+                payload := entry_log.decode_row(key, row).payload
+            ):
+                yield group, read_step(payload)

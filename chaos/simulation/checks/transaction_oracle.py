@@ -1,0 +1,158 @@
+"""Oracle of transactions: a second, simple implementation of their log entries. `oracle.py` has one per group."""
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from kvstore.core.commands import Kind, Status
+from kvstore.core.hybrid_clock import Stamp, wall_of
+from kvstore.core.transaction_messages import (
+    Decision,
+    DecisionForgotten,
+    DecisionQuery,
+    PrepareRequest,
+    TransactionBatch,
+    digest_of,
+)
+
+if TYPE_CHECKING:
+    from chaos.simulation.checks.oracle import GroupOracle
+
+Operation = tuple[int, int]
+
+
+@dataclass(frozen=True, slots=True)
+class PreparedShare:
+    """A prepared share of a transaction that awaits the decision."""
+
+    share: PrepareRequest
+    written: frozenset[bytes]
+
+
+def apply_together(shares: list[tuple["GroupOracle", int, PrepareRequest, int]]) -> None:
+    """Apply a transaction over several partitions of one group: all shares hold and are written, or none is.
+
+    Each share comes with its partition, the position of the entry there, and its stamp.
+    """
+    _, _, first, committed = shares[0]
+    operation = (first.client, first.sequence)
+    if any(operation in partition.answers for partition, *_ in shares):
+        return
+    if any(partition.transactions.is_blocked(share) for partition, _, share, _ in shares):
+        return
+    for partition, _, _, stamp in shares:
+        partition.time = wall_of(Stamp(stamp))  # values may have expired since the previous entry
+    faults = [partition.transactions.find_conflict(share) for partition, _, share, _ in shares]
+    for (partition, index, share, stamp), fault in zip(shares, faults, strict=True):
+        if all(each is None for each in faults):
+            partition.record_answer(operation, index, (Status.WRITTEN.value, committed))
+            partition.transactions.write_share(index, share, stamp, committed)
+        elif fault is not None:
+            partition.record_answer(operation, index, (Status.CONFLICT.value, fault))
+        else:
+            partition.record_answer(operation, index, (Status.ABORTED.value, 0))
+
+
+class TransactionOracle:
+    """The transactions of one group."""
+
+    def __init__(self, group: "GroupOracle") -> None:
+        self.group = group
+        self._prepared: dict[Operation, PreparedShare] = {}
+        self._decided: dict[Operation, int] = {}
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._prepared and not self._decided
+
+    @property
+    def prepared(self) -> int:
+        """Number of prepared transactions that await the decision."""
+        return len(self._prepared)
+
+    def blocks_write(self, key: bytes) -> bool:
+        """Return whether a prepared transaction has read the key, or writes it."""
+        return any(
+            key in each.written
+            or any(key == check.key for check in each.share.checks)
+            or any(key >= seen.start and (not seen.end or key < seen.end) for seen in each.share.ranges)
+            for each in self._prepared.values()
+        )
+
+    def _may_change(self, start: bytes, end: bytes) -> bool:
+        keys = (key for each in self._prepared.values() for key in each.written)
+        return any(key >= start and (not end or key < end) for key in keys)
+
+    def apply(self, index: int, batch: TransactionBatch, stamp: int) -> None:
+        match batch:
+            case PrepareRequest():
+                self._apply_share(index, batch, stamp)
+            case Decision(client=client, sequence=sequence, committed=committed):
+                self._apply_decision(index, (client, sequence), committed, stamp)
+            case DecisionQuery(client=client, sequence=sequence):
+                if (client, sequence) not in self.group.answers:
+                    self.group.record_answer((client, sequence), index, (Status.ABORTED.value, 0))
+            case DecisionForgotten(transactions=transactions):
+                for transaction in transactions:
+                    self._decided.pop(transaction, None)
+
+    def _apply_share(self, index: int, share: PrepareRequest, stamp: int) -> None:
+        operation = (share.client, share.sequence)
+        if operation in self.group.answers or (share.is_single_partition and self.is_blocked(share)):
+            return
+        fault = self.find_conflict(share)
+        if fault is not None:
+            self.group.record_answer(operation, index, (Status.CONFLICT.value, fault))
+            return
+        self.group.record_answer(operation, index, (Status.WRITTEN.value, stamp))
+        if share.anchor:
+            there = {command.key for command in share.commands if self._writes(command.kind, command.key)}
+            self._prepared[operation] = PreparedShare(share, frozenset(there))
+            return
+        self.write_share(index, share, stamp, stamp)
+        if share.participants:
+            self._decided[operation] = stamp
+
+    def write_share(self, index: int, share: PrepareRequest, stamp: int, committed: int) -> None:
+        """Write an accepted share."""
+        for place, command in enumerate(share.commands):
+            if self._writes(command.kind, command.key):
+                self.group.put(index, command, stamp + place, committed)
+
+    def _writes(self, kind: int, key: bytes) -> bool:
+        return kind == Kind.PUT or self.group.read(key) is not None
+
+    def is_blocked(self, share: PrepareRequest) -> bool:
+        """Return whether a prepared transaction conflicts with the share."""
+        return (
+            any(self._may_change(check.key, check.key + b"\0") for check in share.checks)
+            or any(self._may_change(seen.start, seen.end) for seen in share.ranges)
+            or any(self.blocks_write(command.key) for command in share.commands)
+        )
+
+    def find_conflict(self, share: PrepareRequest) -> int | None:
+        """Return the position of the first check, range or command of the share that fails; None if all hold."""
+        group = self.group
+        holds = [
+            not self._may_change(check.key, check.key + b"\0") and (group.read(check.key) or (0,))[0] == check.stamp
+            for check in share.checks
+        ]
+        for seen in share.ranges:
+            rows = [(key, row[0]) for key, *row in group.rows() if key >= seen.start]
+            found = digest_of((key, int(row)) for key, row in rows if not seen.end or key < seen.end)  # type: ignore[call-overload]
+            holds.append(not self._may_change(seen.start, seen.end) and found == seen.digest)
+        unchanged = {check.key for check in share.checks if 0 < check.stamp <= share.snapshot}
+        for command in share.commands:
+            is_known = not share.snapshot or command.key in unchanged
+            fresh = is_known or not group.changed_after(command.key, share.snapshot)
+            holds.append(fresh and not self.blocks_write(command.key))
+        return None if all(holds) else holds.index(False)
+
+    def _apply_decision(self, index: int, operation: Operation, committed: int, stamp: int) -> None:
+        waiting = self._prepared.pop(operation, None)
+        if not committed:
+            if waiting is not None or operation not in self.group.answers:
+                self.group.record_answer(operation, index, (Status.ABORTED.value, 0))
+        elif waiting is not None:
+            writes = [command for command in waiting.share.commands if command.key in waiting.written]
+            for place, command in enumerate(writes):
+                self.group.put(index, command, stamp + place, committed)

@@ -1,0 +1,41 @@
+"""Run configurations in which replicas move and members change while all other faults go on."""
+
+from dataclasses import replace
+from random import Random
+from typing import Final
+
+from chaos.nemesis.moves import SHAPES, TOLERANT_REPLICAS
+from chaos.simulation.config.run_config import RunConfig
+from kvstore.core.log_entries import GROUPS_LEVEL
+
+MOVES_STREAM: Final = "moves 299"
+"""Label of the random stream. With this number, few seeds of the corpus and of the table of mutants changed."""
+MOVING_SHARE: Final = 0.75
+"""Share of the runs with format level 2 in which replicas move. Below that level they cannot."""
+MEMBERS_SHARE: Final = 0.5
+"""Share of these in which nodes join, leave, and are replaced and drained."""
+NEED_TOLERANT_GROUPS: Final = {"wipe", "bitflip", "rollback", "scenario"}
+"""Faults that damage a disk, or need several replicas."""
+
+
+def with_moves(config: RunConfig) -> RunConfig:
+    """Let replicas move, in most runs, from a separate random stream. Most of these get spare nodes."""
+    rng = Random(f"{config.seed}/{MOVES_STREAM}")
+    if config.newest_level < GROUPS_LEVEL or not SHAPES[config.keyspace.mode] or rng.random() >= MOVING_SHARE:
+        return config
+    nodes, replicas = config.cluster.nodes, config.keyspace.replicas
+    spare = rng.choice((1, 1, 2)) if nodes == replicas < 5 else int(nodes == replicas and config.is_causal)
+    is_tolerant = not NEED_TOLERANT_GROUPS.isdisjoint(config.fault_kinds) or rng.random() < 0.5
+    move_pause_ms, member_pause_ms = rng.choice((100, 500, 500, 2_000)), 0
+    members = Random(f"{config.seed}/members")
+    if members.random() < MEMBERS_SHARE:
+        move_pause_ms, member_pause_ms = members.choice((0, 0, 2_000)), members.choice((200, 500, 1_500))
+        spare, is_tolerant = members.choice((0, spare)), True
+    return replace(
+        config,
+        cluster=replace(config.cluster, nodes=nodes + spare),
+        move_pause_ms=move_pause_ms,
+        member_pause_ms=member_pause_ms,
+        replicas_min=min(replicas, TOLERANT_REPLICAS) if is_tolerant else 1,
+        extra_leaders=rng.choice((0, 0, 1, 2)) if config.keyspace.mode == "multileader" else 0,
+    )

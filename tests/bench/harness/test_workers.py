@@ -1,0 +1,39 @@
+"""The load of synchronous workers, and the tables of the manual."""
+
+import re
+from dataclasses import replace
+
+import pytest
+from click.testing import CliRunner
+
+from bench import compare, manual
+from bench.harness.store import BenchError
+from bench.load import Measurement, load_keys, measure_running
+from bench.stores.kvstore_cluster import KvstoreCluster
+
+
+@pytest.mark.cluster
+def test_workers_count_only_calls_that_find_their_value():
+    gets = Measurement(op="get", outstanding=2, seconds=1, warmup_s=0, key_count=100, has_workers=True)
+    with KvstoreCluster(1) as store:
+        load_keys(store, gets)
+        row = measure_running(store, replace(gets, op="mixed"), preload=False)
+        with pytest.raises(BenchError, match="a worker failed"):
+            measure_running(store, replace(gets, key_count=100_000), preload=False)
+    assert row.ops > 0 and row.client_cpu_us_per_op > 0
+    rates = {"kvstore": 300, "etcd": 200, "valkey": 600}
+    table = manual.as_markdown([replace(row, store=name, ops_per_s=rate) for name, rate in rates.items()])
+    assert "| mixed | kvstore | 300 | 1.50 | 0.50 |" in table
+
+
+@pytest.mark.parametrize("options", ["--op rmw", "--peer pouchdb", "--outstanding 8", "--pipeline 8"])
+def test_options_that_workers_cannot_follow_are_refused(options):
+    result = CliRunner().invoke(compare.command, ["--workers", "2", *options.split()])
+    assert result.exit_code == 2 and "--workers" in result.output
+
+
+def test_one_command_measures_every_table_of_figures():
+    sections = {name: f"NEW {name}" for name in ("machine", *(table.name for table in manual.TABLES))}
+    page = manual.filled(manual.PAGE.read_text(encoding="utf-8"), sections)
+    assert re.findall("NEW .*", page) == list(sections.values())
+    assert "--:" not in page

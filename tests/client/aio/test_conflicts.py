@@ -1,0 +1,93 @@
+"""Lost values through the client: listed over pages, shown, restored with the current context, counted."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from kvstore.client import codecs
+from kvstore.client.aio.client import AsyncClient
+from kvstore.core.errors import InvalidRequest, NotFound, Unavailable
+from kvstore.core.hybrid_clock import stamp_at
+from kvstore.core.ids import ClientId, Millis, OperationId
+from tests.support.client.fake_cluster import FakeCluster
+from tests.support.client.fake_leaderless import FakeLeaderlessCluster
+from tests.support.client.lost_values import WALL, lost
+from tests.support.client.virtual_client import play
+
+
+def test_the_newest_come_first_each_once_over_all_pages() -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
+        cluster.lost = [lost(number) for number in range(9, 0, -1)] + [lost(7)]  # noted later by another node
+        cluster.lost[-1].noted = stamp_at(Millis(WALL))
+        cluster.lost_per_page = 2
+        everything = await db.conflicts.list(limit=None)
+        assert [each.id.sequence for each in everything] == list(range(9, 0, -1)) and not everything.more
+        some = await db.conflicts.list(limit=3)
+        assert [each.id.sequence for each in some] == [9, 8, 7] and some.more and len(some) == 3
+        assert not (await db.conflicts.list("nobody:")).values
+        with pytest.raises(InvalidRequest):
+            await db.conflicts.list(limit=-1)
+
+    play(scenario)
+
+
+def test_a_space_sees_its_own_keys_through_its_codec() -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
+        cluster.lost = [lost(1, b"user:1", b'{"a": 1}'), lost(2, b"cart:1")]
+        cluster.lost[0].winner.value = b"[]"
+        users = db.space("user:", codec=codecs.json)
+        (found,) = await users.conflicts.list()
+        assert (found.key, found.value, found.winner and found.winner.value) == (b"1", {"a": 1}, [])
+        assert found.id == OperationId(ClientId(0x7F3A), 1) and (found.partition, found.node) == (2, "n3")
+        assert found.written == datetime.fromtimestamp((WALL - 5_000) / 1000, UTC) < found.noted
+        assert await users.conflicts.show(found) == await users.conflicts.show("7f3a-1") == found
+        assert (await users.conflicts.count()).total == 1
+        assert (await db.conflicts.count()).reasons == {"lww": 2}
+
+    play(scenario)
+
+
+def test_nodes_that_do_not_answer_are_named() -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
+        cluster.lost, cluster.silent = [lost(1)], ["n2"]
+        assert (await db.conflicts.list()).silent == (await db.conflicts.count()).silent == ("n2",)
+        assert (await db.conflicts.show("7f3a-1")).value == b"old"
+        with pytest.raises(Unavailable, match="n2 did not respond and may have 7f3a-2"):
+            await db.conflicts.show("7f3a-2")
+        cluster.silent = []
+        with pytest.raises(NotFound, match="no node has a lost value 7f3a-2"):
+            await db.conflicts.restore("7f3a-2")
+        with pytest.raises(InvalidRequest):
+            await db.conflicts.show("nonsense")
+
+    play(scenario)
+
+
+def test_a_restored_value_replaces_all_siblings() -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
+        cluster.lost = [lost(2, value=None), lost(1)]
+        for value in (b"a", b"b"):
+            await db.put("user:1", value)
+        written = await db.space("user:").conflicts.restore("7f3a-1")
+        assert written.key == b"1" and await db.get("user:1") == b"old"
+        assert (await db.conflicts.restore("7f3a-2")).found
+        assert await db.get("user:1") is None, "a delete was lost"
+
+    play(scenario, FakeLeaderlessCluster())
+
+
+def test_in_leader_mode_a_restore_is_an_ordinary_put() -> None:
+    async def scenario(cluster: FakeCluster, db: AsyncClient) -> None:
+        soon = datetime.now(UTC) + timedelta(hours=1)
+        cluster.lost = [
+            lost(1, expires_ms=round(soon.timestamp() * 1000)),
+            lost(2, expires_ms=WALL),
+        ]
+        await db.put("user:1", b"now")
+        await db.conflicts.restore("7f3a-1")
+        assert await db.get("user:1") == b"old"
+        assert 3_500_000 < cluster.group_of(b"user:1").ttls[b"user:1"] <= 3_600_000
+        with pytest.raises(InvalidRequest, match="expired at 2023-11-14"):
+            await db.conflicts.restore("7f3a-2")
+
+    play(scenario)

@@ -1,0 +1,98 @@
+"""Large reads, and many at once, take a limited effort in each step of the leader."""
+
+import pytest
+
+from kvstore.node.config import RaftConfig
+from kvstore.node.effects import ClientRequest
+from kvstore.node.leader.state.mvcc_store import PartitionRows
+from kvstore.node.requests.messages import Failure, Found, PageFound, PageRequest, ReadLevel, ReadRequest
+from tests.support.node.three_nodes import SteppedCluster
+
+KEY, MIB = b"large", 1 << 20
+
+
+def cluster_with_a_large_value(**raft):
+    cluster = SteppedCluster(raft=RaftConfig(**raft))
+    cluster.run(3_000)
+    cluster.answer(cluster.leader_of(KEY), cluster.put(KEY, bytes(MIB)))
+    cluster.run(200)
+    return cluster
+
+
+@pytest.mark.parametrize("spans", [False, True])
+def test_a_read_of_too_many_values_stops_at_the_limit(monkeypatch, spans):
+    cluster, keys, read = cluster_with_a_large_value(), [], PartitionRows.read
+    monkeypatch.setattr(PartitionRows, "read", lambda self, key: keys.append(key) or read(self, key))
+    answer = cluster.answer(cluster.leader_of(KEY), ReadRequest(cluster.group_of(KEY), [KEY] * 500, spans=spans))
+    assert isinstance(answer, Failure) and answer.code == "RequestTooLarge"
+    assert len(keys) == 17 and answer.error().facts["value_bytes"] == MIB
+
+
+@pytest.mark.parametrize("lease_reads", [True, False])
+@pytest.mark.parametrize("kind", ["page", "LINEARIZABLE", "LEADER", "FOLLOWER"])
+def test_many_large_reads_are_spread_over_steps_that_follow_at_once(monkeypatch, lease_reads, kind):
+    cluster = cluster_with_a_large_value(lease_reads=lease_reads)
+    leader, group = cluster.leader_of(KEY), cluster.group_of(KEY)
+    node, answered = cluster.nodes[leader], []
+    request = PageRequest(group, b"") if kind == "page" else ReadRequest(group, [KEY], ReadLevel[kind])
+    events = [ClientRequest(1_000 + number, request, cluster.now + 5_000) for number in range(100)]
+    execute, wake_at = cluster._execute_effects, []
+
+    def counted(name, effects):
+        if name == leader:
+            answered.append(len(effects.replies))
+            wake_at.append(effects.wake_at)
+        execute(name, effects)
+
+    monkeypatch.setattr(cluster, "_execute_effects", counted)
+    cluster.step(leader, events)
+    cluster.settle()
+    while wake_at[-1] <= cluster.now:
+        cluster.step(leader, [])
+        cluster.settle()
+    assert sum(answered) == 100 and max(answered) <= 48 and not node.open_requests.is_open(1_099)
+    assert all(isinstance(cluster.answers[1_000 + number], Found | PageFound) for number in range(100))
+
+
+def submit(cluster, request, handles, deadline_ms=5_000):
+    events = [ClientRequest(handle, request, cluster.now + deadline_ms) for handle in handles]
+    cluster.step(cluster.leader_of(KEY), events)
+
+
+def test_a_partition_with_many_queued_reads_does_not_starve_the_others():
+    cluster = cluster_with_a_large_value()
+    busy, node = cluster.group_of(KEY), cluster.nodes[cluster.leader_of(KEY)]
+    other = next(group for group in map(cluster.group_of, (b"%d" % each for each in range(9))) if group != busy)
+    assert node.replicas.partition(other).carrier is node.replicas.partition(busy).carrier
+    submit(cluster, PageRequest(busy, b""), range(1_000, 1_200))
+    submit(cluster, PageRequest(other, b""), [2_000])
+    cluster.step(node.me, [])
+    assert isinstance(cluster.answers.get(2_000), PageFound) and 1_199 not in cluster.answers
+
+
+def test_queued_reads_are_dropped_at_their_deadline():
+    cluster = cluster_with_a_large_value()
+    submit(cluster, PageRequest(cluster.group_of(KEY), b""), range(1_000, 4_000), deadline_ms=10)
+    cluster.run(220)
+    assert cluster.answers[3_999].code == "DeadlineExceeded"
+    assert cluster.nodes[cluster.leader_of(KEY)].replicas.partition(cluster.group_of(KEY)).is_idle
+
+
+@pytest.mark.parametrize("spans", [False, True])
+def test_the_newer_versions_that_a_snapshot_read_passes_count_as_effort(spans):
+    cluster = cluster_with_a_large_value()
+    leader, group = cluster.leader_of(KEY), cluster.group_of(KEY)
+    as_of = cluster.answer(leader, cluster.put(KEY, b"small")).receipt.stamp
+    for _ in range(4):
+        cluster.answer(leader, cluster.put(KEY, bytes(MIB)))
+    submit(cluster, ReadRequest(group, [KEY], ReadLevel.SNAPSHOT, as_of=as_of, spans=spans), range(1_000, 1_100))
+    assert 0 < sum(isinstance(cluster.answers.get(handle), Found) for handle in range(1_000, 1_100)) <= 10
+
+
+@pytest.mark.parametrize("level", [ReadLevel.LEADER, ReadLevel.FOLLOWER])
+def test_queued_reads_of_weak_levels_need_no_majority(level):
+    cluster = cluster_with_a_large_value(lease_reads=False)
+    cluster.cut.add(cluster.leader_of(KEY))
+    submit(cluster, ReadRequest(cluster.group_of(KEY), [KEY], level), range(1_000, 1_100))
+    cluster.run(100)
+    assert all(isinstance(cluster.answers.get(handle), Found) for handle in range(1_000, 1_100))

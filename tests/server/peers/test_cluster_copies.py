@@ -1,0 +1,131 @@
+"""Data directories are copied and started at other addresses, while the original cluster runs."""
+
+import asyncio
+import shutil
+from dataclasses import replace
+
+import pytest
+
+from kvstore.client.aio.client import AsyncClient
+from kvstore.local.ports import free_ports
+from kvstore.server.storage.address_file import ADDRESS_FILE
+from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, config_of, members_on, running_cluster, until
+
+NAMES = ("n1", "n2", "n3")
+
+
+def client_of(cluster):
+    return AsyncClient(f"kv://{cluster.members[0].client}", timeout=TIMEOUT_S)
+
+
+def stored_addresses(cluster):
+    return {node.peer_address for runtime in cluster.runtimes.values() for node in runtime.node.ring.nodes.values()}
+
+
+async def until_stored(cluster, addresses):
+    await until(lambda: stored_addresses(cluster) == set(addresses), "the metadata has other addresses")
+
+
+async def check_unchanged(original, copy):
+    """A node that has just started may still have an earlier address of the original, but never one of the copy."""
+    own = {line.peer for line in original.members}
+    assert stored_addresses(original).isdisjoint({line.peer for line in copy.members} - own)
+    await until_stored(original, own)
+
+
+async def advertised_addresses(cluster):
+    async with client_of(cluster) as db:
+        return [node.client_address for node in await db.nodes()]
+
+
+async def move(cluster, name, lines):
+    """Restart a node at new addresses. Its file has these lines for the other nodes."""
+    moved = replace(members_on(free_ports(3))[0], id=name)
+    cluster.members = tuple(moved if line.id == name else line for line in cluster.members)
+    lines = tuple(moved if line.id == name else line for line in lines)
+    await cluster.stop(name)
+    await cluster.start(name, config_of(moved, lines, cluster.folder / name))
+    await cluster.ready()
+    await until_stored(cluster, [line.peer for line in cluster.members])
+
+
+@pytest.fixture
+async def original(tmp_path):
+    async with running_cluster(tmp_path / "original", 3) as cluster:
+        async with client_of(cluster) as db:
+            await db.put("price", b"real")
+        yield cluster
+
+
+@pytest.fixture
+async def copy(original, tmp_path, request):
+    """A copy that has not started yet."""
+    if getattr(request, "param", "") == "with a member list":
+        await move(original, "n3", original.members)
+    for name in NAMES:
+        await original.stop(name)
+    shutil.copytree(original.folder, tmp_path / "copy")
+    for name in NAMES:
+        await original.start(name)
+    await original.ready()
+    cluster = InProcessCluster(tmp_path / "copy", 3)
+    yield cluster
+    await cluster.close()
+
+
+@pytest.mark.parametrize("copy", ["as founded", "with a member list"], indirect=True)
+async def test_a_copy_that_starts_node_by_node_never_reaches_the_original(original, copy):
+    await original.stop("n1")  # the others would take the copy of n1 for a node that has moved
+    (copy.folder / "n2" / ADDRESS_FILE).unlink()  # as in a directory of an older version
+    await copy.start("n1")
+    assert await advertised_addresses(copy) == [line.client for line in copy.members]
+    await copy.start("n2")
+    async with client_of(copy) as db:
+        assert await db.get("price") == b"real"
+        await db.put("price", b"test")
+    await until_stored(copy, [line.peer for line in copy.members])
+    await copy.start("n3")
+    await copy.ready()
+    await original.start("n1")
+    async with client_of(original) as db:
+        assert await db.get("price") == b"real"
+    await check_unchanged(original, copy)
+
+
+@pytest.mark.parametrize("copy", ["with a member list"], indirect=True)
+async def test_a_member_without_a_line_is_found_when_it_connects(copy):
+    for line in copy.members[:2]:
+        await copy.start(line.id, config_of(line, copy.members[:2], copy.folder / line.id))
+    await until_stored(copy, [copy.members[0].peer, copy.members[1].peer, ""])
+    await copy.start("n3")
+    await until_stored(copy, [line.peer for line in copy.members])
+
+
+async def test_a_copy_of_a_running_member_is_refused_and_ends(original, copy):
+    peers = [original.runtimes[name].node.liveness for name in ("n2", "n3")]
+    await until(lambda: all(each.is_up("n1") for each in peers), "n1 is not connected")
+    copy.members = (copy.members[0], *original.members[1:])
+    duplicate = await copy.start("n1")
+    assert await advertised_addresses(copy) == [copy.members[0].client, "", ""]
+    assert f"n1 runs at {original.members[0].peer}" in await asyncio.wait_for(duplicate.ended, TIMEOUT_S)
+    await check_unchanged(original, copy)
+    assert not original.runtimes["n1"].ended.done()
+
+
+async def test_all_nodes_move_one_by_one_with_outdated_lines_of_the_others(original):
+    first_lines = original.members
+    for name in NAMES:
+        await move(original, name, first_lines)
+    assert await advertised_addresses(original) == [line.client for line in original.members]
+
+
+@pytest.mark.parametrize("copy", ["as founded", "with a member list"], indirect=True)
+async def test_a_copy_that_lacks_one_directory_recovers_it_from_the_other_copies(original, copy):
+    shutil.rmtree(copy.folder / "n3")
+    await original.stop("n3")
+    for name in reversed(NAMES):
+        await copy.start(name)
+    await copy.ready()
+    await until_stored(copy, [line.peer for line in copy.members])
+    assert await advertised_addresses(copy) == [line.client for line in copy.members]
+    await check_unchanged(original, copy)

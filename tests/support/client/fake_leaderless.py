@@ -1,0 +1,157 @@
+"""The fake cluster without leaders: any replica accepts writes, and all replicas have them at once."""
+
+from dataclasses import dataclass, field
+
+import msgspec
+
+from kvstore.client.rpc.routing import preference_order
+from kvstore.core.causality import (
+    EMPTY_VERSIONS,
+    Sibling,
+    Versions,
+    after_write,
+    context_for_writer,
+    decode_context,
+    encode,
+    encode_context,
+    newest_only,
+)
+from kvstore.core.commands import Command, Kind, Result, Status, decode_batch
+from kvstore.core.commands import encode as encode_results
+from kvstore.core.crdt.state import Refusal
+from kvstore.core.hybrid_clock import Stamp
+from kvstore.replication.leaderless.crdt_updates import replacement_for
+from kvstore.replication.leaderless.writes import expiry_of
+from kvstore.v1 import kv_pb2 as pb
+from kvstore.v1 import ring_pb2
+from tests.support.client.fake_cluster import Answer, FakeCluster, FakeGroup, FakeNode
+from tests.support.client.virtual_client import CLIENT
+
+SIBLINGS_MAX = 5
+
+
+def disks_asked(write: pb.Write) -> int:
+    """Return the number of replicas that a write asks for; 0: the setting of the keyspace."""
+    return write.write_quorum or 3 * (write.acks == pb.ACKS_ALL)
+
+
+@dataclass
+class LeaderlessGroup(FakeGroup):
+    """The records of a partition, shared by its replicas."""
+
+    known: dict[bytes, Versions] = field(default_factory=dict)
+    counters: dict[int, int] = field(default_factory=dict)
+    """The number of writes of each actor."""
+
+    def take(self, actor: int, data: bytes, conflicts: str) -> list[Result]:
+        batch = decode_batch(data)
+        results = []
+        for command in batch.commands:
+            name = (batch.client, command.sequence)
+            if name not in self.answers:
+                self.answers[name] = self._taken(actor, command, conflicts)
+                self.executed.append(name)
+            results.append(self.answers[name])
+        return results
+
+    def _taken(self, actor: int, command: Command, conflicts: str) -> Result:
+        known = self.known.get(command.key, EMPTY_VERSIONS)
+        context = decode_context(command.context) if command.context else {}
+        if len(known.siblings) >= SIBLINGS_MAX and not context:
+            return Result(Status.TOO_MANY_SIBLINGS, len(known.siblings))
+        self.counters[actor] = counter = self.counters.get(actor, 0) + 1
+        self.stamp += 1
+        value, expires = None if command.kind == Kind.DELETE else command.value, expiry_of(command, Stamp(self.stamp))
+        if conflicts.startswith("crdt"):
+            made = replacement_for(known, command, context, (actor, counter), self.stamp, 1 << 20)
+            if isinstance(made, Refusal):
+                return Result(*made)
+            value, context, expires = made
+        sibling = Sibling(actor, counter, self.stamp, value, expires=expires)
+        after = after_write(known, sibling, context)
+        self.known[command.key] = newest_only(after) if conflicts == "lww" else after
+        seen = context_for_writer(self.known[command.key], sibling.dot)
+        return Result(Status.WRITTEN, self.stamp, 0, encode_context(seen))
+
+    def page(self, page: pb.Page) -> pb.PageReply:
+        keys = sorted(key for key in self.known if key >= page.start and (not page.end or key < page.end))
+        shown = keys[: page.limit] if page.limit else keys
+        rows = [(key, encode(self.known[key])) for key in shown]
+        return pb.PageReply(rows=msgspec.msgpack.encode(rows), more=len(shown) < len(keys))
+
+
+class FakeLeaderlessCluster(FakeCluster):
+    """Its `default` keyspace, and every other, is leaderless."""
+
+    starts = 0
+    """The number of restarts; after each one the nodes are new actors."""
+
+    def __init__(self, conflicts: str = "siblings") -> None:
+        self._conflicts = conflicts
+        super().__init__()
+
+    def add_keyspace(
+        self, name: str, partitions: int = 4, value_bytes_max: int = 1 << 20, conflicts: str = ""
+    ) -> ring_pb2.RingKeyspace:
+        keyspace = super().add_keyspace(name, partitions, value_bytes_max)
+        keyspace.mode, keyspace.conflicts = "leaderless", conflicts or self._conflicts
+        for partition in keyspace.partitions:
+            self.groups[partition.group] = LeaderlessGroup(partition.group, list(partition.replicas), "")
+        return keyspace
+
+    def group(self, key: bytes, keyspace: str = "default") -> LeaderlessGroup:
+        group = self.group_of(key, keyspace)
+        assert isinstance(group, LeaderlessGroup)
+        return group
+
+    def coordinator_of(self, key: bytes) -> FakeNode:
+        """Return the replica that the client of the tests tries first."""
+        return self.nodes[self.requested(key)[0]]
+
+    def requested(self, key: bytes) -> tuple[str, ...]:
+        """Return the replicas of a key in the order in which that client tries them."""
+        return preference_order(CLIENT, self.group(key).replicas)
+
+    def calls(self, node: str) -> list[pb.Call]:
+        """Return all calls that a node received."""
+        return [call for request in self.nodes[node].requests for call in request.calls]
+
+    def serve(self, node: FakeNode, call: pb.Call) -> Answer:
+        group = self.groups[call.group]
+        group.leader = node.name  # any node may answer
+        try:
+            return super().serve(node, call)
+        finally:
+            group.leader = ""
+
+    def execute(self, node: FakeNode, group: FakeGroup, call: pb.Call) -> pb.Reply:
+        assert isinstance(group, LeaderlessGroup)
+        receipt = pb.Receipt(mode="leaderless", group=group.number, node=node.name)
+        reply = pb.Reply(receipt=receipt)
+        match call.WhichOneof("body"):
+            case "write":
+                receipt.acknowledged = receipt.on_disk = disks_asked(call.write) or 2
+                reply.results = encode_results(group.take(self._actor(node), call.write.commands, self._policy(group)))
+                written = decode_batch(call.write.commands).keys
+                receipt.siblings = max(len(group.known[key].siblings) for key in written)
+            case "read":
+                known = [group.known.get(key, EMPTY_VERSIONS) for key in call.read.keys]
+                reply.versions = msgspec.msgpack.encode([encode(each) if each.context else None for each in known])
+                reply.receipt.siblings = max(len(each.siblings) for each in known)
+            case "page":
+                reply.page.CopyFrom(group.page(call.page))
+            case _:
+                reply.outcome = msgspec.msgpack.encode(group.answers.get((call.outcome.client, call.outcome.sequence)))
+        reply.receipt.MergeFrom(receipt)
+        return reply
+
+    def _actor(self, node: FakeNode) -> int:
+        return int(node.name[1:]) + 100 * self.starts
+
+    def _policy(self, group: LeaderlessGroup) -> str:
+        found = [
+            keyspace.conflicts
+            for keyspace in self.keyspaces.values()
+            if any(partition.group == group.number for partition in keyspace.partitions)
+        ]
+        return found[0]

@@ -1,0 +1,158 @@
+"""A fake cluster with transactions: old versions of each partition, shares validated in turn, and locks.
+
+No request waits for a lock: an older transaction takes it over, and a younger one is refused at once.
+"""
+
+from dataclasses import dataclass, field
+
+import msgspec
+
+from kvstore.core.commands import Command, Kind, Result, Status, encode
+from kvstore.core.crdt.ordered_updates import value_after
+from kvstore.core.errors import TransactionConflict
+from kvstore.core.transaction_messages import CommitRequest, LockRequest, PrepareRequest, Release, decode_any, digest_of
+from kvstore.v1 import kv_pb2 as pb
+from tests.support.client.fake_cluster import Answer, FakeCluster, FakeGroup, FakeNode, page_of
+
+
+@dataclass
+class FakeLockTable:
+    """The holder of each key, and the start of that transaction."""
+
+    holders: dict[bytes, dict[tuple[int, int], int]] = field(default_factory=dict)
+    exclusive: set[bytes] = field(default_factory=set)
+    wounded: set[tuple[int, int]] = field(default_factory=set)
+
+    def take(self, key: bytes, request: LockRequest, started: int) -> None:
+        """Raises TransactionConflict if an older one has it."""
+        name, holders = (request.client, request.sequence), self.holders.setdefault(key, {})
+        others = {other: since for other, since in holders.items() if other != name}
+        if name in self.wounded or (others and (request.exclusive or key in self.exclusive)):
+            if name in self.wounded or min(others.values()) < started:
+                raise TransactionConflict(f"{key!r} is held by an older transaction", key=key)
+            self.wounded |= set(others)
+            self.release(*others)
+        holders[name] = started
+        if request.exclusive:
+            self.exclusive.add(key)
+
+    def release(self, *names: tuple[int, int]) -> None:
+        for key, holders in self.holders.items():
+            for name in names:
+                holders.pop(name, None)
+            if not holders:
+                self.exclusive.discard(key)
+
+    @property
+    def held(self) -> set[bytes]:
+        return {key for key, holders in self.holders.items() if holders}
+
+
+class TransactionalCluster(FakeCluster):
+    """All its partitions have one clock."""
+
+    def __init__(self, partitions: int = 4) -> None:
+        self.now = 1_000
+        self.locks = FakeLockTable()
+        self.ended: list[PrepareRequest | CommitRequest | Release] = []
+        """The commits and releases that transactions sent, in order."""
+        super().__init__(partitions=partitions)
+
+    def put(self, key: bytes, value: bytes, keyspace: str = "default") -> None:
+        """Write as another client."""
+        group = self.group_of(key, keyspace)
+        self.now += 1
+        group.rows[key] = (self.now, value)
+        group.log.append((self.now, key, value))
+
+    def delete(self, key: bytes) -> None:
+        """Delete as another client."""
+        group = self.group_of(key)
+        self.now += 1
+        del group.rows[key]
+        group.log.append((self.now, key, None))
+
+    def execute(self, node: FakeNode, group: FakeGroup, call: pb.Call) -> pb.Reply:
+        if call.WhichOneof("body") == "write":
+            return self._write(node, group, call)
+        reply = super().execute(node, group, call)
+        reply.receipt.stamp = self.now
+        return reply
+
+    def serve(self, node: FakeNode, call: pb.Call) -> Answer:
+        if call.read.lock:
+            request = msgspec.msgpack.decode(call.read.lock, type=LockRequest)
+            try:
+                for key in call.read.keys:
+                    self.locks.take(key, request, request.started or self.now)
+            except TransactionConflict as error:
+                return error
+        return super().serve(node, call)
+
+    def _write(self, node: FakeNode, group: FakeGroup, call: pb.Call) -> pb.Reply:
+        batch = decode_any(call.write.commands)
+        if not isinstance(batch, PrepareRequest | CommitRequest | Release):
+            group.stamp = self.now
+            reply = super().execute(node, group, call)
+            self.now = group.stamp
+            return reply
+        name = (batch.client, batch.sequence)
+        self.ended.append(batch)
+        self.locks.release(name)
+        reply = pb.Reply(receipt=pb.Receipt(mode="leader", group=group.number, node=node.name, stamp=self.now))
+        if isinstance(batch, Release):
+            return reply
+        if name not in group.answers:
+            group.answers[name] = self._end(group, batch)
+        reply.results = encode([group.answers[name]])
+        return reply
+
+    def _end(self, group: FakeGroup, batch: PrepareRequest | CommitRequest) -> Result:
+        shares = [(group, batch)] if isinstance(batch, PrepareRequest) else self._shares(batch)
+        for place, share in shares:
+            found = judged(place, share)
+            if found is not None:
+                return Result(Status.CONFLICT, found) if len(shares) == 1 else Result(Status.CONFLICT, 0)
+        self.now += 1
+        for place, share in shares:
+            for command in share.commands:
+                refusal = self._apply(place, command)
+                if refusal is not None:
+                    return refusal
+        return Result(Status.WRITTEN, self.now)
+
+    def _shares(self, commit: CommitRequest) -> list[tuple[FakeGroup, PrepareRequest]]:
+        return [
+            (self.groups[group], msgspec.msgpack.decode(data, type=PrepareRequest)) for group, data in commit.shares
+        ]
+
+    def _apply(self, group: FakeGroup, command: Command) -> Result | None:
+        if command.kind == Kind.DELETE:
+            if group.rows.pop(command.key, None) is not None:
+                group.log.append((self.now, command.key, None))
+            return None
+        value: object = command.value
+        if command.kind == Kind.UPDATE:
+            value = value_after(group.rows.get(command.key, (0, None))[1], command.value, self.now, 1 << 20)
+            if not isinstance(value, bytes):
+                return Result(value.status, 0, context=command.key)  # type: ignore[union-attr]
+        assert isinstance(value, bytes)
+        group.rows[command.key] = (self.now, value)
+        group.log.append((self.now, command.key, value))
+        return None
+
+
+def judged(group: FakeGroup, share: PrepareRequest) -> int | None:
+    """Return the position of the first check that fails; None if all hold."""
+    stamps = {key: stamp for key, (stamp, _) in group.rows.items()}
+    for place, check in enumerate(share.checks):
+        if stamps.get(check.key, 0) != check.stamp:
+            return place
+    for place, what in enumerate(share.ranges, len(share.checks)):
+        rows = msgspec.msgpack.decode(page_of(group, pb.Page(start=what.start, end=what.end)).rows)
+        if digest_of((key, stamp) for key, stamp, _ in rows) != what.digest:
+            return place
+    for place, command in enumerate(share.commands, len(share.checks) + len(share.ranges)):
+        if share.snapshot and stamps.get(command.key, 0) > share.snapshot:
+            return place
+    return None

@@ -1,0 +1,74 @@
+"""Runs golden scripts: commands, and below them their exact output. `python -m tests.support.golden` rewrites them.
+
+A script consists of blocks. Lines that begin with `#` are comments; lines that begin with `>` are commands; their
+output follows `---`, up to the next empty line. Each script gets a new runner. If a script fails, rewrite it, read the
+difference, and commit it only if you understand what caused it.
+"""
+
+import importlib
+import sys
+from collections.abc import Callable, Iterator
+from itertools import takewhile
+from pathlib import Path
+from typing import Protocol
+
+SCRIPTS = Path(__file__).parents[1] / "scripts"
+STAGES = {"raft": "tests.support.raft.script_runner", "multileader": "tests.support.multileader.script_runner"}
+"""The module whose `ScriptRunner` runs the scripts of each folder."""
+
+
+class ScriptRunner(Protocol):
+    """Executes the commands of a script."""
+
+    def remedy(self, command: str) -> list[str]:
+        """Execute one command and return its output lines."""
+        ...
+
+
+def play(script: str, runner: ScriptRunner) -> str:
+    """Return the script with the current output."""
+    return "\n".join(_played(script.splitlines(), runner)) + "\n"
+
+
+def _played(lines: list[str], runner: ScriptRunner) -> Iterator[str]:
+    output: list[str] = []
+    rest = iter(lines)
+    for line in rest:
+        if line == "---":
+            yield line
+            yield from output or ["(nothing happens)"]
+            output = []
+            for _ in takewhile(bool, rest):
+                pass  # the output when the script was written
+            yield ""
+            continue
+        if line.startswith("> "):
+            output += runner.remedy(line[2:])
+        yield line
+    assert not output, "commands at the end of a script need a `---` below them"
+
+
+def runner_for(path: Path) -> Callable[[], ScriptRunner]:
+    made: Callable[[], ScriptRunner] = importlib.import_module(STAGES[path.parent.name]).ScriptRunner
+    return made
+
+
+def scripts(folder: str) -> list[Path]:
+    return sorted((SCRIPTS / folder).glob("*.txt"))
+
+
+def played(path: Path) -> str:
+    return play(path.read_text(encoding="utf-8"), runner_for(path)()).rstrip() + "\n"
+
+
+def main(arguments: list[str]) -> None:
+    for path in [Path(argument) for argument in arguments] or [s for name in STAGES for s in scripts(name)]:
+        before = path.read_text(encoding="utf-8")
+        after = played(path)
+        if after != before:
+            path.write_text(after, encoding="utf-8")
+            print(f"rewritten: {path}")
+
+
+if __name__ == "__main__":
+    main(sys.argv[1:])

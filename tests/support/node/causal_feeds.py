@@ -1,0 +1,22 @@
+"""Reads the change feed of a partition without a single leader."""
+
+from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode
+from kvstore.core.change_feed import decode_records
+from kvstore.core.ids import NodeId
+from kvstore.node.requests.messages import (
+    FeedFound,
+)
+
+N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
+
+
+def events(found: FeedFound) -> list[tuple[bytes, Versions]]:
+    return [
+        (key, decode(record) if record else EMPTY_VERSIONS)
+        for _, rows in decode_records(found.feed)
+        for key, record in rows
+    ]
+
+
+def values(found: FeedFound) -> list[tuple[bytes, list[bytes]]]:
+    return [(key, sorted(versions.values)) for key, versions in events(found)]

@@ -1,0 +1,48 @@
+"""Requests to a multileader partition in whole nodes, and the state of its replicas."""
+
+from typing import Any
+
+import msgspec
+
+from kvstore.core.causality import Versions, decode
+from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.core.ids import GroupId, NodeId
+from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.requests.messages import (
+    Found,
+    ReadRequest,
+    WriteRequest,
+)
+from tests.support.node.three_nodes import SteppedCluster
+
+
+def send(moving, name, request):
+    """Send a request to a node. Return the list that gets the answer."""
+    answers = []
+    moving.simulator.machines[name].request(moving.simulator.new_handle(), request, 60_000, answers.append)
+    return answers
+
+
+def answer(moving, name, request):
+    answers = send(moving, name, request)
+    moving.wait(lambda: answers)
+    return answers[0]
+
+
+def put(cluster: SteppedCluster, group: GroupId, value: bytes, key: bytes = b"k", **more: Any) -> WriteRequest:
+    cluster.sequence += 1
+    batch = batch_of(77, 0, [Command(cluster.sequence, Kind.PUT.value, key, value)])
+    return WriteRequest(group, encode(batch), **more)
+
+
+def known(cluster: SteppedCluster, node: NodeId, group: GroupId, key: bytes = b"k") -> Versions:
+    answer = cluster.answer(node, ReadRequest(group, [key]))
+    assert isinstance(answer, Found), answer
+    (record,) = msgspec.msgpack.decode(answer.versions)
+    return decode(record) if record else Versions({})
+
+
+def host(cluster: SteppedCluster, node: NodeId, group: GroupId) -> MultileaderPartition:
+    found = cluster.nodes[node].replicas.multileader_partition(group)
+    assert found is not None
+    return found
