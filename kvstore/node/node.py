@@ -36,6 +36,7 @@ from kvstore.node.effects import (
     Stopping,
     TimePassed,
 )
+from kvstore.node.feeds.feed_copy import FeedCopies
 from kvstore.node.feeds.first_readers import FirstReaders
 from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.leader.group.hand_over import HandOverMember
@@ -75,6 +76,7 @@ from kvstore.node.storage.lost_writes import LostWrites
 from kvstore.node.storage.quota_meter import QuotaMeter
 from kvstore.node.storage.rollback import PeerDisks, describe_rollback, is_rolled_back
 from kvstore.node.storage.scrubber import Scrubber
+from kvstore.node.storage.write_admission import WriteAdmission
 from kvstore.placement.ring import Ring
 from kvstore.placement.spreading import UsageCounter
 from kvstore.replication.leaderless.messages import PageFetched
@@ -109,14 +111,26 @@ class Node:
         self.clock = HybridClock(ahead_ms_max=Millis(config.limits.clock_ahead_ms_max))
         self.liveness = create_liveness(config, identity, engine)
         self.member_tracker = MemberTracker(self, self._open_replicas)
-        self.disk_space = DiskSpace(self)
-        self.open_requests = OpenRequests(config.limits, self.disk_space)
+        self.open_requests = OpenRequests(config.limits)
         self.flush_scheduler = FlushScheduler(config.storage)
         self.forwards = Forwards(self.liveness, self.open_requests, rng.getrandbits(62))
         self.functions = functions or MergeFunctionRegistry()
+        self.pending_writes = PendingWrites()
+        self.feeds = Feeds(self.me, self.liveness)
         self.replicas = Replicas(
-            config, self.me, engine, self.clock, rng, self.forwards.forward, self.liveness, self.functions
+            config,
+            self.me,
+            engine,
+            self.clock,
+            rng,
+            self.forwards.forward,
+            self.liveness,
+            self.functions,
+            self.pending_writes.unfinished,
+            self.feeds.oldest_cursors,
         )
+        self.disk_space = DiskSpace(engine, self.replicas, self.flush_scheduler, self.open_requests)
+        self.feed_copies = FeedCopies(self.me, self.replicas, self.liveness, self.forwards)
         self.usage = UsageCounter()
         self.lifecycle = ReplicaLifecycle(config, self.me, engine, self.replicas, self.usage)
         self.transaction_coordinators = TransactionCoordinators(self._start_internal_request)
@@ -126,11 +140,9 @@ class Node:
         self._hand_over_member = HandOverMember(self, self._report)
         self._reporter = NodeReporter(self)
         self.scrubber = Scrubber(config.storage, engine, now.monotonic, identity.boot)
-        self.quota_meter = QuotaMeter(engine, self.replicas, self.disk_space.quota_used_bytes)
+        self.quota_meter = QuotaMeter(engine, self.replicas)
         self.ledger = ConflictLedger(config.conflicts, engine)
         self.lost_writes = LostWrites(engine)
-        self._records_commits = False
-        self.backups = BackupService(self, now.monotonic)
         self.ledger_hand_over = LedgerHandOver(
             self.ledger, engine, self.liveness, self.forwards.notify, lambda: self.ring
         )
@@ -144,16 +156,25 @@ class Node:
         """Operations that this node served itself, by kind."""
         self.call_durations: dict[str, list[int]] = {}
         """Calls in each bucket of the server's histogram, by kind. The server counts; only reports read them."""
-        self.feeds, self.page_backlog = Feeds(self.me, self.liveness), Backlog[tuple[int, Request]]()
-        self.first_readers, self.commit_backlog = FirstReaders(self), CommitBacklog()
+        self.page_backlog = Backlog[tuple[int, Request]]()
+        self.first_readers = FirstReaders(self.replicas, self.forwards, self.open_requests)
+        self.commit_backlog = CommitBacklog()
         self.epoch_waiters = EpochWaiters(self.open_requests)
         self.stored_epoch_waiters = EpochWaiters(self.open_requests)
-        self._pending_writes = PendingWrites(self.replicas.snapshots.on_written)
-        self.replicas.snapshots.unfinished_writes = self._pending_writes.unfinished
         self.disk_health = DiskHealth(
-            self.disk_space, self._pending_writes, self.liveness, self.replicas, config.raft.heartbeat_ms
+            self.disk_space, self.pending_writes, self.liveness, self.replicas, config.raft.heartbeat_ms
         )
-        self.replicas.factory.oldest_cursors = self.feeds.oldest_cursors
+        self.write_admission = WriteAdmission(self.me, self.disk_space, self.disk_health, self.quota_meter)
+        self.backups = BackupService(
+            identity,
+            self.clock,
+            self.replicas,
+            self.first_readers,
+            self.write_admission,
+            self.pending_writes,
+            operations=self.operations,
+            started_at=now.monotonic,
+        )
         self._position_report_at = NEVER
         """When peers get the new disk position, unless a heartbeat is sent first."""
         self._alarms: list[tuple[Millis, GroupId]] = []
@@ -222,7 +243,7 @@ class Node:
         self._is_coordinating = not self.transaction_coordinators.is_idle
         if self._is_coordinating:
             self._complete_internal_requests(out)
-        groups.gathering.finish(out, groups.touched, self._pending_writes.batches)
+        groups.gathering.finish(out, groups.touched, self.pending_writes.batches)
         if METADATA_GROUP in groups.touched:
             self.lifecycle.finish(out)
             if groups.metadata_group.is_flush_urgent:
@@ -251,7 +272,7 @@ class Node:
             self.ledger.record(out)
         for branch in out.lost_branches:
             self.lost_writes.record(out, branch, groups.metadata.keyspaces)
-        if self._records_commits and (heartbeats or out.batch.operations):
+        if self.replicas.commit_record.is_needed and (heartbeats or out.batch.operations):
             groups.commit_record.save(out, groups.raft_groups(), at_once=heartbeats)
 
     def _on_rare_event(self, out: StepOutput, event: Event) -> None:
@@ -311,9 +332,9 @@ class Node:
             self.disk_space.allocate_for(out.batch.size_bytes)  # entries of other nodes need space, too
             self._peer_disks.save(out.batch, out.now.monotonic, at_once=self.open_requests.stopping)
             self.history.advance(out.batch)
-            self._pending_writes.open(out)
+            self.pending_writes.open(out)
         elif out.messages_after_fsync or out.pending_rows is not None:
-            self._pending_writes.open(out)
+            self.pending_writes.open(out)
         now = out.now.monotonic
         if effects.send and self._position_report_at - now <= POSITION_REPORT_DELAY_MS // 2:
             self._add_position_reports(out)
@@ -339,7 +360,9 @@ class Node:
         self.history.on_persisted(number)
         if self._position_report_at == NEVER and self.liveness.peers:
             self._position_report_at = Millis(out.now.monotonic + POSITION_REPORT_DELAY_MS)
-        log_ends, snapshot_groups = self._pending_writes.on_persisted(number, out.effects)
+        log_ends, snapshot_groups = self.pending_writes.on_persisted(
+            number, out.effects, self.replicas.snapshots.on_written
+        )
         for group in snapshot_groups:
             host = self.replicas.touch(group)
             if isinstance(host, RaftGroup):
@@ -350,7 +373,7 @@ class Node:
                 receiver.on_persisted(out, end)
 
     def _on_rows_written(self, out: StepOutput, number: int) -> None:
-        for group in self._pending_writes.on_rows_written(number):
+        for group in self.pending_writes.on_rows_written(number, self.replicas.snapshots.on_written):
             self.flush_scheduler.on_slice_written(group)  # also for a group that was dropped in the meantime
             host = self.replicas.touch(group)
             if host is not None:
@@ -517,7 +540,7 @@ class Node:
         self.disk_space.measure()
         self.disk_health.on_heartbeat(out)
         self.member_tracker.send_heartbeats(out)
-        self._records_commits = self.liveness.is_any_peer_away(out.now.monotonic)
+        self.replicas.commit_record.on_heartbeat(is_any_peer_away=self.liveness.is_any_peer_away(out.now.monotonic))
         self.open_requests.expire(out)
         self.forwards.expire(out)
         self.open_requests.clock_ahead_ms = self.liveness.clock_ahead_ms()
@@ -548,15 +571,6 @@ class Node:
             self._answer_unadmitted(out, event.handle, Failure.of(error))
         else:
             route_request(self, out, event.handle, event.request, forwarded)
-
-    def reply_when_persisted(self, out: StepOutput, handle: int, answer: Answer) -> None:
-        """Answer a request when everything that has been written so far is on disk."""
-        if out.batch.operations:
-            out.reply_after_fsync(handle, answer)
-        elif self._pending_writes.batches:
-            self._pending_writes.batches[-1].replies.append((handle, answer))
-        else:
-            out.reply(handle, answer)
 
     def _answer(self, out: StepOutput) -> None:
         """Answer each open request once. Answers to requests of peers are sent to them as messages."""
@@ -595,7 +609,7 @@ class Node:
     @property
     def batches_open(self) -> int:
         """Number of batches that are being written to disk."""
-        return len(self._pending_writes.batches)
+        return len(self.pending_writes.batches)
 
     @property
     def leads_nothing(self) -> bool:

@@ -118,12 +118,14 @@ class PendingSlice(msgspec.Struct, frozen=True):
     operations: list[Operation]
 
 
+OnWritten = Callable[[list[Operation]], None]
+"""Gets each completed write, which readers of the engine see from then on."""
+
+
 class PendingWrites:
     """Pending writes in the order of their tickets. Batches and rows are numbered separately."""
 
-    def __init__(self, on_written: Callable[[list[Operation]], None]) -> None:
-        """`on_written` gets each write when readers of the engine see it."""
-        self._on_written = on_written
+    def __init__(self) -> None:
         self.batches: deque[PendingBatch] = deque()
         """Those that are being written."""
         self._batch_number = 0
@@ -163,7 +165,9 @@ class PendingWrites:
         elif out.messages_after_fsync:
             _add(self.batches[-1].messages if self.batches else effects.send, out.messages_after_fsync)
 
-    def on_persisted(self, number: int, effects: Effects) -> tuple[dict[GroupId, LogPosition], list[GroupId]]:
+    def on_persisted(
+        self, number: int, effects: Effects, on_written: OnWritten
+    ) -> tuple[dict[GroupId, LogPosition], list[GroupId]]:
         """Complete the batches up to this number, and add the messages and replies that waited for them to `effects`.
 
         Return up to where the log of each group is on disk now, and the groups whose snapshots are.
@@ -172,7 +176,7 @@ class PendingWrites:
         snapshot_groups: list[GroupId] = []
         while self.batches and self.batches[0].number <= number:
             done = self.batches.popleft()
-            self._on_written(done.operations)
+            on_written(done.operations)
             if done.messages:
                 _add(effects.send, done.messages)
             effects.replies += done.replies
@@ -180,14 +184,23 @@ class PendingWrites:
             snapshot_groups += done.snapshot_groups
         return log_ends, snapshot_groups
 
-    def on_rows_written(self, number: int) -> list[GroupId]:
+    def on_rows_written(self, number: int, on_written: OnWritten) -> list[GroupId]:
         """Complete the rows up to this number. Return the groups that flushed with them."""
         groups: list[GroupId] = []
         while self._rows and self._rows[0].number <= number:
             done = self._rows.popleft()
-            self._on_written(done.operations)
+            on_written(done.operations)
             groups += done.flushing
         return groups
+
+    def reply_when_persisted(self, out: StepOutput, handle: int, answer: Answer) -> None:
+        """Answer a request when everything that has been written so far is on disk."""
+        if out.batch.operations:
+            out.reply_after_fsync(handle, answer)
+        elif self.batches:
+            self.batches[-1].replies.append((handle, answer))
+        else:
+            out.reply(handle, answer)
 
     def unfinished(self) -> list[list[Operation]]:
         """Return the writes that were not completed yet. Readers of the engine may see them already."""

@@ -7,9 +7,9 @@ from math import inf
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_true, wrap_with
 from kvstore.core.change_feed import Source, Sources
 from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
+from kvstore.node.feeds.feed_copy import FeedCopies
 from kvstore.node.feeds.feed_history import FeedHistory
 from kvstore.node.leader.group.history_sender import HistorySender
-from kvstore.node.members import change_reports
 from kvstore.replication.leaderless.catch_up import CatchUp
 
 
@@ -36,7 +36,7 @@ RULES = (
     _rule(
         "new-replica-copies-the-feed",
         "A new replica confirms the copying step only when it has the end of an old replica's change feed.",
-        replace_with(change_reports, "feed_copy_waits_for", lambda node, out, change: ""),
+        replace_with(FeedCopies, "waits_for", lambda self, out, change: ""),
     ),
     _rule(
         "feed-history-reaches-the-log",

@@ -16,7 +16,7 @@ from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.session_token import LOG
 from kvstore.node.backup.service import BackupService
 from kvstore.node.backup.sources import ExecutedWrites, LeaderlessSource
-from kvstore.node.node import Node
+from kvstore.node.step_output import PendingWrites
 from kvstore.server.admin.backup import BackupApi
 
 Function = Callable[..., Any]
@@ -131,7 +131,9 @@ RULES = (
     Rule(
         "backup-reads-what-is-on-disk",
         "A node answers a backup or a restore when its disk has all that the answer covers.",
-        replace_with(Node, "reply_when_persisted", lambda self, out, handle, answer: out.reply(handle, answer)),
+        replace_with(
+            PendingWrites, "reply_when_persisted", lambda self, out, handle, answer: out.reply(handle, answer)
+        ),
     ),
     Rule(
         "backup-detects-restored-disks",

@@ -1,19 +1,33 @@
-"""Answers the requests of backups and restores from the replicas of this node."""
+"""Answers the requests of backups and restores from the replicas of this node.
 
-from typing import TYPE_CHECKING
+The request router passes four requests here. Each names one partition, in its field `group`:
+
+* A *mark* asks for the replica's present log position. It also advances the node's clock beyond the instant of the
+  backup (`closes`), so that no later write gets an earlier stamp.
+* A *page* asks for the rows of a range of keys.
+* A *log* request asks for the writes after a position.
+* A *restore* writes a page of records.
+
+Each answer has the node's boot number and uptime, by which the client detects a restart. A request for the metadata
+group asks only for these and for the clock.
+"""
+
+from collections.abc import Mapping
 
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.backup_data import BackupAnswer
 from kvstore.core.errors import NotReady, NotYetAvailable
-from kvstore.core.hybrid_clock import Stamp, stamp_at
+from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at
 from kvstore.core.ids import METADATA_GROUP, GroupId, Millis
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.backup.loading import load
 from kvstore.node.backup.sources import source_of
 from kvstore.node.feeds.decoded_entries import LogReader
-from kvstore.node.feeds.first_readers import lacks_retention
+from kvstore.node.feeds.first_readers import FirstReaders, lacks_retention
+from kvstore.node.members.liveness import Identity
+from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.cluster_requests import (
     BackupLogRequest,
     BackupMarkRequest,
@@ -23,11 +37,9 @@ from kvstore.node.requests.cluster_requests import (
 )
 from kvstore.node.requests.messages import AdminResult
 from kvstore.node.requests.open_requests import check_bound
-from kvstore.node.step_output import StepOutput
+from kvstore.node.step_output import PendingWrites, StepOutput
+from kvstore.node.storage.write_admission import WriteAdmission
 from kvstore.placement.ring import Ring
-
-if TYPE_CHECKING:
-    from kvstore.node.node import Node
 
 
 def check_level(ring: Ring | None) -> None:
@@ -41,8 +53,27 @@ def check_level(ring: Ring | None) -> None:
 class BackupService:
     """The requests of backups at one node."""
 
-    def __init__(self, node: "Node", started_at: Millis) -> None:
-        self._node, self._started_at = node, started_at
+    def __init__(
+        self,
+        identity: Identity,
+        clock: HybridClock,
+        replicas: Replicas,
+        first_readers: FirstReaders,
+        admission: WriteAdmission,
+        pending_writes: PendingWrites,
+        *,
+        operations: Mapping[str, int],
+        started_at: Millis,
+    ) -> None:
+        """`operations` are the node's counters of served operations. They tell a backup how busy the node is."""
+        self._identity = identity
+        self._clock = clock
+        self._replicas = replicas
+        self._first_readers = first_readers
+        self._admission = admission
+        self._pending_writes = pending_writes
+        self._operations = operations
+        self._started_at = started_at
         self.bytes = {"pages": 0, "logs": 0, "restored": 0}
         """Bytes that were sent to backups, and received from restores."""
         self._readers: dict[GroupId, LogReader] = {}
@@ -54,37 +85,38 @@ class BackupService:
                 del self._readers[group]
 
     def _reader_of(self, group: GroupId) -> LogReader:
-        return self._readers.get(group) or self._readers.setdefault(group, LogReader(group))
+        if group not in self._readers:
+            self._readers[group] = LogReader(group)
+        return self._readers[group]
 
     def on_request(self, out: StepOutput, handle: int, request: BackupRequest) -> None:
         """Answer when the disk has all that the answer contains: after a crash, a multileader replica gives the
         numbers of lost writes to other writes. Raises KvError.
         """
-        node = self._node
-        check_level(node.ring)
-        boot, uptime_ms = node.identity.boot, out.now.monotonic - self._started_at
+        check_level(self._replicas.ring)
+        boot, uptime_ms = self._identity.boot, out.now.monotonic - self._started_at
         try:
             answer = BackupAnswer() if request.group == METADATA_GROUP else self._execute(out, request)
         except NotReady as error:  # on an older disk the replica may never reach the position
             error.facts.update(boot=boot, uptime_ms=uptime_ms)
             raise
-        stamp = max(answer.stamp, node.clock.latest, stamp_at(out.now.wall))
-        operations = sum(node.operations.values())
+        stamp = max(answer.stamp, self._clock.latest, stamp_at(out.now.wall))
+        operations = sum(self._operations.values())
         answer = replace(answer, stamp=stamp, operations=operations, boot=boot, uptime_ms=uptime_ms)
-        node.reply_when_persisted(out, handle, AdminResult(encode(answer)))
+        self._pending_writes.reply_when_persisted(out, handle, AdminResult(encode(answer)))
 
     def _execute(self, out: StepOutput, request: BackupRequest) -> BackupAnswer:
-        node = self._node
-        place, host = node.replicas.place_of(request.group), node.replicas.partition(request.group)
-        if host is None:
-            raise NotReady(f"{node.me} holds no replica of partition {place.number} of {place.keyspace.name}")
-        source = source_of(host, node.me, place, self._reader_of)
-        if isinstance(request, BackupPageRequest | BackupLogRequest) and lacks_retention(host):
-            node.first_readers.start_retention(out, host)  # it need not wait: after a gap it reads the rows again
+        place, partition = self._replicas.place_of(request.group), self._replicas.partition(request.group)
+        if partition is None:
+            raise NotReady(f"{self._identity.me} holds no replica of partition {place.number} of {place.keyspace.name}")
+        source = source_of(partition, self._identity.me, place, self._reader_of)
+        if isinstance(request, BackupPageRequest | BackupLogRequest) and lacks_retention(partition):
+            # The request need not wait for it: after a gap in the log, a backup reads the rows again.
+            self._first_readers.start_retention(out, partition)
         match request:
             case BackupMarkRequest():
-                node.clock.check(out.now.wall, Stamp(request.closes))
-                node.clock.observe(Stamp(request.closes))
+                self._clock.check(out.now.wall, Stamp(request.closes))
+                self._clock.observe(Stamp(request.closes))
                 return source.mark()
             case BackupPageRequest():
                 check_bound(max(request.start, request.end, key=len))
@@ -97,8 +129,8 @@ class BackupService:
                 return answer
             case RestorePageRequest():
                 source.check_applied(request.after)
-                node.disk_space.check_write(len(request.rows), frees_space=False, place=place)
-                load(out, host, place, request.rows)
-                node.replicas.touch(request.group)
+                self._admission.check_write(len(request.rows), frees_space=False, place=place)
+                load(out, partition, place, request.rows)
+                self._replicas.touch(request.group)
                 self.bytes["restored"] += len(request.rows)
                 return source.mark()

@@ -1,40 +1,51 @@
-"""Starts the retention of a partition's feed at its first watch or backup (`leader/group/log_retention.py`)."""
+"""Starts the retention of a partition's change feed when it is first watched or backed up.
 
-from typing import TYPE_CHECKING, TypeGuard
+Partitions in leader mode share the log of a Raft group, their *carrier*. When that log is cut, only the partitions that
+*retain* their feed get their writes archived, so keyspaces that nobody reads this way cost nothing. Retention begins
+with a log entry, so that all replicas agree on it.
+
+The request router lets the first request of a watch wait here until that entry is applied; at the end of each step the
+node routes those of `pop_ready` again. A backup only calls `start_retention`.
+"""
+
+from typing import TypeGuard
 
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.replicas.registry import Replicas
 from kvstore.node.replicas.replica_factory import AnyPartition
+from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.messages import FeedRequest
+from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.step_output import StepOutput
 
-if TYPE_CHECKING:
-    from kvstore.node.node import Node
 
-
-def lacks_retention(host: AnyPartition | None) -> TypeGuard[LeaderPartition]:
-    return isinstance(host, LeaderPartition) and (state := host.state) is not None and not state.retains_feed
+def lacks_retention(partition: AnyPartition | None) -> TypeGuard[LeaderPartition]:
+    """Return whether this is an open partition in leader mode that does not retain its feed yet."""
+    return isinstance(partition, LeaderPartition) and (state := partition.state) is not None and not state.retains_feed
 
 
 class FirstReaders:
     """The requests of watches that wait at a leader, until every later leader would honour their cursors."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(self, replicas: Replicas, forwards: Forwards, open_requests: OpenRequests) -> None:
+        self._replicas = replicas
+        self._forwards = forwards
+        self._open_requests = open_requests
         self.waiting: dict[int, FeedRequest] = {}
 
-    def start_retention(self, out: StepOutput, host: LeaderPartition) -> None:
-        """Propose it for the partition's keyspace, or request that from the leader. Raises KvError."""
-        groups, carrier = self._node.replicas, host.carrier
+    def start_retention(self, out: StepOutput, partition: LeaderPartition) -> None:
+        """Propose retention for the partition's keyspace, or request that from the leader. Raises KvError."""
+        carrier = partition.carrier
         assert isinstance(carrier, SharedGroup), "a group with a single partition always retains its feed"
         if carrier.raft.is_leader:
-            carrier.changes.retain_feeds(groups.place_of(host.group).keyspace)
-            groups.touch(carrier.group)
+            carrier.changes.retain_feeds(self._replicas.place_of(partition.group).keyspace)
+            self._replicas.touch(carrier.group)
         elif carrier.raft.leader is not None:
-            self._node.forwards.notify(out, FeedRequest(host.group), carrier.raft.leader)
+            self._forwards.notify(out, FeedRequest(partition.group), carrier.raft.leader)
 
-    def wait(self, out: StepOutput, handle: int, request: FeedRequest, host: LeaderPartition) -> None:
-        self.start_retention(out, host)
+    def wait(self, out: StepOutput, handle: int, request: FeedRequest, partition: LeaderPartition) -> None:
+        self.start_retention(out, partition)
         self.waiting[handle] = request
 
     def pop_ready(self) -> list[tuple[int, FeedRequest]]:
@@ -43,5 +54,5 @@ class FirstReaders:
         return [(handle, self.waiting.pop(handle)) for handle in ready]
 
     def _must_wait(self, handle: int, request: FeedRequest) -> bool:
-        host = self._node.replicas.partition(request.group)
-        return lacks_retention(host) and host.raft.is_leader and self._node.open_requests.is_open(handle)
+        partition = self._replicas.partition(request.group)
+        return lacks_retention(partition) and partition.raft.is_leader and self._open_requests.is_open(handle)

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.node.feeds.feed_copy import feed_copy_waits_for
 from kvstore.node.requests.cluster_requests import ChangeReport
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import Confirmers, Progress, ReplicaChange
@@ -39,7 +38,7 @@ def _progress(node: "Node", out: StepOutput, change: ReplicaChange) -> Progress 
     host = node.replicas.touch(change.group)
     if host is not None and host.replica_set.change == change:
         progress = host.change_progress(out, change)
-        if progress is not None and progress.is_done and (waits_for := feed_copy_waits_for(node, out, change)):
+        if progress is not None and progress.is_done and (waits_for := node.feed_copies.waits_for(out, change)):
             return Progress(False, waits_for, progress.copied_bytes)
         return progress
     return (

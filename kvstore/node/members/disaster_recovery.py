@@ -121,7 +121,8 @@ def on_force_request(node: "Node", out: StepOutput, handle: int, request: ForceV
         raise NotReady(f"the replica of group {request.target} on {node.me} is damaged, or receives a snapshot")
     else:
         host.step_replica(out, VoterForced(Term(request.term), version))
-    node.reply_when_persisted(out, handle, AdminResult())  # a repetition writes nothing, but waits for the first one
+    # a repetition writes nothing, but waits for the first one
+    node.pending_writes.reply_when_persisted(out, handle, AdminResult())
 
 
 def _is_superseded(node: "Node", request: ForceVoterRequest) -> bool:

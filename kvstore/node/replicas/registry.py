@@ -52,7 +52,7 @@ from kvstore.replication.multileader.effects import HomeRefused
 from kvstore.replication.multileader.messages import Message as MultileaderMessage
 from kvstore.replication.raft.effects import TransferLeadership
 from kvstore.replication.raft.messages import SnapshotChunk
-from kvstore.storage.engine import Engine
+from kvstore.storage.engine import Engine, Operation
 from kvstore.storage.group_metadata import (
     next_data_id,
 )
@@ -124,9 +124,15 @@ class Replicas:
         forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
         liveness: Liveness,
         functions: MergeFunctionRegistry,
+        unfinished_writes: Callable[[], Iterable[list[Operation]]],
+        oldest_cursors: Callable[[GroupId], dict[GroupId, int]],
     ) -> None:
-        self.snapshots = SnapshotStore(engine, config.raft.snapshot_chunk_bytes, next_data_id(engine))
-        self.factory = ReplicaFactory(config, me, engine, clock, rng, self.snapshots, forward, liveness, functions)
+        self.snapshots = SnapshotStore(
+            engine, config.raft.snapshot_chunk_bytes, next_data_id(engine), unfinished_writes
+        )
+        self.factory = ReplicaFactory(
+            config, me, engine, clock, rng, self.snapshots, forward, liveness, functions, oldest_cursors
+        )
         self.commit_record = CommitRecord(engine)
         self.removed_count = 0
         """The number of replicas that were removed since the start."""

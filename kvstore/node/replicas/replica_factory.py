@@ -66,6 +66,7 @@ class ReplicaFactory:
         forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
         liveness: Liveness,
         functions: MergeFunctionRegistry,
+        oldest_cursors: Callable[[GroupId], dict[GroupId, int]],
     ) -> None:
         self._liveness, self.functions = liveness, functions
         self._config, self._me, self._engine, self._clock, self._rng = config, me, engine, clock, rng
@@ -84,8 +85,6 @@ class ReplicaFactory:
         self._archives = NodeArchives()
         self.move_throttle = MoveThrottle(config.raft.move_bytes_per_s, config.raft.heartbeat_ms)
         self._copy_throttle = MoveThrottle(config.raft.move_bytes_per_s, burst_ms=0)
-        self.oldest_cursors: Callable[[GroupId], dict[GroupId, int]] = lambda group: {}
-        """Set by the node: `Feeds.oldest_cursors`."""
         self._context = GroupContext(
             snapshots,
             self._limits,
@@ -93,11 +92,8 @@ class ReplicaFactory:
             config.raft.lease_reads,
             self.archive_of,
             self.move_throttle,
-            self._oldest_cursors,
+            oldest_cursors,
         )
-
-    def _oldest_cursors(self, group: GroupId) -> dict[GroupId, int]:
-        return self.oldest_cursors(group)
 
     @property
     def has_member_list(self) -> bool:

@@ -4,6 +4,8 @@ All checks of a request's form, size and keys, and against the settings of its k
 what depends on its mode or state: the consistency levels that it offers, the age of a retry, and locks.
 """
 
+from collections.abc import Callable
+
 from kvstore.core.commands import Command, Condition, Kind, WriteBatch, check_client, check_key, edits_unavailable
 from kvstore.core.crdt import updates
 from kvstore.core.crdt.state import decode
@@ -49,7 +51,6 @@ from kvstore.node.requests.messages import (
     WriteRequest,
 )
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.placement.hashing import first_key_outside, partitions_of
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Settings
@@ -63,12 +64,15 @@ FEEDS_CHECK_INTERVAL_MS = 5_000
 _EXPIRED = Failure.of(DeadlineExceeded("no answer within the deadline; a write may have happened: ask for its outcome"))
 _FEED_EXPIRED = Failure.of(DeadlineExceeded("no changes were received within the deadline"))
 
+CheckRoom = Callable[[int, bool, Place], None]
+"""`WriteAdmission.check_write`."""
+
 
 class OpenRequests:
     """The open requests of a node. It refuses requests that the node must not accept, and each is answered once."""
 
-    def __init__(self, limits: LimitsConfig, space: DiskSpace) -> None:
-        self._limits, self._space = limits, space
+    def __init__(self, limits: LimitsConfig) -> None:
+        self._limits = limits
         self._open: dict[int, tuple[Millis, int]] = {}
         self._internal: set[int] = set()
         """Those of `_open` that this node has begun. They may wait for as long as a replica is down."""
@@ -124,7 +128,7 @@ class OpenRequests:
         self._open[handle] = (deadline, 0)
         self._internal.add(handle)
 
-    def check_write(self, request: WriteRequest, place: Place) -> AnyBatch:
+    def check_write(self, request: WriteRequest, place: Place, check_room: CheckRoom) -> AnyBatch:
         """Decode a batch for the log and check all of it.
 
         Raises MalformedFrame, EmptyKey, KeyTooLarge, ValueTooLarge, WrongPartition, WrongMode, WrongType,
@@ -134,7 +138,7 @@ class OpenRequests:
         if request.spans:
             _check_may_span(place, is_plain=isinstance(batch, PLAIN_BATCHES) and not batch.atomic and not request.after)
         if not isinstance(batch, PLAIN_BATCHES):
-            return self.check_transaction(batch, place, len(request.commands))
+            return self.check_transaction(batch, place, len(request.commands), check_room)
         if not 1 <= len(batch) <= OPERATIONS_PER_BATCH_MAX:
             raise InvalidRequest(f"a batch has 1 to {OPERATIONS_PER_BATCH_MAX} commands, this has {len(batch)}")
         check_client(batch.client)
@@ -145,10 +149,10 @@ class OpenRequests:
             check_partition(batch.keys, place)
         if place.keyspace.settings.mode != "leader":
             _check_kinds(batch, place.keyspace.settings)
-        self._space.check_write(len(request.commands), batch.frees_space, place)
+        check_room(len(request.commands), batch.frees_space, place)
         return batch
 
-    def check_transaction(self, batch: AnyBatch, place: Place, size_bytes: int) -> AnyBatch:
+    def check_transaction(self, batch: AnyBatch, place: Place, size_bytes: int, check_room: CheckRoom) -> AnyBatch:
         """Check a message of a transaction. Raises the errors of `check_write`."""
         keyspace = place.keyspace.settings
         if keyspace.mode != "leader":
@@ -159,13 +163,13 @@ class OpenRequests:
         if isinstance(batch, CommitBatch):
             batch.check(keyspace.value_bytes_max)
             _check_shares(batch, place)
-            self._space.check_write(size_bytes, batch.frees_space, place)
+            check_room(size_bytes, batch.frees_space, place)
         elif not isinstance(batch, (*PLAIN_BATCHES, DecisionForgotten)):
             check_operation(batch.client, batch.sequence)
         if isinstance(batch, PrepareRequest):
             batch.check(keyspace.value_bytes_max)
             check_partition(batch.keys, place)
-            self._space.check_write(size_bytes, batch.frees_space, place)
+            check_room(size_bytes, batch.frees_space, place)
         return batch
 
     @property

@@ -23,7 +23,6 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index, KeyspaceId, Millis, NodeId
 from kvstore.core.transaction_messages import PLAIN_BATCHES, CommitBatch, CommitRequest, Release
-from kvstore.node.feeds.feed_copy import on_feed_copy_page, on_feed_copy_request
 from kvstore.node.feeds.first_readers import lacks_retention
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.serving.partition import LeaderPartition
@@ -181,10 +180,10 @@ def _route_other(node: "Node", out: StepOutput, handle: int, request: Request, f
             node.ledger_hand_over.on_request(out, request)
             out.reply(handle, AdminResult())
         case FeedCopyRequest():
-            on_feed_copy_request(node, out, request)
+            node.feed_copies.on_request(out, request)
             out.reply(handle, AdminResult())
         case FeedCopyPage():
-            on_feed_copy_page(node, out, request)
+            node.feed_copies.on_page(out, request)
             out.reply(handle, AdminResult())
         case StatusRequest():
             out.reply(handle, AdminResult(msgspec.json.encode(node_status(node, out.now))))
@@ -206,7 +205,7 @@ def _write(node: "Node", out: StepOutput, handle: int, request: WriteRequest, fo
         return
     if place.keyspace.settings.ttl_ms:
         request = with_default_ttl(request, place.keyspace.settings.ttl_ms)
-    batch = node.open_requests.check_write(request, place)
+    batch = node.open_requests.check_write(request, place, node.write_admission.check_write)
     if type(batch) is not PutBatch:
         check_edits(batch, node.replicas.metadata.level)
     if isinstance(batch, CommitBatch):
@@ -275,7 +274,9 @@ def _commit_together(node: "Node", out: StepOutput, handle: int, host: LeaderPar
     shares = {GroupId(number): share for number, share in Coordinator.of(host.group, commit).shares.items()}
     for number, share in shares.items():
         place = node.replicas.place_of(number)
-        node.open_requests.check_transaction(share, place, len(msgspec.msgpack.encode(share)))
+        node.open_requests.check_transaction(
+            share, place, len(msgspec.msgpack.encode(share)), node.write_admission.check_write
+        )
         shares[number] = share_with_ttl(share, place.keyspace.settings.ttl_ms)
     try:
         group.joints.add(JointCommit.of_one(out, handle, shares, partitions))

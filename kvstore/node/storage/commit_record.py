@@ -33,22 +33,27 @@ class CommitRecord:
     def __init__(self, reader: Reader) -> None:
         self._stored = _load(reader)
         self._save_at = Millis(0)
+        self.is_needed = False
+        """Whether a peer was away at the last heartbeat, so that the node has to call `save`."""
 
-    def restore(self, host: RaftGroup) -> None:
+    def on_heartbeat(self, *, is_any_peer_away: bool) -> None:
+        self.is_needed = is_any_peer_away
+
+    def restore(self, group: RaftGroup) -> None:
         """Tell a replica that was just opened how far its log was committed."""
-        flushed = LOG_START if host.state is None else host.state.flushed
-        known = (host.raft.log_start, flushed, self._stored.get(host.group, LOG_START))
-        host.raft.earlier_commit = max(each.index for each in known if host.raft.log.has(each))
+        flushed = LOG_START if group.state is None else group.state.flushed
+        known = (group.raft.log_start, flushed, self._stored.get(group.group, LOG_START))
+        group.raft.earlier_commit = max(each.index for each in known if group.raft.log.has(each))
 
-    def save(self, out: StepOutput, hosts: Iterable[RaftGroup], *, at_once: bool) -> None:
+    def save(self, out: StepOutput, groups: Iterable[RaftGroup], *, at_once: bool) -> None:
         """Store the positions if one has advanced, and the last time was long enough ago or `at_once` is set."""
         if out.now.monotonic < self._save_at and not at_once:
             return
         self._save_at = Millis(out.now.monotonic + SAVE_INTERVAL_MS)
         positions = {
-            host.group: host.raft.log.position_at(host.raft.known_commit)
-            for host in hosts
-            if host.raft.peers and (host.state is None or host.state.flushed.index < host.raft.known_commit)
+            group.group: group.raft.log.position_at(group.raft.known_commit)
+            for group in groups
+            if group.raft.peers and (group.state is None or group.state.flushed.index < group.raft.known_commit)
         }
         if not positions.items() <= self._stored.items():
             self._stored = positions
@@ -57,7 +62,9 @@ class CommitRecord:
 
 def _load(reader: Reader) -> dict[GroupId, LogPosition]:
     row = reader.get(COMMITS)
+    if row is None:
+        return {}
     try:
-        return {} if row is None else _DECODER.decode(verified_body(row, "the row with the commit positions"))
+        return _DECODER.decode(verified_body(row, "the row with the commit positions"))
     except Corruption:  # the node works without the row, and writes it again
         return {}

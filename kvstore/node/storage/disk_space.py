@@ -1,6 +1,9 @@
-"""Measures how much more data the disk of a node can take, and refuses writes that it cannot.
+"""Measures how much more data the disk of a node can take, and decides which messages of peers it drops.
 
-On a full disk, requests of clients are refused at admission, except those that free space. Peers still send what other
+The node measures at each heartbeat, and asks before it passes a message to a replica. The *reserve* is space that the
+storage engine keeps back: a disk counts as full when only the reserve is left.
+
+On a full disk, `write_admission.py` refuses the writes of clients, unless they free space. Peers still send what other
 nodes have accepted, and it is stored in the disk's reserve. Half of the reserve is kept for what frees space (deletes,
 compaction) and for votes: when the other half is used up, messages with more data (`needs_disk_space`) are dropped,
 like messages that the network loses. Their senders repeat them, and the node catches up once there is space. Meanwhile
@@ -10,24 +13,23 @@ Replicas drop them in the same way while too many applied writes wait in memory.
 slow disk, gets data only as fast as it flushes it.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.core.causality import decode
-from kvstore.core.errors import KvError, Overloaded, StorageFull
-from kvstore.core.ids import GroupId, KeyspaceId
+from kvstore.core.errors import KvError
+from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import Entry, batches_of
 from kvstore.core.transaction_messages import decode_logged
-from kvstore.core.watch_groups import quota_of
 from kvstore.node.effects import PeerMessage
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.placement.keyspace_table import Place
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.replicas.replica_factory import Host
+from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.replication.leaderless.messages import PageFetched, Pulled, Repair, Store
 from kvstore.replication.multileader.messages import Commits, StateFetched
 from kvstore.replication.raft.messages import AppendRequest
-
-if TYPE_CHECKING:
-    from kvstore.node.node import Node
-    from kvstore.node.replicas.replica_factory import Host
+from kvstore.storage.engine import Engine
 
 UNLIMITED: Final = 1 << 60
 NEARLY_FULL_BYTES: Final = 64 << 20
@@ -36,14 +38,18 @@ WRITES_PER_BYTE: Final = 2
 
 
 class DiskSpace:
-    """The node measures it at each heartbeat, and before a write that may not fit."""
+    """The latest measurement of a node's disk, and of the writes that wait for it."""
 
-    def __init__(self, node: "Node") -> None:
-        self._node = node
+    def __init__(self, engine: Engine, replicas: Replicas, flushes: FlushScheduler, requests: OpenRequests) -> None:
+        self._engine = engine
+        self._replicas = replicas
+        self._flushes = flushes
+        self._requests = requests
         self.is_full = False
         """Whether the disk's limit is reached: only requests that free space are accepted."""
-        self.free_bytes = self.unflushed_bytes_left = UNLIMITED
-        """Bytes that the disk can still take, and bytes that may wait for it in memory."""
+        self.free_bytes = UNLIMITED
+        self.unflushed_bytes_left = UNLIMITED
+        """The size of the further writes that may wait in memory for a flush."""
         self.exceeds_unflushed_limit = False
         self.dropped_for_flush = 0
         """Messages of peers that were dropped for that reason."""
@@ -52,23 +58,20 @@ class DiskSpace:
         self.is_reserve_low = False
         """Whether the reserve, from which deletes are stored on a full disk, is nearly used up."""
         self.was_short = False
-        """Whether a write was refused for lack of space since the last `reclaim`."""
-        self.quota_used_bytes: dict[KeyspaceId, int] = {}
-        """The sizes of the keyspaces that have a quota (`quota_meter.py`)."""
+        """Whether a write was refused for lack of space since the node last reclaimed some."""
 
     def measure(self, more_bytes: int = 0) -> None:
         """Update the figures, and allocate space for the rows in memory that still have to be written and for
         `more_bytes`. Other programs may fill the disk at any time, but not take this space.
         """
-        node = self._node
-        engine, flusher = node.engine, node.flush_scheduler
+        engine = self._engine
         free_bytes = engine.free_bytes()
-        waiting_bytes, flushing_bytes = flusher.unflushed_bytes(node.replicas)
-        may_wait_bytes = flusher.may_wait_bytes(waiting_bytes, flushing_bytes, more_bytes)
+        waiting_bytes, flushing_bytes = self._flushes.unflushed_bytes(self._replicas)
+        may_wait_bytes = self._flushes.may_wait_bytes(waiting_bytes, flushing_bytes, more_bytes)
         # small rows take up to about twice their size in the pages of a B-tree
         accepted_bytes = 2 * (waiting_bytes + flushing_bytes)
-        # `more_bytes` are those of an open request
-        accepted_bytes += WRITES_PER_BYTE * max(0, node.open_requests.bytes_open - more_bytes)
+        # The request that asks for `more_bytes` is open already, and must not count twice.
+        accepted_bytes += WRITES_PER_BYTE * max(0, self._requests.bytes_open - more_bytes)
         wanted_bytes = accepted_bytes + WRITES_PER_BYTE * more_bytes
         allocated_bytes = engine.allocate(wanted_bytes)
         self._can_allocate = allocated_bytes >= wanted_bytes
@@ -77,7 +80,7 @@ class DiskSpace:
         self.unflushed_bytes_left = min(may_wait_bytes, (allocated_bytes - accepted_bytes) // WRITES_PER_BYTE)
         self.exceeds_unflushed_limit = may_wait_bytes < 0
         self.is_reserve_low = self.is_full and engine.is_exhausted(accepted_bytes, share_left=4)
-        flusher.on_capacity(waiting_bytes, self.free_bytes)
+        self._flushes.on_capacity(waiting_bytes, self.free_bytes)
 
     def allocate_for(self, size_bytes: int) -> None:
         """Allocate disk space for a write, or for entries of other nodes, if more is needed and there may be some."""
@@ -91,20 +94,19 @@ class DiskSpace:
 
     def drops_for_flush(self, group: GroupId, message: PeerMessage) -> bool:
         """Return whether a message is dropped while the node `exceeds_unflushed_limit`, and count it."""
-        return needs_disk_space(message) and self._waits_for_flush(self._node.replicas.host(group))
+        return needs_disk_space(message) and self._waits_for_flush(self._replicas.host(group))
 
     def drops_page(self, group: GroupId, page: PageFetched) -> bool:
         """Return whether a page is dropped that a leaderless replica would store. Pages of scans never are."""
-        node = self._node
-        host = node.replicas.host(group)
+        host = self._replicas.host(group)
         if not (page.records and isinstance(host, LeaderlessPartition) and host.replica.would_store(page)):
             return False
         # All partitions may copy at the same time, and their pages are in the log before they become rows.
         size_bytes = WRITES_PER_BYTE * sum(len(key) + len(record) for key, record in page.records)
-        lacks_room = self.lacks_room(size_bytes + sum(node.flush_scheduler.unflushed_bytes(node.replicas)))
+        lacks_room = self.lacks_room(size_bytes + sum(self._flushes.unflushed_bytes(self._replicas)))
         return lacks_room or (self.exceeds_unflushed_limit and self._waits_for_flush(host))
 
-    def _waits_for_flush(self, host: "Host | None") -> bool:
+    def _waits_for_flush(self, host: Host | None) -> bool:
         """A replica that cannot flush takes further messages: it may need entries to redo an interrupted flush."""
         can_flush = host is not None and host.state is not None and (host.state.is_flushing or host.state.needs_flush)
         self.dropped_for_flush += can_flush
@@ -112,48 +114,13 @@ class DiskSpace:
 
     def lacks_room(self, more_bytes: int) -> bool:
         """Return whether more data would reach the half of the disk's reserve that is kept for votes and deletes."""
-        node = self._node
-        return node.engine.is_exhausted(more_bytes + sum(node.flush_scheduler.unflushed_bytes(node.replicas)))
-
-    def check_write(self, size_bytes: int, frees_space: bool, place: Place) -> None:
-        """Check that the disk has space for a write, together with all accepted writes that still wait in memory.
-
-        Raises StorageFull or Overloaded.
-        """
-        if frees_space:
-            if self.is_reserve_low:  # each delete needs a log entry: it waits until earlier ones were compacted
-                self.was_short = True
-                raise Overloaded(
-                    "the disk is full: deletes wait until space was reclaimed; if that lasts, give the node more room",
-                    retry_after_ms=100,
-                )
-            return
-        keyspace = place.keyspace
-        used = self.quota_used_bytes.get(keyspace.id)
-        if used and used >= (quota := quota_of(keyspace.name, keyspace.settings.quota_bytes)) > 0:
-            raise StorageFull(
-                f"nothing was written: keyspace {keyspace.name} has {used:,} bytes, and "
-                f"a quota of {quota:,}; delete keys, or raise it with `kvstore keyspace alter`",
-                limit=quota,
-            )
-        self.allocate_for(size_bytes)
-        fits = not self.is_full and WRITES_PER_BYTE * size_bytes <= self.free_bytes
-        self.was_short |= not fits
-        self._node.disk_health.check_write(place.partition.group, fits)
-        if not fits:
-            raise StorageFull(
-                f"nothing was written: on {self._node.me} the disk is full or the storage limit "
-                "(storage.map_bytes_max) is reached; delete something or free disk space"
-            )
-        if self.exceeds_unflushed_limit or size_bytes > self.unflushed_bytes_left:
-            raise Overloaded("applied writes wait for the disk", retry_after_ms=50)
-        self.unflushed_bytes_left -= size_bytes
+        return self._engine.is_exhausted(more_bytes + sum(self._flushes.unflushed_bytes(self._replicas)))
 
 
 def needs_disk_space(message: PeerMessage) -> bool:
     """Return whether the disk has to store more data because of this message. Snapshots are checked by their size."""
     if isinstance(message, AppendRequest):
-        return not all(map(_frees, message.entries))
+        return not all(map(_may_use_reserve, message.entries))
     if isinstance(message, Store | Repair):
         return any(_has_value(record) for _, record in message.records)
     if isinstance(message, Pulled):
@@ -168,7 +135,8 @@ def _has_value(record: bytes) -> bool:
         return True
 
 
-def _frees(entry: Entry) -> bool:
+def _may_use_reserve(entry: Entry) -> bool:
+    """Return whether a log entry adds no data of clients."""
     if not entry.payload:
         return True
     try:

@@ -116,9 +116,11 @@ Pass = Iterator[tuple[int, int]]
 class QuotaMeter:
     """Reads nothing while no keyspace has a quota."""
 
-    def __init__(self, engine: Engine, replicas: Replicas, used_bytes: dict[KeyspaceId, int]) -> None:
-        """`used_bytes` gets the size of one copy of each such keyspace that has a replica here."""
-        self._engine, self._replicas, self._used_bytes = engine, replicas, used_bytes
+    def __init__(self, engine: Engine, replicas: Replicas) -> None:
+        self._engine = engine
+        self._replicas = replicas
+        self.used_bytes: dict[KeyspaceId, int] = {}
+        """The size of one copy of each keyspace that has a quota, and a replica on this node."""
         self._known = NO_KEYSPACES
         self._sizes: dict[KeyspaceId, KeyspaceSize] = {}
         self._by_prefix: dict[bytes, KeyspaceSize] = {}
@@ -155,7 +157,7 @@ class QuotaMeter:
 
     def usage(self) -> dict[str, tuple[int, int]]:
         """Return the size and the quota of each measured keyspace, by its name."""
-        measured = ((self._sizes[number].keyspace, used) for number, used in self._used_bytes.items())
+        measured = ((self._sizes[number].keyspace, used) for number, used in self.used_bytes.items())
         return {each.name: (used, quota_of(each.name, each.settings.quota_bytes)) for each, used in measured}
 
     def _follow_keyspaces(self) -> None:
@@ -164,7 +166,7 @@ class QuotaMeter:
             if after is None or not quota_of(after.name, after.settings.quota_bytes):
                 if before is not None and before.id in self._sizes:
                     self._stop_counting(self._sizes.pop(before.id))
-                    self._used_bytes.pop(before.id, None)
+                    self.used_bytes.pop(before.id, None)
             elif after.id in self._sizes:
                 self._sizes[after.id].keyspace = after
             else:
@@ -208,7 +210,7 @@ class QuotaMeter:
     def _publish(self) -> None:
         for size in self._changed:
             if size.scans:
-                self._used_bytes[size.keyspace.id] = size.of_one_copy(self._now.wall)
+                self.used_bytes[size.keyspace.id] = size.of_one_copy(self._now.wall)
             else:
-                self._used_bytes.pop(size.keyspace.id, None)
+                self.used_bytes.pop(size.keyspace.id, None)
         self._changed.clear()

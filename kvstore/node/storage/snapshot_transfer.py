@@ -100,13 +100,19 @@ class _OutgoingSnapshot(NamedTuple):
 class SnapshotStore:
     """All snapshots that a node sends, and all states that it has to delete."""
 
-    def __init__(self, engine: Engine, chunk_bytes: int, next_data_id: int) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        chunk_bytes: int,
+        next_data_id: int,
+        unfinished_writes: Callable[[], Iterable[list[Operation]]] = tuple,
+    ) -> None:
         self.engine, self.chunk_bytes = engine, chunk_bytes
         self._next_data_id = next_data_id
         self._open: dict[tuple[GroupId, NodeId], _OutgoingSnapshot] = {}
         self.rolling: dict[tuple[GroupId, NodeId], RollingSnapshot] = {}
-        self.unfinished_writes: Callable[[], Iterable[list[Operation]]] = tuple
-        """Returns the batches that were not passed to `on_written` yet. Set by the node."""
+        self.unfinished_writes = unfinished_writes
+        """Returns the batches that were not passed to `on_written` yet."""
         self._to_delete: deque[int] = deque()
         self._staged: dict[int, dict[GroupId, tuple[int, PartitionRow]]] = {}
         """The partitions of each snapshot that is being received: the data id that records each, and its row."""

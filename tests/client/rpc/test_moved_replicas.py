@@ -316,7 +316,7 @@ def test_the_merge_function_runs_for_a_watch_of_the_history_and_not_for_its_copy
 
 
 def test_a_source_that_fails_again_and_again_does_not_prolong_the_copy(monkeypatch):
-    monkeypatch.setattr(feed_copy, "_request_page", lambda *arguments: None)
+    monkeypatch.setattr(feed_copy.FeedCopies, "_request_page", lambda *arguments: None)
     with SimCluster(nodes=4, seed=1, mode="multileader", partitions=1, replicas=3) as cluster:
         db = cluster.client()
         (partition,) = db.partitions()

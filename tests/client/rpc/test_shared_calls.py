@@ -16,7 +16,7 @@ from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.node.leader.state import mvcc_store
 from kvstore.node.requests.messages import WriteRequest
 from kvstore.node.requests.open_requests import OpenRequests
-from kvstore.node.storage.disk_space import DiskSpace
+from kvstore.node.storage.write_admission import WriteAdmission
 from kvstore.storage.memory_engine import MemoryEngine
 from kvstore.testing import SimCluster
 from tests.support.client.virtual_client import observe_calls
@@ -181,7 +181,7 @@ def test_a_few_deletes_work_on_a_full_disk_beside_the_puts_of_another_caller(clu
         assert isinstance(refused, StorageFull) and deleted is None
         assert await db.get(b"key:00") is None
 
-    monkeypatch.setattr(DiskSpace, "check_write", check_write)
+    monkeypatch.setattr(WriteAdmission, "check_write", check_write)
     cluster.run(work(cluster.db))
 
 

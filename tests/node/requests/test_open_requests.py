@@ -1,6 +1,7 @@
 """Admission control: which requests a node accepts or refuses, and that each is answered once."""
 
 from collections.abc import Callable
+from functools import partial
 from unittest.mock import Mock
 
 import msgspec
@@ -37,6 +38,7 @@ from kvstore.node.requests.messages import (
 from kvstore.node.requests.open_requests import FEEDS_CHECK_INTERVAL_MS, OPERATIONS_PER_BATCH_MAX, OpenRequests
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.disk_space import DiskSpace
+from kvstore.node.storage.write_admission import WriteAdmission
 from kvstore.placement.hashing import partition_of
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
@@ -54,12 +56,18 @@ MIB = 1 << 20
 def space(monkeypatch) -> DiskSpace:
     """A disk whose figures the test sets."""
     monkeypatch.setattr(DiskSpace, "measure", lambda self, more_bytes: None)
-    return DiskSpace(Mock(me="n1"))
+    return DiskSpace(Mock(), Mock(), Mock(), Mock())
 
 
 @pytest.fixture
-def open_requests(space) -> OpenRequests:
-    return OpenRequests(LimitsConfig(queue_requests_max=3, queue_bytes_max=MIB, request_bytes_max=MIB // 2), space)
+def check_write(space):
+    admission = WriteAdmission("n1", space, Mock(), Mock(used_bytes={}))
+    return partial(OpenRequests(LimitsConfig()).check_write, check_room=admission.check_write)
+
+
+@pytest.fixture
+def open_requests() -> OpenRequests:
+    return OpenRequests(LimitsConfig(queue_requests_max=3, queue_bytes_max=MIB, request_bytes_max=MIB // 2))
 
 
 def write(*commands: Command, client: int = 77, acks: int = 0) -> WriteRequest:
@@ -148,10 +156,8 @@ def test_waiting_polls_do_not_count_against_the_limit(open_requests: OpenRequest
 # ── writes ──
 
 
-def test_a_valid_batch_is_returned_decoded(open_requests: OpenRequests) -> None:
-    batch = open_requests.check_write(
-        write(put(1), put(2, value=b"v" * 100), Command(7, Kind.DELETE.value, MINE)), PLACE
-    )
+def test_a_valid_batch_is_returned_decoded(check_write: OpenRequests) -> None:
+    batch = check_write(write(put(1), put(2, value=b"v" * 100), Command(7, Kind.DELETE.value, MINE)), PLACE)
     assert [command.sequence for command in batch.commands] == [1, 2, 7]
 
 
@@ -195,42 +201,42 @@ BAD_WRITES += [
 
 @pytest.mark.parametrize(("request_", "kind", "words"), BAD_WRITES)
 def test_a_bad_write_is_refused_before_it_reaches_the_log(
-    open_requests: OpenRequests, request_: WriteRequest, kind: type[KvError], words: str
+    check_write: OpenRequests, request_: WriteRequest, kind: type[KvError], words: str
 ) -> None:
     with pytest.raises(kind, match=words) as caught:
-        open_requests.check_write(request_, PLACE)
+        check_write(request_, PLACE)
     assert caught.value.definite
 
 
-def test_a_full_disk_takes_what_frees_space_and_nothing_else(open_requests, space) -> None:
+def test_a_full_disk_takes_what_frees_space_and_nothing_else(check_write, space) -> None:
     space.is_full = True
     delete = Command(2, Kind.DELETE.value, MINE)
-    open_requests.check_write(write(delete), PLACE)
+    check_write(write(delete), PLACE)
     with pytest.raises(StorageFull, match=r"storage\.map_bytes_max"):
-        open_requests.check_write(write(put(1), delete), PLACE)
+        check_write(write(put(1), delete), PLACE)
     space.is_full = False
-    open_requests.check_write(write(put(1), delete), PLACE)
+    check_write(write(put(1), delete), PLACE)
 
 
-def test_admitted_writes_fit_on_the_disk_together_with_earlier_ones(open_requests, space) -> None:
+def test_admitted_writes_fit_on_the_disk_together_with_earlier_ones(check_write, space) -> None:
     request = puts((MINE, b"v" * 90))
     space.free_bytes, space.unflushed_bytes_left = 10_000, 2 * len(request.commands)
     for _ in range(2):
-        open_requests.check_write(request, PLACE)
+        check_write(request, PLACE)
     with pytest.raises(Overloaded, match="wait for the disk"):
-        open_requests.check_write(request, PLACE)
+        check_write(request, PLACE)
     space.free_bytes = 2 * len(request.commands) - 1  # as log entry and as row
     with pytest.raises(StorageFull, match="nothing was written"):
-        open_requests.check_write(request, PLACE)
+        check_write(request, PLACE)
     assert space.was_short
 
 
-def test_a_disk_that_falls_behind_is_overload(open_requests, space) -> None:
+def test_a_disk_that_falls_behind_is_overload(check_write, space) -> None:
     space.exceeds_unflushed_limit = True
-    open_requests.check_write(write(Command(1, Kind.DELETE.value, MINE)), PLACE)
+    check_write(write(Command(1, Kind.DELETE.value, MINE)), PLACE)
     for request in (write(put()), puts((MINE, b"v"))):
         with pytest.raises(Overloaded, match="wait for the disk"):
-            open_requests.check_write(request, PLACE)
+            check_write(request, PLACE)
 
 
 def test_a_clock_far_ahead_stamps_nothing(open_requests: OpenRequests) -> None:
@@ -280,23 +286,23 @@ def test_a_bad_read_is_refused(open_requests: OpenRequests, request_: AnyRead, k
         open_requests.check_read(request_, PLACE)
 
 
-def test_every_refusal_survives_the_wire(space) -> None:
+def test_every_refusal_survives_the_wire(check_write) -> None:
     """A client behind a forwarding node gets the same error."""
     for request_, kind, _ in BAD_WRITES:
         with pytest.raises(kind) as caught:
-            OpenRequests(LimitsConfig(), space).check_write(request_, PLACE)
+            check_write(request_, PLACE)
         sent = msgspec.msgpack.decode(msgspec.msgpack.encode(Failure.of(caught.value)), type=Failure)
         assert type(sent.error()) is kind
 
 
-def test_deletes_wait_while_the_reserve_is_low(open_requests, space) -> None:
+def test_deletes_wait_while_the_reserve_is_low(check_write, space) -> None:
     delete = write(Command(1, Kind.DELETE.value, MINE))
     space.is_full = space.is_reserve_low = True
     with pytest.raises(Overloaded, match="until space was reclaimed"):
-        open_requests.check_write(delete, PLACE)
+        check_write(delete, PLACE)
     assert space.was_short, "the log is compacted"
     space.is_reserve_low = False
-    open_requests.check_write(delete, PLACE)
+    check_write(delete, PLACE)
 
 
 def test_internal_requests_leave_the_queue_to_clients(open_requests):

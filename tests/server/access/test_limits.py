@@ -94,7 +94,7 @@ async def test_a_keyspace_at_its_quota_refuses_puts_and_names_the_quota(cluster,
     user, small = await add_user(cluster, *may("a", "small")), cluster.one.node.ring.keyspace("small")
     for runtime in cluster.runtimes.values():
         monkeypatch.setattr(runtime.node.quota_meter, "on_heartbeat", lambda *_: None, raising=True)
-        monkeypatch.setattr(runtime.node.disk_space, "quota_used_bytes", {small.id: 1200})
+        monkeypatch.setattr(runtime.node.quota_meter, "used_bytes", {small.id: 1200})
     async with refused(StorageFull, grpc.StatusCode.RESOURCE_EXHAUSTED) as errors:
         await user.kv.Put(pb.PutRequest(keyspace="small", key=b"k"))
     assert "1,200 bytes, and a quota of 1,000" in str(errors[0])
