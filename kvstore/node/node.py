@@ -46,7 +46,6 @@ from kvstore.node.members.change_reports import change_reports
 from kvstore.node.members.liveness import Identity, PeerChange
 from kvstore.node.members.member_tracker import MemberTracker, create_liveness
 from kvstore.node.members.node_reports import NodeReporter
-from kvstore.node.metadata.group import EpochWaiters
 from kvstore.node.metadata.leader import MetadataLeader, Report
 from kvstore.node.metadata.level_raise import LevelRaise
 from kvstore.node.metadata.state import is_being_founded
@@ -57,15 +56,9 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.replicas.replica_factory import check_founders
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.requests.backlog import Backlog
+from kvstore.node.requests.epoch_waiters import EpochWaiters
 from kvstore.node.requests.forwards import HOPS_MAX, Forwarded, Forwards
-from kvstore.node.requests.messages import (
-    Answer,
-    Failure,
-    FeedRequest,
-    OutcomeRequest,
-    Request,
-    UsageReport,
-)
+from kvstore.node.requests.messages import Answer, Failure, FeedRequest, OutcomeRequest, Request, UsageReport
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.requests.request_router import resume_pages, route_deferred, route_request
 from kvstore.node.step_output import PendingWrites, StepOutput

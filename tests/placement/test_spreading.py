@@ -7,8 +7,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvstore.node.metadata.commands.apply import apply_change
+from kvstore.node.metadata.commands.cluster import RaiseLevel
+from kvstore.node.metadata.commands.hand_overs import SetTrial
+from kvstore.node.metadata.commands.keyspaces import DropKeyspace
 from kvstore.node.metadata.keyspace_planning import plan_in_groups
-from kvstore.node.metadata.state import DropKeyspace, Metadata, RaiseLevel, SetTrial, apply_change
+from kvstore.node.metadata.state import Metadata
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.spreading import NodeUsage, PartitionMove, SpreadPolicy, UsageCounter, plan_moves
 from tests.support.node.metadata_histories import FORM, NAMES, handed_over

@@ -7,7 +7,7 @@ import pytest
 
 from kvstore.core.ids import METADATA_GROUP, Incarnation, NodeId
 from kvstore.node.effects import NODE_LEVEL, Forward, FrameArrived, MemberListArrived
-from kvstore.node.metadata.state import SetNode
+from kvstore.node.metadata.commands.cluster import SetNode
 from kvstore.node.requests.cluster_requests import JoinRequest, PlanRequest
 from kvstore.node.requests.messages import (
     AdmitRequest,

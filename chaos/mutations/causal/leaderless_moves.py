@@ -11,7 +11,8 @@ from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, re
 from kvstore.core.ids import NodeId
 from kvstore.node.leaderless.hint_stores import HintStores
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.node.metadata import replica_changes, replica_state
+from kvstore.node.metadata import replica_changes
+from kvstore.node.metadata.commands import replicas as replica_state
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.replication.leaderless import catch_up, reads, reconfiguration, writes
 from kvstore.replication.leaderless import replica as replica_module

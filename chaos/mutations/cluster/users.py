@@ -37,7 +37,11 @@ RULES = (
     Rule(
         "founded-locked-is-never-open",
         "A node with `root_password_file` admits no client before the cluster is locked.",
-        replace_with(Authenticator, "access", property(lambda self: known_access(self._runtime.node))),
+        replace_with(
+            Authenticator,
+            "access",
+            property(lambda self: known_access(self._runtime.node.replicas, self._runtime.node.me)),
+        ),
     ),
     Rule(
         "admin-calls-use-latest-rights",
@@ -47,7 +51,9 @@ RULES = (
     Rule(
         "stale-rights-have-a-bound",
         "With `stale_rights_ms_max`, a node without contact to the leader of group 0 ceases to admit clients.",
-        replace_with(Freshness, "access", property(lambda self: known_access(self._runtime.node))),
+        replace_with(
+            Freshness, "access", property(lambda self: known_access(self._runtime.node.replicas, self._runtime.node.me))
+        ),
     ),
     Rule(
         "recovery-waits-for-peers-epoch",

@@ -20,8 +20,8 @@ from kvstore.core.errors import InvalidRequest, NotReady, NotYetAvailable, Unava
 from kvstore.core.ids import METADATA_GROUP, NodeId, Term, timeline_after
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.leader.group.member_changes import configuration_version
+from kvstore.node.metadata.commands.recovery import Recover, recovered
 from kvstore.node.metadata.group import MetadataGroup
-from kvstore.node.metadata.recovery import Recover, recovered
 from kvstore.node.replicas.replica_factory import CausalHost, Host
 from kvstore.node.requests.cluster_requests import ForceVoterRequest, RecoverRequest
 from kvstore.node.requests.messages import AdminResult

@@ -1,16 +1,18 @@
-"""Group 0, which replicates the metadata of the cluster: its nodes, keyspaces and partitions.
+"""The metadata group (group 0), which replicates the metadata of the cluster: its nodes, keyspaces and partitions.
 
 The state, which is the same on every node. Start with the first:
 
-    state.py              the metadata, and the commands that change it
-    replica_state.py      the commands of changes of replicas
-    plan_state.py         staged and committed changes of the cluster
-    recovery.py           the command that recovers from a disaster
-    group.py              the replica: keeps the metadata in rows, and proposes commands
+    state.py              the metadata, as one immutable value
+    plan_state.py         its part with staged and committed changes of the cluster
+    commands/             the commands that change it
+    state_machine.py      applies committed commands, and keeps the metadata in rows
+    group.py              the Raft replica, which proposes commands
+    access.py             when a node may trust its users and roles
 
 What the leader decides:
 
     leader.py             passes requests and reports to the modules below
+    request_planning.py   the command for a request about keyspaces or users
     keyspace_planning.py  the partitions of a new keyspace
     abandoned_drops.py    when the mark of an unfinished drop is removed
     level_raise.py        when the format level of the cluster rises

@@ -1,6 +1,8 @@
-"""Removes the mark of a drop that has not ended, for example because its node has failed.
+"""Removes the mark from a keyspace whose drop was begun and never finished, for example because its node failed.
 
-That is safe at any time: the drop is then refused, and begins again (`server/admin/drop_keyspace.py`).
+A drop first marks the keyspace (`is_dropping`), so that it decides no more transactions of other keyspaces, and removes
+it once its partitions have confirmed that. The leader of the metadata group looks for old marks at every heartbeat.
+Removing one is safe at any time: the drop is then refused, and begins again (`server/admin/drop_keyspace.py`).
 """
 
 from typing import Final
@@ -8,8 +10,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from kvstore.core.ids import KeyspaceId, Millis
+from kvstore.node.metadata.commands.keyspaces import AlterKeyspace
 from kvstore.node.metadata.group import MetadataGroup
-from kvstore.node.metadata.state import AlterKeyspace
+from kvstore.node.requests.handles import NO_HANDLE
 from kvstore.node.step_output import StepOutput
 
 DROP_MS_MAX: Final = 30_000
@@ -32,6 +35,7 @@ class AbandonedDrops:
         self._first_seen = {mark: self._first_seen.get(mark, now) for mark in marked}
         for mark, keyspace in marked.items():
             if now - self._first_seen[mark] >= DROP_MS_MAX:
-                group.propose(out, 0, AlterKeyspace(*mark, replace(keyspace.settings, is_dropping=False)))
+                unmarked = replace(keyspace.settings, is_dropping=False)
+                group.propose(out, NO_HANDLE, AlterKeyspace(keyspace.id, keyspace.revision, unmarked))
                 return True
         return False

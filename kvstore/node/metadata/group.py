@@ -1,102 +1,49 @@
-"""Replica of group 0 inside a node: forms the cluster, creates and drops keyspaces, and admits offline leaders.
+"""This node's replica of the metadata group (group 0), the Raft group that holds the cluster's nodes and keyspaces.
 
-Group 0 decides about a new ring, and the other nodes get it a moment later: `EpochWaiters` has the requests that wait
-for it.
-
-The *recovery floor* is the one fact that a node which lost its disk must keep after it has recovered: an index of group
-0. Replicas that group 0 created at or before it may have been on the lost disk, with votes and acknowledgements. They
-start as RECOVERING whenever the node learns of them. Later ones are new to the node and vote at once.
-
-The state machine of group 0 applies changes to the metadata, and keeps it in rows.
-
-    row m(data)           := record(term, index, msgpack Metadata)
-    row v(data, keyspace) := record(msgpack Keyspace)
-
-At format level 1 the first row has everything. From level 2 on each keyspace has a row, and a flush writes only those
-that have changed. A flush is one slice, so the rows on disk are always those of one index.
+The base class `RaftGroup` runs Raft, and calls the `_on_...` methods here. On every node they apply committed commands
+and announce the new metadata, whose version is its *epoch*. On the leader, `change` and `propose` append commands, one
+at a time, and answer their requests when they are applied. The first leader also *founds* the cluster: it logs its
+nodes and creates the default keyspace.
 
 A damaged row is written again from memory. If it is found while the state is opened, the replica requests a snapshot,
 and the node opens no other replica until it has one. That snapshot must not be older than the damaged rows: the node
 may have deleted groups that older metadata still lists, and would create them again without their votes.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from random import Random
-from struct import Struct
-from typing import Any
-
-import msgspec
-from msgspec.structs import replace
+from typing import NamedTuple
 
 from kvstore.core import format_levels
-from kvstore.core.checksummed import verified_body, with_checksum
-from kvstore.core.errors import (
-    Corruption,
-    KvError,
-    NoLeader,
-    NotLeader,
-    NotYetAvailable,
-    OutcomeUnknown,
-    Unavailable,
-    UnknownKeyspace,
-)
-from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, Millis, NodeId, Term, TimelineId
-from kvstore.core.log_entries import GROUPS_LEVEL, LOG_START, Entry, LogPosition, has_commands
+from kvstore.core.errors import Corruption, KvError, NoLeader, NotLeader, OutcomeUnknown, Unavailable
+from kvstore.core.ids import METADATA_GROUP, ClusterId, Index, Millis, NodeId, Term, TimelineId
+from kvstore.core.log_entries import GROUPS_LEVEL, Entry
 from kvstore.node.config import LimitsConfig
 from kvstore.node.leader.group.log_retention import LogLimits
-from kvstore.node.metadata.access import ChangeAccess, plan_access
-from kvstore.node.metadata.keyspace_planning import (
-    check_partition_limits,
-    plan_in_groups,
-    plan_own_replicas,
-    with_defaults,
-)
-from kvstore.node.metadata.replica_state import BeginChange
-from kvstore.node.metadata.state import (
-    DEFAULT_KEYSPACE,
-    AdmitLeader,
-    AlterKeyspace,
-    BeginHandOver,
-    Change,
-    ChangeHome,
-    CreateKeyspace,
-    DropKeyspace,
-    ForgetLeader,
-    FormCluster,
-    Metadata,
-    RaiseLevel,
-    apply_change,
-    decode_change,
-    encode_change,
-    is_being_founded,
-    plan_alteration,
-)
+from kvstore.node.metadata.commands.access import ChangeAccess
+from kvstore.node.metadata.commands.apply import Change, encode_change
+from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel
+from kvstore.node.metadata.commands.hand_overs import BeginHandOver
+from kvstore.node.metadata.commands.keyspaces import AlterKeyspace, DropKeyspace
+from kvstore.node.metadata.commands.replicas import BeginChange
+from kvstore.node.metadata.keyspace_planning import with_defaults
+from kvstore.node.metadata.request_planning import plan_request
+from kvstore.node.metadata.state import DEFAULT_KEYSPACE, Metadata, is_being_founded
+from kvstore.node.metadata.state_machine import MetadataState, level_of_row
 from kvstore.node.replicas.raft_group import RaftGroup
-from kvstore.node.requests.cluster_requests import AccessRequest, AlterKeyspaceRequest
-from kvstore.node.requests.messages import (
-    AdminResult,
-    AdmitRequest,
-    ChangeHomeRequest,
-    ChangeRequest,
-    CreateKeyspaceRequest,
-    DropKeyspaceRequest,
-    Failure,
-    ForgetRequest,
-)
-from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.requests.handles import NO_HANDLE
+from kvstore.node.requests.messages import AdminResult, Answer, ChangeRequest, CreateKeyspaceRequest, Failure
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.snapshot_transfer import SnapshotStore, decode_part
-from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
-from kvstore.placement.keyspaces import LIMITS_NEED_LEVEL, Keyspace, Partition, Settings
+from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.replication.raft.effects import Damaged, Effects, ProposalRequested, ReadRequested, Received
 from kvstore.replication.raft.messages import Message, SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
-from kvstore.storage.engine import DiskBatch, Engine, Reader
+from kvstore.storage.engine import Engine
 from kvstore.storage.group_metadata import GroupMetadata
-from kvstore.storage.keys import FLOOR, META, VALUE, meta_key, table_range, value_prefix
+from kvstore.storage.keys import META
 
-_POSITION = Struct(">QQ")
 _WAITS_FOR_COPY = "this node waits for a copy from another one. If the metadata is damaged on all, restore a backup"
 _CONTRADICTED = (
     "the other nodes lack changes of keyspaces, users or members that this node has committed, because a node ran on "
@@ -107,125 +54,17 @@ _CONTRADICTED = (
 _HAS_NO_COPY = "no other node has a copy of the metadata: restore a backup of the data directory"
 
 
-def _decode_table(_: type, keyspaces: Any) -> KeyspaceTable:
-    return KeyspaceTable(msgspec.convert(keyspaces, list[Keyspace]))
+_ANSWERED_WITH_EPOCH = (BeginHandOver, BeginChange, AlterKeyspace, ChangeAccess, DropKeyspace)
+"""The callers of these commands go on to wait until other nodes have the new epoch."""
 
 
-_ENCODER = msgspec.msgpack.Encoder(enc_hook=list)
-_STATES = msgspec.msgpack.Decoder(Metadata, dec_hook=_decode_table)
-_KEYSPACES = msgspec.msgpack.Decoder(Keyspace)
+class _Proposal(NamedTuple):
+    """A command that this leader has appended to the log, and the request that waits for it."""
 
-
-def level_of_row(record: bytes) -> int:
-    """Return the format level of a metadata row. Raises VersionSkew if this version does not read it, or Corruption."""
-    return format_levels.unmark(verified_body(record, "metadata")[_POSITION.size :])[0]
-
-
-def _with_nodes(keyspace: Keyspace, groups: Mapping[GroupId, tuple[NodeId, ...]]) -> Keyspace:
-    """Return a keyspace whose partitions have the nodes of their shared groups. The row does not repeat them."""
-    partitions = [
-        Partition(each.group, groups.get(each.carrier, ()), each.carrier) if each.carrier else each
-        for each in keyspace.partitions
-    ]
-    return replace(keyspace, partitions=tuple(partitions))
-
-
-class MetadataState:
-    """The state machine of group 0, with the same interface as a partition's. Raises Corruption or VersionSkew."""
-
-    def __init__(self, engine: Engine, data: int) -> None:
-        self.data = data
-        self.now = Metadata()
-        self.applied = LOG_START
-        self._in_rows = NO_KEYSPACES
-        """The keyspaces that have rows."""
-        record = engine.get(meta_key(data))
-        if record is not None:
-            body = verified_body(record, "metadata")
-            self.applied = LogPosition(*_POSITION.unpack_from(body))
-            self.now = _STATES.decode(format_levels.unmark(body[_POSITION.size :])[1])
-        if self.now.level > format_levels.FIRST_LEVEL:
-            groups = {group.id: group.replicas for group in self.now.groups}
-            rows = (verified_body(row, "metadata of a keyspace") for _, row in engine.scan(*table_range(VALUE, data)))
-            self._in_rows = KeyspaceTable(_with_nodes(_KEYSPACES.decode(row), groups) for row in rows)
-            self.now = replace(self.now, keyspaces=self._in_rows)
-        self.flushed = self.applied
-        self.on_disk = self._flushing = self.now
-        """The metadata as of `flushed`, and of the flush in progress."""
-        self._flushing_end: LogPosition | None = None
-        self.has_slices = False
-        """Whether a flush has begun whose only slice was not returned yet."""
-        self._is_damaged = False
-
-    def apply(self, entry: Entry) -> KvError | None:
-        """Apply the next committed entry. Return the error if its change is invalid, on every node alike."""
-        assert entry.index == self.applied.index + 1, f"entry {entry.index} after {self.applied}"
-        self.applied = LogPosition(entry.term, entry.index)
-        if has_commands(entry.payload):
-            change = decode_change(entry.payload)
-            try:
-                self.now = apply_change(self.now, change)
-            except KvError as error:
-                return error
-        return None
-
-    dirty_rows = 1
-    """Its flushes are never due because of their size."""
-
-    @property
-    def is_flushing(self) -> bool:
-        return self._flushing_end is not None
-
-    @property
-    def needs_flush(self) -> bool:
-        return (self.applied != self.flushed or self._is_damaged) and not self.is_flushing
-
-    def rewrite(self) -> None:
-        """Let the next flush write all rows, because one is damaged, even if nothing was applied."""
-        self._is_damaged = True
-
-    def begin_flush(self) -> None:
-        assert not self.is_flushing, "one flush at a time"
-        self._flushing_end = self.applied
-        self.has_slices = True
-
-    @property
-    def flush_end(self) -> LogPosition:
-        """The log position that the next slice records as applied."""
-        return self.applied
-
-    def flush_slice(self, batch: DiskBatch, rows_max: int) -> int:
-        """Put all rows that have changed: the first slice is the last. Return their number."""
-        assert self._flushing_end is not None, "no flush is in progress"
-        self._flushing_end, self._flushing, self.has_slices = self.applied, self.now, False
-        if self.now.level == format_levels.FIRST_LEVEL:
-            rows, body = 0, _ENCODER.encode(self.now)
-        else:
-            rows = self._put_keyspaces(batch)
-            body = format_levels.mark(self.now.level, _ENCODER.encode(replace(self.now, keyspaces=NO_KEYSPACES)))
-        batch.put(meta_key(self.data), with_checksum(_POSITION.pack(*self.applied) + body))
-        self._is_damaged = False
-        return rows + 1
-
-    def _put_keyspaces(self, batch: DiskBatch) -> int:
-        if self._is_damaged:
-            batch.delete_range(*table_range(VALUE, self.data))
-            self._in_rows = NO_KEYSPACES
-        changes, self._in_rows = self.now.keyspaces.changes_since(self._in_rows), self.now.keyspaces
-        for before, after in changes:
-            if after is not None:
-                batch.put(self._key_of(after), with_checksum(_ENCODER.encode(_with_nodes(after, {}))))
-            elif before is not None:
-                batch.delete(self._key_of(before))
-        return len(changes)
-
-    def _key_of(self, keyspace: Keyspace) -> bytes:
-        return value_prefix(self.data) + keyspace.id.to_bytes(4, "big")
-
-    def end_slice(self) -> bool:
-        assert self._flushing_end is not None, "no flush is in progress"
-        self.flushed, self.on_disk, self._flushing_end = self._flushing_end, self._flushing, None
-        return True
+    term: Term
+    handle: int
+    change: Change
+    result: bytes
 
 
 class MetadataGroup(RaftGroup):
@@ -249,11 +88,16 @@ class MetadataGroup(RaftGroup):
     ) -> None:
         """Raises Corruption if a row is damaged and there is no other node."""
         super().__init__(METADATA_GROUP, raft, group_metadata, snapshots, limits)
-        self._me, self._engine, self._rng, self._partition_limits = me, engine, rng, partition_limits
-        self._cluster, self._founders, self._on_change = cluster, founders, on_change
+        self._me = me
+        self._engine = engine
+        self._rng = rng
+        self._partition_limits = partition_limits
+        self._cluster = cluster
+        self._founders = founders
+        self._on_change = on_change
         self._state: MetadataState | None = None
         self._latest = Metadata()
-        self._proposed: dict[Index, tuple[Term, int, Change, bytes]] = {}
+        self._proposed: dict[Index, _Proposal] = {}
         self.is_level_blocked = False
         """Whether something prevents that the level rises (`level_raise.py`)."""
         self.damage = ""
@@ -291,7 +135,8 @@ class MetadataGroup(RaftGroup):
         """
         if self._state is None:
             return False
-        old, new = self._state.on_disk, self._state.now
+        old = self._state.on_disk
+        new = self._state.now
         return old.next_keyspace != new.next_keyspace or len(old.keyspaces) != len(new.keyspaces)
 
     @property
@@ -307,8 +152,10 @@ class MetadataGroup(RaftGroup):
         """
         if self._state is None:
             return False
-        old, new = self._state.on_disk, self._state.now
-        return old.timeline != new.timeline or old.level != new.level or old.next_keyspace == 1 < new.next_keyspace
+        old = self._state.on_disk
+        new = self._state.now
+        has_first_keyspace = is_being_founded(old) and not is_being_founded(new)
+        return old.timeline != new.timeline or old.level != new.level or has_first_keyspace
 
     def read_epoch(self, out: StepOutput, handle: int) -> None:
         """Answer with the latest epoch. This is a linearizable read: a leader that was replaced does not answer."""
@@ -357,7 +204,7 @@ class MetadataGroup(RaftGroup):
 
     def _store_chunk(self, out: StepOutput, chunk: SnapshotChunk) -> None:
         """Store a chunk. The manifest gets the level of the metadata in it before the row is written."""
-        levels = [level_of_row(value) for row, value in decode_part(chunk.data) if row[:1] == META]
+        levels = [level_of_row(value) for row, value in decode_part(chunk.data) if row.startswith(META)]
         out.effects.level = max([out.effects.level, *levels])
         super()._store_chunk(out, chunk)
 
@@ -396,33 +243,7 @@ class MetadataGroup(RaftGroup):
         return NotLeader(f"{leader} leads the metadata group", leader=leader)
 
     def _plan(self, request: ChangeRequest) -> Change:
-        now = self._latest
-        if isinstance(request, DropKeyspaceRequest):
-            keyspace = now.ring().keyspace(request.name)
-            if request.id not in (keyspace.id, None):
-                message = f"keyspace {request.name!r} was created after this drop began; it was not dropped"
-                raise UnknownKeyspace(message, keyspace=request.name)
-            if request.revision not in (keyspace.revision, None):
-                raise Unavailable(f"nothing was dropped: keyspace {request.name!r} was changed meanwhile; try again")
-            return DropKeyspace(request.name)
-        if isinstance(request, AlterKeyspaceRequest):
-            return plan_alteration(now, AlterKeyspace(request.keyspace, request.revision, request.settings))
-        if isinstance(request, AccessRequest):
-            return plan_access(now, request.action)
-        if isinstance(request, AdmitRequest):
-            return AdmitLeader(request.keyspace, request.leader, request.before)
-        if isinstance(request, ForgetRequest):
-            return ForgetLeader(request.name)
-        if isinstance(request, ChangeHomeRequest):
-            return ChangeHome(request.keyspace, request.home)
-        settings = with_defaults(request.settings, now.nodes)
-        if (settings.ttl_ms or settings.quota_bytes) and now.level < GROUPS_LEVEL and request.home is None:
-            raise NotYetAvailable(LIMITS_NEED_LEVEL)
-        if request.home is None and now.keyspaces.get(settings.name) is None:
-            check_partition_limits(settings, now, self._partition_limits)
-        if now.level >= GROUPS_LEVEL and settings.mode == "leader" and request.home is None:
-            return plan_in_groups(now, settings, if_absent=request.if_absent)
-        return CreateKeyspace(settings, plan_own_replicas(now, settings), request.if_absent, request.home)
+        return plan_request(self._latest, request, self._partition_limits)
 
     @property
     def _has_settled_level(self) -> bool:
@@ -432,10 +253,10 @@ class MetadataGroup(RaftGroup):
     def raise_level(self, out: StepOutput, level: int) -> None:
         """Propose a newer format level. Does nothing while another change is in progress."""
         if self.can_propose:
-            self._propose(out, 0, RaiseLevel(level))
+            self._propose(out, NO_HANDLE, RaiseLevel(level))
 
     def propose(self, out: StepOutput, handle: int, change: Change, result: bytes = b"") -> None:
-        """Propose a change that was planned from the present metadata, and answer `handle` (0: none) with `result` when
+        """Propose a change that was planned from the present metadata, and answer `handle` with `result` when
         it is applied. Raises NotLeader, NoLeader or Unavailable.
         """
         self.check_idle()
@@ -445,8 +266,8 @@ class MetadataGroup(RaftGroup):
         effects = self.step_replica(out, ProposalRequested((encode_change(change),)))
         if effects.accepted is not None:
             term, index = effects.accepted
-            self._proposed[index] = (term, handle, change, result)
-        elif handle:
+            self._proposed[index] = _Proposal(term, handle, change, result)
+        elif handle != NO_HANDLE:
             out.reply(handle, Failure.of(self._not_leader()))
 
     def _on_committed(self, out: StepOutput, entries: list[Entry]) -> None:
@@ -459,15 +280,19 @@ class MetadataGroup(RaftGroup):
             self._latest = self._state.now
             if self.dirty_since is None:
                 self.dirty_since = out.now.monotonic
-            term, handle, change, result = self._proposed.pop(entry.index, (Term(0), 0, None, b""))
-            if handle and (error or term != entry.term):
-                out.reply(handle, Failure.of(error or self._not_leader()))
-            elif handle:
-                has_epoch = isinstance(
-                    change, BeginHandOver | BeginChange | AlterKeyspace | ChangeAccess | DropKeyspace
-                )
-                out.reply(handle, AdminResult(b"%d" % self._latest.epoch if has_epoch else result))
+            proposal = self._proposed.pop(entry.index, None)
+            if proposal is not None and proposal.handle != NO_HANDLE:
+                out.reply(proposal.handle, self._answer_to(proposal, entry, error))
         self._notify_if_changed(out)
+
+    def _answer_to(self, proposal: _Proposal, applied: Entry, error: KvError | None) -> Answer:
+        if error is not None:
+            return Failure.of(error)
+        if proposal.term != applied.term:  # another leader has replaced the entry
+            return Failure.of(self._not_leader())
+        if isinstance(proposal.change, _ANSWERED_WITH_EPOCH):
+            return AdminResult(b"%d" % self._latest.epoch)
+        return AdminResult(proposal.result)
 
     has_collected_writes = has_proposed = False
     """Changes are proposed at once, and the writes of partitions do not wait for them."""
@@ -476,16 +301,18 @@ class MetadataGroup(RaftGroup):
         """At the end of a step: an up-to-date leader forms the cluster and creates the default keyspace. It
         also makes the nodes that are no voters learners.
         """
-        raft, state = self.raft, self._state
+        raft = self.raft
+        state = self._state
         if not raft.is_leader or state is None or state.applied != raft.last or state.applied.term != raft.term:
             return False
         if self._latest.epoch == 0:
             timeline = TimelineId(self._rng.randrange(1, 1 << 32))
-            self._propose(out, 0, FormCluster(self._cluster, timeline, self._founders))
+            self._propose(out, NO_HANDLE, FormCluster(self._cluster, timeline, self._founders))
         elif is_being_founded(self._latest) and self._has_settled_level:
             settings = with_defaults(Settings(DEFAULT_KEYSPACE, replicas=0), self._latest.nodes)
-            self.change(out, 0, CreateKeyspaceRequest(settings, if_absent=True))
-        elif self._latest.voters or raft.configurations.latest.payload:  # it may be the voter that was forced
+            self.change(out, NO_HANDLE, CreateKeyspaceRequest(settings, if_absent=True))
+        elif self._latest.voters or raft.configurations.latest.payload:
+            # The members have changed since the founding, or a recovery has made this node the only voter.
             self.members.keep_learners(out, (node.id for node in self._latest.nodes if node.is_member))
         return False
 
@@ -507,46 +334,7 @@ class MetadataGroup(RaftGroup):
         if self.raft.is_leader:
             return
         lost = Failure.of(OutcomeUnknown("leadership of the metadata group moved while the change was in progress"))
-        for _, handle, _, _ in self._proposed.values():
-            if handle:
-                out.reply(handle, lost)
+        for proposal in self._proposed.values():
+            if proposal.handle != NO_HANDLE:
+                out.reply(proposal.handle, lost)
         self._proposed.clear()
-
-
-# ── requests that wait for a newer ring ───────────────────────────────────────────────────────────────────────────────
-
-
-class EpochWaiters:
-    """Open requests (`RingRequest`), each with the epoch that it waits for."""
-
-    def __init__(self, open_requests: OpenRequests) -> None:
-        self._open_requests = open_requests
-        self.waiting: dict[int, int] = {}
-
-    def add(self, handle: int, epoch: int) -> None:
-        """Add a request. It is answered at the end of the step if the node has that epoch already."""
-        self.waiting[handle] = epoch
-
-    def answer_ready(self, out: StepOutput, known: int) -> None:
-        """Answer the requests whose epoch has come, and drop those that were closed."""
-        for handle, epoch in list(self.waiting.items()):
-            if epoch <= known:
-                out.reply(handle, AdminResult())
-            if epoch <= known or not self._open_requests.is_open(handle):
-                del self.waiting[handle]
-
-
-# ── recovery floor ────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-_INDEX = Struct(">Q")
-
-
-def put_floor(batch: DiskBatch, floor: Index) -> None:
-    batch.put(FLOOR, with_checksum(_INDEX.pack(floor)))
-
-
-def load_floor(reader: Reader) -> Index | None:
-    """Return the floor; None if this node never lost its disk. Raises Corruption."""
-    record = reader.get(FLOOR)
-    return None if record is None else Index(_INDEX.unpack(verified_body(record, "recovery floor"))[0])

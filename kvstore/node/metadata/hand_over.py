@@ -1,8 +1,14 @@
-"""The part of group 0's leader in a hand-over (`placement/hand_over.py`): begins, advances and cancels it.
+"""Drives hand-overs on the leader of the metadata group: begins them, advances their stages, and cancels them.
 
-It also empties the groups of single partitions that a cluster has from format level 1: it hands their partitions over
-to groups that carry many, one after the other. When none is left, it spreads busy keyspaces
-(`placement/spreading.py`). Reports and times are in memory only; a new leader gets the reports again.
+A *hand-over* moves one partition from its Raft group, the source, to another group on the same nodes, the target, and
+copies no rows. It has three stages. In PREPARING the replicas get ready. In SEALING the source logs a *seal*, after
+which it accepts no writes to the partition. In ADOPTING the target takes the rows over. The change to ADOPTING is the
+*decision*, which cannot be undone (`placement/hand_over.py`). A stage ends when all replicas have reported it.
+
+`MetadataLeader` passes requests, reports and heartbeats here. Unasked, the coordinator first *migrates* partitions that
+still have a Raft group of their own, from format level 1, into shared groups. When none is left, it spreads busy
+keyspaces over several groups (`placement/spreading.py`). Reports and times are in memory only; a new leader gets the
+reports again.
 """
 
 from typing import Final
@@ -11,16 +17,12 @@ from kvstore.core.errors import InvalidRequest, Unavailable
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL, Seal
 from kvstore.node.members.liveness import Liveness
+from kvstore.node.metadata.commands.apply import Change
+from kvstore.node.metadata.commands.hand_overs import AdvanceHandOver, BeginHandOver, CancelHandOver, SetTrial
+from kvstore.node.metadata.commands.keyspaces import CreateGroups
 from kvstore.node.metadata.group import MetadataGroup
-from kvstore.node.metadata.state import (
-    AdvanceHandOver,
-    BeginHandOver,
-    CancelHandOver,
-    Change,
-    CreateGroups,
-    Metadata,
-    SetTrial,
-)
+from kvstore.node.metadata.state import Metadata
+from kvstore.node.requests.handles import NO_HANDLE
 from kvstore.node.requests.messages import HandOverReport, HandOverRequest, UsageReport
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import HandOver, Stage
@@ -78,7 +80,7 @@ class HandOverCoordinator:
             if hand_over.stage == Stage.ADOPTING:
                 needed -= {node.id for node in group.metadata.nodes if not node.is_member}
             if group.can_propose and self._reports.keys() >= needed:
-                group.propose(out, 0, AdvanceHandOver(hand_over.number, hand_over.stage, report.seal))
+                group.propose(out, NO_HANDLE, AdvanceHandOver(hand_over.number, hand_over.stage, report.seal))
 
     def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
         """Cancel the present hand-over if necessary, or begin the next one. Return whether a change was proposed."""
@@ -93,12 +95,14 @@ class HandOverCoordinator:
         else:
             change = self._next_migration(out, metadata) or self._next_spreading(out, metadata)
         if change is not None:
-            group.propose(out, 0, change)
+            group.propose(out, NO_HANDLE, change)
         return change is not None
 
     def _follow(self, out: StepOutput, hand_over: HandOver) -> None:
+        """Forget the reports and restart the timer if the hand-over is in another stage than at the last call."""
         if self._stage != (hand_over.number, hand_over.stage):
-            self._stage, self._stage_since = (hand_over.number, hand_over.stage), out.now.monotonic
+            self._stage = (hand_over.number, hand_over.stage)
+            self._stage_since = out.now.monotonic
             self._reports = {}
 
     def _cancellation(self, out: StepOutput, hand_over: HandOver) -> Change | None:

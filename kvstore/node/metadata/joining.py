@@ -1,12 +1,17 @@
-"""Admission of nodes by the leader of group 0, and changes of their addresses.
+"""Admits new nodes to the cluster, and records new addresses of members.
 
-A node repeats its `JoinRequest` until the answer has the member list. The metadata has the incarnation with which it
-joined, so a repetition after a crash is distinguished from another node with the same name.
+`MetadataLeader` calls this on the leader of the metadata group. A node repeats its `JoinRequest` until the answer has
+the member list. The metadata has the *incarnation* with which it joined, the random id of its data directory. So a
+repetition after a crash is distinguished from another node with the same name.
+
+A request with a *timeline*, the random id of a cluster's history, comes from a node that has data already. It only asks
+whether that data belongs to this cluster.
 """
 
 from collections.abc import Iterable
 
 import msgspec
+from msgspec.structs import replace
 
 from kvstore.core.errors import (
     ForeignData,
@@ -22,9 +27,11 @@ from kvstore.core.ids import has_same_origin
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import MEMBERS_MAX
 from kvstore.node.members.liveness import Liveness
+from kvstore.node.metadata.commands.cluster import SetNode
 from kvstore.node.metadata.group import MetadataGroup
-from kvstore.node.metadata.state import Metadata, SetNode
+from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import AddressReport, JoinRequest
+from kvstore.node.requests.handles import NO_HANDLE
 from kvstore.node.requests.messages import AdminResult
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.nodes import MembershipState, NodeInfo, check_node
@@ -34,7 +41,8 @@ def on_join_request(
     out: StepOutput, handle: int, group: MetadataGroup, request: JoinRequest, liveness: Liveness
 ) -> None:
     """Record a node as JOINING, or answer with the member list if the metadata has it. Raises KvError."""
-    metadata, node = group.metadata, request.node
+    metadata = group.metadata
+    node = request.node
     _check_cluster(metadata, request)
     if request.timeline:
         out.reply(handle, AdminResult())
@@ -43,7 +51,7 @@ def on_join_request(
     known = metadata.ring().nodes.get(node.id)
     if known is None:
         _check_new(metadata, request)
-        joining = msgspec.structs.replace(node, standing=MembershipState.JOINING)
+        joining = replace(node, standing=MembershipState.JOINING)
         group.propose(out, handle, SetNode(joining, request.incarnation))
         return
     _check_known(metadata, known, request, liveness)
@@ -60,12 +68,12 @@ def on_address_report(out: StepOutput, group: MetadataGroup, report: AddressRepo
         return
     moved = with_location(known, report.node)
     if moved != known:
-        group.propose(out, 0, SetNode(moved))
+        group.propose(out, NO_HANDLE, SetNode(moved))
 
 
 def with_location(known: NodeInfo, configured: NodeInfo) -> NodeInfo:
     """Return the description of a member with the addresses, zone and machine of its configuration."""
-    return msgspec.structs.replace(
+    return replace(
         known,
         client_address=configured.client_address,
         http_address=configured.http_address,
@@ -128,7 +136,8 @@ def _check_known(metadata: Metadata, known: NodeInfo, request: JoinRequest, live
 
 
 def _check_new(metadata: Metadata, request: JoinRequest) -> None:
-    node, members = request.node, [each for each in metadata.nodes if each.is_member]
+    node = request.node
+    members = [each for each in metadata.nodes if each.is_member]
     check_node(node)
     if len(members) >= MEMBERS_MAX:
         raise InvalidRequest(f"the cluster has {MEMBERS_MAX} nodes, which is the limit: remove one first")

@@ -1,17 +1,21 @@
-"""Plans a new keyspace on the leader of group 0: its defaults, limits, and the nodes of its partitions."""
+"""Plans a new keyspace: fills in its defaults, checks the limits, and chooses the nodes of its partitions.
+
+The leader of the metadata group calls these pure functions before it proposes the keyspace. In leader mode, partitions
+go into *shared groups*, Raft groups that replicate many partitions in one log. In the other modes, and at format level
+1, each partition has *replicas of its own*, which cost more and so have lower limits.
+"""
 
 from collections.abc import Collection
 
-import msgspec
+from msgspec.structs import replace
 
-from kvstore.core.errors import (
-    InvalidRequest,
-)
+from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
 from kvstore.core.limits import PARTITIONS_DEFAULT, REPLICAS_DEFAULT, SHARED_PARTITIONS_MAX
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import LimitsConfig
-from kvstore.node.metadata.state import CreateInGroups, Metadata, new_groups
+from kvstore.node.metadata.commands.keyspaces import CreateInGroups, new_groups
+from kvstore.node.metadata.state import Metadata
 from kvstore.placement.keyspaces import REPLICAS_MAX, Settings, check_settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring_plan import NodeLoad, choose_groups, groups_for, plan_rows
@@ -19,7 +23,8 @@ from kvstore.placement.ring_plan import NodeLoad, choose_groups, groups_for, pla
 
 def _default_replicas(mode: str, nodes: Collection[NodeInfo]) -> int:
     zones = len({node.zone for node in nodes})
-    return min(zones if mode == "multileader" and zones > 1 else REPLICAS_DEFAULT, REPLICAS_MAX, len(nodes))
+    wanted = zones if mode == "multileader" and zones > 1 else REPLICAS_DEFAULT
+    return min(wanted, REPLICAS_MAX, len(nodes))
 
 
 def with_defaults(requested: Settings, nodes: Collection[NodeInfo]) -> Settings:
@@ -28,9 +33,7 @@ def with_defaults(requested: Settings, nodes: Collection[NodeInfo]) -> Settings:
     Raises InvalidRequest with the expected form.
     """
     nodes = [node for node in nodes if node.may_hold_replicas]
-    settings = msgspec.structs.replace(
-        requested, replicas=requested.replicas or _default_replicas(requested.mode, nodes)
-    )
+    settings = replace(requested, replicas=requested.replicas or _default_replicas(requested.mode, nodes))
     check_settings(settings)
     if settings.replicas > len(nodes):
         raise InvalidRequest(f"replicas (n) {settings.replicas}: the cluster has only {len(nodes)} nodes")
@@ -56,7 +59,8 @@ def check_partition_limits(settings: Settings, state: Metadata, limits: LimitsCo
     The settings limit partitions with replicas of their own. Only the leader that plans the keyspace checks this:
     existing keyspaces, and changes that are in the log, stay valid.
     """
-    wanted, shared = settings.partitions, sum(group.size for group in state.groups)
+    wanted = settings.partitions
+    shared = sum(group.size for group in state.groups)
     if settings.mode == "leader" and state.level >= GROUPS_LEVEL:
         if shared + wanted > SHARED_PARTITIONS_MAX:
             raise InvalidRequest(
@@ -72,7 +76,8 @@ def check_partition_limits(settings: Settings, state: Metadata, limits: LimitsCo
             "limits.keyspace_partitions_max and limits.partitions_max on every node",
             limit=most,
         )
-    existing, most = len(_own_rows(state)), limits.partitions_max
+    existing = len(_own_replica_sets(state))
+    most = limits.partitions_max
     if existing + wanted > most:
         raise InvalidRequest(
             f"{wanted} partitions: the keyspaces of this cluster have {existing} already, and may have {most} "
@@ -81,7 +86,7 @@ def check_partition_limits(settings: Settings, state: Metadata, limits: LimitsCo
         )
 
 
-def _own_rows(state: Metadata) -> list[tuple[NodeId, ...]]:
+def _own_replica_sets(state: Metadata) -> list[tuple[NodeId, ...]]:
     """Return the nodes of each partition that has replicas of its own."""
     keyspaces = state.keyspaces.with_own_replicas
     return [each.replicas for keyspace in keyspaces for each in keyspace.partitions if not each.carrier]
@@ -89,7 +94,7 @@ def _own_rows(state: Metadata) -> list[tuple[NodeId, ...]]:
 
 def plan_own_replicas(state: Metadata, settings: Settings) -> tuple[tuple[NodeId, ...], ...]:
     """Plan the partitions of a keyspace that no shared group carries."""
-    load = NodeLoad(_own_rows(state))
+    load = NodeLoad(_own_replica_sets(state))
     for group in state.groups:
         load.add_group(group.replicas, group.size)
     return plan_rows(state.nodes, partitions=settings.partitions, replicas=settings.replicas, other_load=load).rows

@@ -1,4 +1,9 @@
-"""The leader of group 0: passes requests, reports and time to the components that decide changes of the cluster."""
+"""The work of the node that leads the metadata group (group 0), which decides all changes of the cluster.
+
+The request router passes it requests and the reports of nodes, and the node calls it at every heartbeat. It only
+dispatches to its components: `hand_overs` moves partitions between Raft groups, `changes` moves replicas between nodes,
+and `plans` decides which such moves the cluster needs. Each acts by proposing a command to the group.
+"""
 
 from kvstore.node.config import NodeConfig
 from kvstore.node.members.disaster_recovery import on_recover_request

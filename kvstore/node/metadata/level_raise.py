@@ -1,5 +1,7 @@
 """Raises the format level of the cluster once all its nodes read a newer one, unless an operator holds it back.
 
+The *format level* says which formats nodes may write and send. While it is held back, a node can be downgraded.
+
 With every heartbeat a node announces the newest level that it reads, and whether the level is held back there. The
 leader of group 0 checks at its own heartbeats whether all nodes are up and agree, and then proposes `RaiseLevel`.
 
@@ -48,18 +50,24 @@ class LevelStatus(msgspec.Struct, frozen=True):
 class LevelRaise:
     """Checks whether the level rises, and stores the hold of this node."""
 
-    def __init__(self, engine: Engine, liveness: Liveness, groups: Replicas, config: NodeConfig) -> None:
-        self._liveness, self._groups, is_embedded = liveness, groups, config.is_embedded
-        metadata = groups.raft_group(METADATA_GROUP)
-        is_old = is_embedded and metadata is not None and metadata.raft.last.index > 0
-        self._is_embedded, row = is_embedded, engine.get(LEVEL_HOLD)
-        liveness.holds_level = row != _RELEASED if row is not None else is_old and self._is_behind
+    def __init__(self, engine: Engine, liveness: Liveness, replicas: Replicas, config: NodeConfig) -> None:
+        self._liveness = liveness
+        self._replicas = replicas
+        self._is_embedded = config.is_embedded
+        stored_hold = engine.get(LEVEL_HOLD)
+        if stored_hold is not None:
+            liveness.holds_level = stored_hold != _RELEASED
+        else:
+            group = replicas.raft_group(METADATA_GROUP)
+            existed_before = group is not None and group.raft.last.index > 0
+            liveness.holds_level = self._is_embedded and existed_before and self._is_behind
         liveness.holds_level |= config.cluster.hold_level
         self._is_starting = True
 
     def hold(self, out: StepOutput, handle: int, *, held: bool) -> None:
         """Hold the level back at this node, or release it. The request is answered when this is on disk."""
-        self._liveness.holds_level, self._is_starting = held, False
+        self._liveness.holds_level = held
+        self._is_starting = False
         if held:
             out.batch.put(LEVEL_HOLD, with_checksum(b""))
         elif self._is_embedded:  # it may be closed before the level has risen
@@ -72,9 +80,9 @@ class LevelRaise:
         """Propose the newest level if this node leads group 0 and nothing prevents it."""
         if self._is_starting and self._liveness.identity.founded:
             self._take_hold_of_peers(out)
-        group = self._groups.get(METADATA_GROUP)
+        group = self._replicas.get(METADATA_GROUP)
         if isinstance(group, MetadataGroup) and group.raft.is_leader and self._is_behind:
-            self._groups.touch(METADATA_GROUP)
+            self._replicas.touch(METADATA_GROUP)
             group.is_level_blocked = bool(self._obstacles())
             if not group.is_level_blocked:
                 group.raise_level(out, format_levels.NEWEST_LEVEL)
@@ -89,7 +97,7 @@ class LevelRaise:
 
     @property
     def _is_behind(self) -> bool:
-        return self._groups.metadata.level < format_levels.NEWEST_LEVEL
+        return self._replicas.metadata.level < format_levels.NEWEST_LEVEL
 
     def _obstacles(self) -> list[str]:
         """Return why the level must not rise."""
@@ -106,7 +114,7 @@ class LevelRaise:
 
     @property
     def status(self) -> LevelStatus:
-        metadata = self._groups.metadata
+        metadata = self._replicas.metadata
         singles = single_partitions(metadata.keyspaces) if metadata.level >= GROUPS_LEVEL else ()
         return LevelStatus(
             metadata.level,

@@ -1,4 +1,12 @@
-"""Turns the actions of an operator (`placement/cluster_plan.py`) into commands of group 0, or refuses them (pure)."""
+"""Turns an operator's action on the plan of the cluster into a command of the metadata group, or refuses it.
+
+An operator *stages* changes (a node leaves, is replaced or gets another weight; a keyspace gets another number of
+replicas), and then *commits* them together. A commit only records the goal and sets the plan's *activity*: REPAIR
+allows the moves that the goal requires, BALANCE also those that even out the nodes. *Newcomers* are nodes that have
+joined and have no data yet.
+
+`PlanCoordinator` calls `command_for`; `plan_commit` also serves the preview. All functions are pure.
+"""
 
 from collections.abc import Collection, Iterator
 from typing import NamedTuple, assert_never
@@ -9,8 +17,10 @@ from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.ids import KeyspaceId, NodeId
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.leaderless.replica_changes import check_quorums_overlap
-from kvstore.node.metadata.plan_state import Activity, PlanState, Resize, SetPlan
-from kvstore.node.metadata.state import Metadata, apply_change
+from kvstore.node.metadata.commands.apply import apply_change
+from kvstore.node.metadata.commands.plans import SetPlan
+from kvstore.node.metadata.plan_state import Activity, PlanState, Resize
+from kvstore.node.metadata.state import Metadata
 from kvstore.placement.cluster_plan import (
     CancelPlan,
     ClearPlan,
@@ -84,12 +94,14 @@ def goal_of(plan: PlanState) -> Goal:
 
 
 def _subject(change: StagedChange) -> tuple[str, str]:
+    """Return what a change is about. A later change replaces an earlier one with the same subject."""
     if isinstance(change, Rebalance):
         return "", ""
     return ("keyspace", change.keyspace) if isinstance(change, SetReplicas) else ("node", change.node)
 
 
 def _node(metadata: Metadata, name: NodeId, *, may_be_dead: bool = False) -> NodeInfo:
+    """Return the member with this name. Raises InvalidRequest."""
     node = next((each for each in metadata.nodes if each.id == name), None)
     if node is None:
         known = format_names(each.id for each in metadata.nodes if each.is_member)
@@ -113,21 +125,29 @@ def _check_change(metadata: Metadata, change: StagedChange, down: Collection[Nod
 
 
 def _check_replace(metadata: Metadata, change: Replace, down: Collection[NodeId]) -> None:
-    node, successor = _node(metadata, change.node, may_be_dead=True), _node(metadata, change.successor)
+    node = _node(metadata, change.node, may_be_dead=True)
+    successor = _node(metadata, change.successor)
     if node.is_member and node.id not in down:
         raise InvalidRequest(
             f"{node.id} is up, and only a node that is lost for good can be replaced: use `cluster leave {node.id}`, "
             "which moves its data first",
             node=node.id,
         )
-    if successor.id == node.id or successor.id in down or successor.standing is MembershipState.LEAVING:
-        why = "the same node" if successor.id == node.id else "down" if successor.id in down else "leaving"
-        raise InvalidRequest(f"{successor.id} cannot replace {node.id}, because it is {why}: name another node")
+    if successor.id == node.id:
+        why = "the same node"
+    elif successor.id in down:
+        why = "down"
+    elif successor.standing is MembershipState.LEAVING:
+        why = "leaving"
+    else:
+        return
+    raise InvalidRequest(f"{successor.id} cannot replace {node.id}, because it is {why}: name another node")
 
 
 def _check_replicas(metadata: Metadata, change: SetReplicas) -> None:
     keyspace = metadata.ring().keyspace(change.keyspace)
-    before, after = keyspace.settings, replace(keyspace.settings, replicas=change.replicas)
+    before = keyspace.settings
+    after = replace(keyspace.settings, replicas=change.replicas)
     check_settings(after)
     if keyspace.home is not None:
         raise InvalidRequest(f"keyspace {keyspace.name} belongs to another cluster: change its replicas there")
@@ -160,8 +180,10 @@ def _checked_commit(metadata: Metadata, action: CommitPlan, down: Collection[Nod
 
 def plan_commit(metadata: Metadata, down: Collection[NodeId]) -> Commit:
     """Return what a commit would do now. The staged changes are checked again, because the cluster may have changed."""
-    plan, ring = metadata.plan, metadata.ring()
-    valid, refusals = [], []
+    plan = metadata.plan
+    ring = metadata.ring()
+    valid = []
+    refusals = []
     for change in plan.staged:
         try:
             _check_change(metadata, change, down)
@@ -169,23 +191,12 @@ def plan_commit(metadata: Metadata, down: Collection[NodeId]) -> Commit:
         except KvError as error:
             refusals.append(f"{change}: {error}")
     nodes = tuple(_changed_nodes(metadata, valid, down))
-    resizes = plan.resizes | dict(_resizes(metadata, valid))
-    subjects, weighted = set(map(_subject, valid)), {each.node for each in plan.former_weights}
-    weights = [each.node for each in valid if isinstance(each, SetWeight) and each.node not in weighted]
-    successors = [each.successor for each in valid if isinstance(each, Replace)]
-    newcomers = tuple(name for name in plan.newcomers if name not in successors)
-    balances = any(isinstance(each, SetWeight | Rebalance) for each in valid) or (newcomers and plan.is_balancing)
-    after = replace(
-        plan.with_staged(()),
-        committed=(*(each for each in plan.committed if _subject(each) not in subjects), *valid),
-        activity=Activity.BALANCE if balances else max(plan.activity, Activity.REPAIR),
-        resizes=resizes,
-        former_weights=(*plan.former_weights, *(SetWeight(name, ring.nodes[name].weight) for name in weights)),
-        newcomers=() if balances else newcomers,
-    )
+    after = _plan_after_commit(metadata, valid)
+    successors = _successors(valid)
+    # A larger number of replicas is published at once, and a smaller one only after the moves.
     grown = {
         number: resize.after
-        for number, resize in resizes.items()
+        for number, resize in after.resizes.items()
         if (keyspace := ring.keyspace_by_id(number)) is not None and resize.after > keyspace.settings.replicas
     }
     command = SetPlan(after, nodes, grown)
@@ -200,6 +211,30 @@ def plan_commit(metadata: Metadata, down: Collection[NodeId]) -> Commit:
         if isinstance(each, Leave) and each.node in dying and each.node in holders(ring)
     ]
     return Commit(command, result, refusals, needs_force + losses(result.ring(), dying))
+
+
+def _plan_after_commit(metadata: Metadata, valid: list[StagedChange]) -> PlanState:
+    plan = metadata.plan
+    ring = metadata.ring()
+    resizes = plan.resizes | dict(_resizes(metadata, valid))
+    subjects = set(map(_subject, valid))
+    weighted = {each.node for each in plan.former_weights}
+    weights = [each.node for each in valid if isinstance(each, SetWeight) and each.node not in weighted]
+    successors = _successors(valid)
+    newcomers = tuple(name for name in plan.newcomers if name not in successors)
+    balances = any(isinstance(each, SetWeight | Rebalance) for each in valid) or (newcomers and plan.is_balancing)
+    return replace(
+        plan.with_staged(()),
+        committed=(*(each for each in plan.committed if _subject(each) not in subjects), *valid),
+        activity=Activity.BALANCE if balances else max(plan.activity, Activity.REPAIR),
+        resizes=resizes,
+        former_weights=(*plan.former_weights, *(SetWeight(name, ring.nodes[name].weight) for name in weights)),
+        newcomers=() if balances else newcomers,
+    )
+
+
+def _successors(changes: list[StagedChange]) -> list[NodeId]:
+    return [each.successor for each in changes if isinstance(each, Replace)]
 
 
 def _changed_nodes(metadata: Metadata, changes: list[StagedChange], down: Collection[NodeId]) -> Iterator[NodeInfo]:

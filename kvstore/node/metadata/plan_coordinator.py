@@ -1,10 +1,16 @@
-"""Connects planned changes to a node that leads group 0: answers a `PlanRequest`, and proposes the commands of the
-executor (`plan_executor.py`).
+"""Runs the plan of the cluster on the leader of the metadata group.
+
+The *plan* holds the changes that operators have asked for, such as that a node leaves. `MetadataLeader` passes
+requests, reports and heartbeats here. The decisions are made by pure code: `command_for` for an operator's action,
+`PlanExecutor` for the next move, `show_plan` for the display. This module tells it which nodes are down, proposes its
+commands, and tracks the progress of the changes of replicas that carry the moves out.
 """
 
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from kvstore.core.errors import NotYetAvailable
 from kvstore.core.ids import Millis, NodeId, Term
@@ -18,6 +24,7 @@ from kvstore.node.metadata.plan_view import MoveProgress, show_plan
 from kvstore.node.metadata.replica_changes import ChangeCoordinator
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import NodeReport, PlanRequest
+from kvstore.node.requests.handles import NO_HANDLE
 from kvstore.node.requests.messages import AdminResult
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.cluster_plan import ShowPlan
@@ -33,27 +40,41 @@ class MoveCounts:
     bytes: int = 0
 
 
+class _RunningChange(NamedTuple):
+    change: ReplicaChange
+    step_began_at: Millis
+    copied_bytes: int
+
+
 class PlanCoordinator:
     """Does nothing unless this node leads group 0."""
 
     def __init__(self, liveness: Liveness, changes: ChangeCoordinator, config: NodeConfig) -> None:
         self._bytes_per_s = config.raft.move_bytes_per_s
-        self._liveness, self._changes = liveness, changes
-        self._executor: tuple[Term, PlanExecutor] | None = None
-        self._running: dict[int, tuple[ReplicaChange, Millis, int]] = {}
-        """Each change in progress, since when it is in its step, and the bytes that it has copied."""
-        self.total, self._recent = MoveCounts(), MoveCounts()
-        """Since the start of the node, and since the cluster was last settled."""
+        self._liveness = liveness
+        self._changes = changes
+        self._executor: PlanExecutor | None = None
+        self._executor_term = Term(0)
+        self._running: dict[int, _RunningChange] = {}
+        """The changes in progress, by their numbers."""
+        self.total = MoveCounts()
+        """The moves since the start of the node."""
+        self._recent = MoveCounts()
+        """The moves since the cluster last had nothing to do."""
 
     def _executor_of(self, now: Millis, group: MetadataGroup) -> PlanExecutor:
-        if self._executor is None or self._executor[0] != group.raft.term:
-            self._executor = group.raft.term, PlanExecutor(now)
-            self._running, self._recent = {}, MoveCounts()
-        return self._executor[1]
+        """Return the executor of the present term. Each term as leader begins with a new one."""
+        if self._executor is None or self._executor_term != group.raft.term:
+            self._executor = PlanExecutor(now)
+            self._executor_term = group.raft.term
+            self._running = {}
+            self._recent = MoveCounts()
+        return self._executor
 
     def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: PlanRequest) -> None:
         """Answer a request. Raises InvalidRequest, NotYetAvailable or Unavailable."""
-        metadata, now = group.metadata, out.now.monotonic
+        metadata = group.metadata
+        now = out.now.monotonic
         down = [node.id for node in metadata.nodes if node.is_member and self._liveness.is_down(node.id)]
         if isinstance(request.action, ShowPlan):
             self._follow_changes(now, metadata)
@@ -62,7 +83,7 @@ class PlanCoordinator:
                 for change, since, copied in self._running.values()
             }
             plan = show_plan(metadata, self._executor_of(now, group), down, progress, self._bytes_per_s)
-            plan = msgspec.structs.replace(plan, moves_done=self._recent.moves, bytes_done=self._recent.bytes)
+            plan = replace(plan, moves_done=self._recent.moves, bytes_done=self._recent.bytes)
             out.reply(handle, AdminResult(msgspec.json.encode(plan)))
         elif metadata.level < GROUPS_LEVEL:
             raise NotYetAvailable(f"a cluster can change from format level {GROUPS_LEVEL} on: see `cluster level`")
@@ -75,7 +96,9 @@ class PlanCoordinator:
 
     def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
         """Propose the next command of the executor. Return whether there was one."""
-        metadata, now, liveness = group.metadata, out.now.monotonic, self._liveness
+        metadata = group.metadata
+        now = out.now.monotonic
+        liveness = self._liveness
         if not group.raft.is_leader or metadata.level < GROUPS_LEVEL:
             self._executor = None
             return False
@@ -86,18 +109,21 @@ class PlanCoordinator:
         others = (node.id for node in metadata.nodes if node.is_member and node.id != liveness.identity.me)
         command = executor.step(now, metadata, [name for name in others if not liveness.is_up(name)])
         if command is not None:
-            group.propose(out, 0, command)
+            group.propose(out, NO_HANDLE, command)
         return command is not None
 
     def _follow_changes(self, now: Millis, metadata: Metadata) -> None:
         """Record the progress of the changes, and count those that have ended."""
-        former, self._running = self._running, {}
+        former = self._running
+        self._running = {}
         if not (former or metadata.changes or metadata.plan.activity):
             self._recent.moves = self._recent.bytes = 0
         for change in metadata.changes:
-            known, since, copied = former.pop(change.number, (change, now, 0))
+            known, since, copied = former.pop(change.number, _RunningChange(change, now, 0))
             copied = max([copied, *(each.copied_bytes for each in self._changes.reports_of(change).values())])
-            self._running[change.number] = change, since if known.step == change.step else now, copied
+            if known.step != change.step:
+                since = now
+            self._running[change.number] = _RunningChange(change, since, copied)
         for change, _, copied in former.values():
             for counts in (self.total, self._recent):
                 counts.moves += not change.is_cancelled and bool(change.arriving or change.leaving)
@@ -105,7 +131,7 @@ class PlanCoordinator:
 
     def pending(self, metadata: Metadata) -> MoveCounts:
         """Return the moves of the present plan that have not ended, and the estimate of their bytes."""
-        executor = self._executor and self._executor[1]
+        executor = self._executor
         tasks = executor.tasks.tasks if executor and executor.tasks and metadata.plan.activity else ()
         moves = [task for task in tasks if isinstance(task, ChangeMembers) and (task.arriving or task.leaving)]
         return MoveCounts(len(moves), sum(task.copied_bytes for task in moves))

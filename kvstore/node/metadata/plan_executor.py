@@ -1,6 +1,11 @@
-"""The part of group 0's leader in planned changes: decides the states of nodes, plans moves and begins them (pure).
+"""Decides the next command that brings the cluster closer to its plan: a new state of a node, or a move of replicas.
 
-    JOINING ─ has caught up ─▶ UP ─ leave ─▶ LEAVING ─ holds nothing ─▶ GONE
+`PlanCoordinator` calls `step` at every heartbeat on the leader of the metadata group, and proposes the result. The
+plan's *activity* says which moves are made: none, those that its goal requires (REPAIR), or also those that even out
+the nodes (BALANCE). A *task* is one planned move. *Newcomers* have joined and have no data yet. A node passes through
+these states:
+
+JOINING ─ has caught up ─▶ UP ─ leave ─▶ LEAVING ─ holds nothing ─▶ GONE
                                 └── replace, forced leave ─▶ DEAD ─ holds nothing ─▶ GONE
 
 The metadata has the goal (`plan_state.py`). The tasks, the reports of nodes and all times are in memory: a new leader
@@ -17,11 +22,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from kvstore.core.ids import METADATA_GROUP, KeyspaceId, Millis, NodeId
+from kvstore.node.metadata.commands.apply import Change
+from kvstore.node.metadata.commands.plans import DropGroup, SetPlan, lost_empty_groups
+from kvstore.node.metadata.commands.replicas import CancelChange
 from kvstore.node.metadata.plan_actions import goal_of
-from kvstore.node.metadata.plan_state import Activity, DropGroup, PlanState, SetPlan, lost_empty_groups
+from kvstore.node.metadata.plan_state import Activity, PlanState
 from kvstore.node.metadata.plan_tasks import OutdatedPlanError, TaskList
-from kvstore.node.metadata.replica_state import CancelChange
-from kvstore.node.metadata.state import Change, Metadata
+from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import NodeReport
 from kvstore.placement.cluster_plan import Rebalance, Replace
 from kvstore.placement.move_plan import ChangeMembers, fragile_groups, plan_cluster, voters_for
@@ -53,11 +60,12 @@ class PlanExecutor:
         self._planned_for: object = None
         self._plan_at: int = now
         self._is_interrupted = True
-        """Whether balancing was planned again amid its moves. Such a plan evens out the bytes of a half exchange and
-        ignores the load (`target_load.py`), so another one follows if an operator has requested the balancing.
+        """Whether the tasks were planned in the middle of balancing, as after a change of the leader. Such a plan only
+        evens out bytes and ignores the load, so another one follows if an operator has requested the balancing.
         """
         self._began_at = self._joined_at = now
-        self._check_at, self._uneven_checks = now + CHECK_INTERVAL_MS, 0
+        self._check_at = now + CHECK_INTERVAL_MS
+        self._uneven_checks = 0
 
     def goal(self, plan: PlanState) -> Goal:
         """Return the goal of a plan, with the sizes and the load of the last reports."""
@@ -89,6 +97,7 @@ class PlanExecutor:
     # ── nodes ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _next_node_state(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> SetPlan | None:
+        """Return the command that makes a joining node UP or a departing one GONE, if one is due."""
         plan = metadata.plan
         for node in metadata.nodes:
             if node.standing is MembershipState.JOINING and node.id in self.reports and node.id not in down:
@@ -127,11 +136,13 @@ class PlanExecutor:
     # ── when moves begin ─────────────────────────────────────────────────────────────────────────────────────────
 
     def _next_activity(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> SetPlan | None:
+        """Return the command that begins to repair or to balance, if that is due."""
         plan = metadata.plan
         if not plan.activity and plan.is_balancing and _departing(metadata):
             return SetPlan(replace(plan, activity=Activity.REPAIR))
         if plan.newcomers and (reason := _balancing_waits_for(metadata, down)):
-            self.waits_for += [f"{', '.join(plan.newcomers)} has no share yet: {reason}"] * plan.is_balancing
+            if plan.is_balancing:
+                self.waits_for.append(f"{', '.join(plan.newcomers)} has no share yet: {reason}")
         elif plan.newcomers and now >= self._joined_at + JOIN_WAIT_MS:
             if plan.is_balancing:
                 return SetPlan(replace(plan, activity=Activity.BALANCE, newcomers=()))
@@ -146,6 +157,7 @@ class PlanExecutor:
         return None
 
     def _is_uneven(self, metadata: Metadata, down: Collection[NodeId]) -> bool:
+        """Return whether balancing with the wide tolerance would move any data."""
         nodes = [node.id for node in metadata.nodes if node.is_member]
         if not metadata.plan.is_balancing or _balancing_waits_for(metadata, down) or metadata.changes:
             return False
@@ -160,6 +172,7 @@ class PlanExecutor:
     # ── moves ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _next_move(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> Change | None:
+        """Return the command of the next task. If no task is left, return the one that lowers the activity."""
         plan = metadata.plan
         if plan.is_paused:
             self.waits_for.append("moves are paused: run `cluster resume`")
@@ -174,22 +187,25 @@ class PlanExecutor:
         try:
             command = self.tasks.next_command(now, metadata, down)
         except OutdatedPlanError:
-            self.tasks, self._plan_at, self._is_interrupted = None, now + REPLAN_MS, True
+            self.tasks = None
+            self._plan_at = now + REPLAN_MS
+            self._is_interrupted = True
             return None
         if command is not None or self.tasks.tasks or metadata.changes or metadata.hand_over:
             return command
         self.tasks = None
         if plan.activity is Activity.BALANCE:
             is_requested = any(isinstance(each, Rebalance) for each in plan.committed)
-            plans_again, self._is_interrupted = self._is_interrupted and is_requested and not is_new, False
+            plans_again = self._is_interrupted and is_requested and not is_new
+            self._is_interrupted = False
             return None if plans_again else SetPlan(replace(plan, activity=Activity.REPAIR))
         # Only a new plan without tasks shows that nothing was missed, such as a keyspace that was created meanwhile.
-        self._plan_at = now + REPLAN_MS * is_new
+        self._plan_at = now + REPLAN_MS if is_new else now
         return _completion(plan) if is_new and not _departing(metadata) else None
 
     def is_current(self, metadata: Metadata) -> bool:
         """Return whether the tasks were planned for the present goal."""
-        return self.tasks is not None and self._planned_for == _inputs(metadata)
+        return self.tasks is not None and self._planned_for == _planning_inputs(metadata)
 
     def _plan(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> bool:
         """Plan the tasks. Return False if it is too early for that."""
@@ -198,7 +214,8 @@ class PlanExecutor:
         if metadata.hand_over is not None or now < self._plan_at or (silent and now < self._began_at + REPORTS_WAIT_MS):
             return False
         goal = self.goal(metadata.plan)
-        self.tasks, self._planned_for = TaskList(plan_cluster(metadata.ring(), goal), goal), _inputs(metadata)
+        self.tasks = TaskList(plan_cluster(metadata.ring(), goal), goal)
+        self._planned_for = _planning_inputs(metadata)
         return True
 
 
@@ -234,7 +251,7 @@ def _removal_of_fragile_group(metadata: Metadata) -> DropGroup | None:
     return next(map(DropGroup, sorted(fragile_groups(metadata.ring()))), None)
 
 
-def _inputs(metadata: Metadata) -> object:
+def _planning_inputs(metadata: Metadata) -> object:
     """Return what makes a new plan necessary when it changes."""
     goal = goal_of(metadata.plan)
     nodes = metadata.ring().nodes

@@ -1,4 +1,7 @@
-"""The tasks of a plan that remain (`placement/move_plan.py`): finds the next command, or why none can be given (pure).
+"""The remaining tasks of a plan: finds the next one that may begin, and returns its command for the metadata group.
+
+`PlanExecutor` owns the list. A *task* adds or removes a Raft group, hands partitions over to another group on the same
+nodes, or moves one replica to another node. The tasks of one group run in order, those of different groups in parallel.
 
 A task is checked against the metadata when it begins, and stays in the list until the metadata shows its result. So one
 that was cancelled begins again, and one that no longer fits makes the plan outdated.
@@ -12,9 +15,12 @@ from typing import Final
 from kvstore.core.errors import KvError
 from kvstore.core.ids import METADATA_GROUP, GroupId, Millis, NodeId
 from kvstore.core.text_format import format_names
-from kvstore.node.metadata.plan_state import DropGroup
-from kvstore.node.metadata.replica_state import BeginChange
-from kvstore.node.metadata.state import BeginHandOver, Change, CreateGroups, Metadata, apply_change
+from kvstore.node.metadata.commands.apply import Change, apply_change
+from kvstore.node.metadata.commands.hand_overs import BeginHandOver
+from kvstore.node.metadata.commands.keyspaces import CreateGroups
+from kvstore.node.metadata.commands.plans import DropGroup
+from kvstore.node.metadata.commands.replicas import BeginChange
+from kvstore.node.metadata.state import Metadata
 from kvstore.placement.keyspaces import majority_of
 from kvstore.placement.move_plan import AddGroup, ChangeMembers, HandPartitions, MovePlan, RemoveGroup, Task
 from kvstore.placement.nodes import MembershipState
@@ -36,36 +42,40 @@ class TaskList:
     """Gives the commands of one plan."""
 
     def __init__(self, plan: MovePlan, goal: Goal) -> None:
-        self.plan, self._goal = plan, goal
+        self.plan = plan
+        self._goal = goal
         self.tasks = list(plan.tasks)
         self.waits_for: list[str] = []
         """Why tasks that were due at the last call did not begin. Other moves are not named as a reason."""
-        self._tried = (GroupId(0), Millis(0))
-        """The partition of the last hand-over, and when that may be repeated."""
+        self._last_handed_over = GroupId(0)
+        self._retry_at = Millis(0)
+        """When the hand-over of that partition may be tried again."""
 
     def next_command(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> Change | None:
         """Drop the tasks that are done, and return the command of the first one that may begin.
 
         The command has to be applied before the next call. Raises OutdatedPlanError.
         """
-        ring, self.waits_for = metadata.ring(), []
+        ring = metadata.ring()
+        self.waits_for = []
         busy = {change.group for change in metadata.changes}
         if metadata.hand_over is not None:
             busy |= {metadata.hand_over.source, metadata.hand_over.target}
         copies = Counter(node for each in metadata.changes for node in _copying(ring, each.before, each.after))
-        for place, task in self._with_places():
+        for index, task in self._with_indexes():
             groups = {task.group, task.target} if isinstance(task, HandPartitions) else {task.group}
             if busy.isdisjoint(groups):
                 rest = _rest_of(task, ring)
-                self.tasks[place : place + 1] = [] if rest is None else [rest]
                 if rest is None:
+                    del self.tasks[index]
                     continue
+                self.tasks[index] = rest
                 if (command := self._begin(now, rest, metadata, ring, down, copies)) is not None:
                     return command
             busy |= groups
         return None
 
-    def _with_places(self) -> Iterator[tuple[int, Task]]:
+    def _with_indexes(self) -> Iterator[tuple[int, Task]]:
         """Yield each task with its index, while the caller removes some."""
         for from_end in range(len(self.tasks), 0, -1):
             yield len(self.tasks) - from_end, self.tasks[-from_end]
@@ -73,6 +83,9 @@ class TaskList:
     def _begin(
         self, now: Millis, task: Task, metadata: Metadata, ring: Ring, down: Collection[NodeId], copies: Counter[NodeId]
     ) -> Change | None:
+        """Return the command that begins a task; None if it has to wait. `copies` counts the running copies of each
+        node.
+        """
         match task:
             case AddGroup():
                 if self._waits(ring, task.group, (), _absent(ring, task.replicas, down)):
@@ -80,13 +93,15 @@ class TaskList:
                 self._name_group(task, GroupId(metadata.next_group))
                 return CreateGroups((task.replicas,))
             case HandPartitions():
-                partition, place = task.partitions[0], ring.place_of(task.partitions[0])
+                partition = task.partitions[0]
+                place = ring.place_of(task.partitions[0])
                 assert place is not None, "partitions that were dropped are done"
-                is_resting = self._tried[0] == partition and now < self._tried[1]
+                is_resting = self._last_handed_over == partition and now < self._retry_at
                 obstacle = _absent(ring, place.partition.replicas, down)
                 if self._waits(ring, task.group, task.partitions, obstacle) or metadata.hand_over or is_resting:
                     return None
-                self._tried = partition, Millis(now + HAND_OVER_RETRY_MS)
+                self._last_handed_over = partition
+                self._retry_at = Millis(now + HAND_OVER_RETRY_MS)
                 return BeginHandOver(partition, task.target)
             case ChangeMembers():
                 if any(copies[node] >= MOVES_PER_NODE_MAX for node in _copying(ring, task.before, task.after)):
@@ -95,12 +110,14 @@ class TaskList:
                 command = BeginChange(task.group, task.after)
                 obstacle = unsafe_because(ring, task, down) or _refusal(metadata, command)
                 partitions = [item.partition for item in task.items] if obstacle else ()
-                _expect(not partitions or any(map(ring.place_of, partitions)))  # dropped: a new plan removes the group
+                # If all its partitions were dropped, a new plan removes the group instead of waiting.
+                _expect(not partitions or any(map(ring.place_of, partitions)))
                 return None if self._waits(ring, task.group, partitions, obstacle) else command
             case RemoveGroup():
                 return DropGroup(task.group)
 
     def _waits(self, ring: Ring, group: GroupId, partitions: Collection[GroupId], obstacle: str) -> bool:
+        """Return whether there is an obstacle, and record it for the operator."""
         if obstacle:
             self.waits_for.append(f"{describe_group(ring, group, partitions)}: {obstacle}")
         return bool(obstacle)
@@ -155,7 +172,10 @@ def _expect(holds: bool) -> None:
 def _copying(ring: Ring, before: tuple[NodeId, ...], after: tuple[NodeId, ...]) -> list[NodeId]:
     """Return the nodes that receive a copy in a change, and the one that probably sends it."""
     arriving = [node for node in after if node not in before]
-    return arriving and arriving + [node for node in before if ring.nodes[node].is_member][:1]
+    if not arriving:
+        return []
+    senders = [node for node in before if ring.nodes[node].is_member]
+    return arriving + senders[:1]
 
 
 def _absent(ring: Ring, nodes: Collection[NodeId], down: Collection[NodeId]) -> str:
@@ -179,8 +199,9 @@ def unsafe_because(ring: Ring, task: ChangeMembers, down: Collection[NodeId]) ->
         return _absent(ring, living, down)
     if len(set(living).intersection(task.before)) < majority_of(len(task.before)):
         return "the majority is lost: run `cluster recover`"
-    for row in (task.before, task.after):
-        if len(missing := [node for node in row if node in down or node not in living]) > (len(row) - 1) // 2:
+    for voters in (task.before, task.after):
+        missing = [node for node in voters if node in down or node not in living]
+        if len(voters) - len(missing) < majority_of(len(voters)):
             return f"no majority is up without {format_names(missing)}"
     replaces_absent = task.leaving is not None and (task.leaving in down or task.leaving not in living)
     needed = [node for node in living if node == task.arriving or not replaces_absent]
@@ -188,6 +209,7 @@ def unsafe_because(ring: Ring, task: ChangeMembers, down: Collection[NodeId]) ->
 
 
 def _refusal(metadata: Metadata, command: BeginChange) -> str:
+    """Return why the metadata group would refuse a command; empty if it would not."""
     try:
         assert change_of(apply_change(metadata, command).changes, command.group), "a task changes its group"
     except KvError as error:

@@ -1,4 +1,10 @@
-"""Builds the plan that operators see (`placement/cluster_plan.py`), as if the staged changes were committed (pure)."""
+"""Builds what `kvstore cluster plan` shows: the moves that remain, their cost, and each node's data before and after.
+
+`PlanCoordinator` calls `show_plan`, which changes nothing. Changes that an operator has only staged are shown as if
+they were committed. A *bundle* is a set of partitions (its *items*) that move together, and its *row* is the nodes that
+hold it. A *move* copies a replica to another node; a *hand-over* passes a partition to another Raft group without a
+copy.
+"""
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -43,25 +49,27 @@ def show_plan(
     state = metadata.plan
     commit = plan_commit(metadata, down) if state.staged else None
     future = metadata if commit is None else commit.result
-    is_due = state.is_balancing and bool(state.newcomers)
-    goal = executor.goal(replace(future.plan, activity=Activity.BALANCE) if is_due and not commit else future.plan)
+    will_balance = state.is_balancing and bool(state.newcomers)
+    goal = executor.goal(
+        replace(future.plan, activity=Activity.BALANCE) if will_balance and not commit else future.plan
+    )
     ring = future.ring()
     present = [bundle for pool in present_bundles(ring, goal).values() for bundle in pool]
     tasks: Sequence[Task]
     if commit is None and executor.tasks is not None and state.activity and executor.is_current(metadata):
-        target, tasks = executor.tasks.plan, executor.tasks.tasks
-    else:
-        target = (
-            plan_cluster(ring, goal) if future.plan.activity or is_due else MovePlan((), tuple(present), ring.voters)
-        )
+        target = executor.tasks.plan
+        tasks = executor.tasks.tasks
+    elif future.plan.activity or will_balance:
+        target = plan_cluster(ring, goal)
         tasks = target.tasks
+    else:
+        target = MovePlan((), tuple(present), ring.voters)
+        tasks = ()
     begun = {(change.group, change.after) for change in metadata.changes if not change.is_cancelled}
     changes = [task for task in tasks if isinstance(task, ChangeMembers) and (task.group, task.after) not in begun]
     moves = tuple(_move(ring, task) for task in changes if task.arriving or task.leaving)
     running = tuple(_running(ring, each, present, progress.get(each.number, MoveProgress())) for each in ring.changes)
-    left = Counter[str]()
-    for move, copied in [*((move, 0) for move in moves), *((each.move, each.bytes_copied) for each in running)]:
-        left[move.target] += max(0, move.bytes - copied)
+    left = _bytes_left(moves, running)
     hand_overs = sum(len(task.partitions) for task in tasks if isinstance(task, HandPartitions))
     steps = max(Counter(move.target for move in moves).values(), default=0) + bool(running)
     copy_seconds = max(left.values(), default=0) / bytes_per_s if bytes_per_s else 0
@@ -85,12 +93,23 @@ def show_plan(
         waits_for=plan_review.shortened_list([*executor.waits_for, *waiting]),
         is_paused=state.is_paused,
         is_balancing=state.is_balancing,
-        is_settled=not (state.activity or is_due or is_joining or metadata.changes),
+        is_settled=not (state.activity or will_balance or is_joining or metadata.changes),
     )
 
 
+def _bytes_left(moves: Iterable[Move], running: Iterable[RunningMove]) -> Counter[str]:
+    """Return how much each node has yet to receive."""
+    left = Counter[str]()
+    for move in moves:
+        left[move.target] += move.bytes
+    for each in running:
+        left[each.move.target] += max(0, each.move.bytes - each.bytes_copied)
+    return left
+
+
 def _move(ring: Ring, task: ChangeMembers) -> Move:
-    source, target = task.leaving, task.arriving
+    source = task.leaving
+    target = task.arriving
     return Move(
         group=GroupId(task.group),
         what=plan_review.describe_group(ring, task.group, [item.partition for item in task.items]),
@@ -118,7 +137,8 @@ def _running(ring: Ring, change: ReplicaChange, present: Iterable[Bundle], progr
 
 def _load(rows: Iterable[tuple[Sequence[NodeId], Bundle]]) -> tuple[Counter[NodeId], Counter[NodeId]]:
     """Return the partitions and the bytes on each node."""
-    partitions, size = Counter[NodeId](), Counter[NodeId]()
+    partitions = Counter[NodeId]()
+    size = Counter[NodeId]()
     for row, bundle in rows:
         partitions.update(dict.fromkeys(row, len(bundle.items)))
         size.update(dict.fromkeys(row, bytes_of(bundle.items)))
@@ -133,7 +153,8 @@ def _members(
     replicas_after, size_after = _load((bundle.row, bundle) for bundle in target)
     preferred = Counter(row[0] for row in (ring.voters, *(group.replicas for group in ring.groups)))
     for name, node in ring.nodes.items():
-        is_up, report = node.is_member and name not in down, executor.reports.get(name)
+        is_up = node.is_member and name not in down
+        report = executor.reports.get(name)
         yield Member(
             node=name,
             state=node.standing,

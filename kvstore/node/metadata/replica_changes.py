@@ -1,6 +1,11 @@
-"""The part of group 0's leader in changes of replicas (`placement/replica_change.py`): begins and advances them.
+"""Drives changes of replicas on the leader of the metadata group: begins them, and advances their steps.
 
-Reports are in memory only; a new leader gets them again.
+A *change* moves the replicas of a Raft group, or of a partition in another mode, from the nodes `before` to the nodes
+`after`. It runs in numbered steps that depend on the mode (`placement/replica_change.py`). Each step names its
+*confirmers*: certain nodes, or whichever node leads the group. They report their progress at every heartbeat, and when
+all are done, the next step is proposed.
+
+`MetadataLeader` passes requests, reports and heartbeats here. Reports are in memory only; a new leader gets them again.
 """
 
 from kvstore.core.errors import InvalidRequest, NotYetAvailable, Unavailable
@@ -8,10 +13,12 @@ from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.leaderless.replica_changes import check_direct_move, is_outdated, must_cancel
 from kvstore.node.members.liveness import Liveness
+from kvstore.node.metadata.commands.apply import apply_change
+from kvstore.node.metadata.commands.replicas import AdvanceChange, BeginChange, CancelChange
 from kvstore.node.metadata.group import MetadataGroup
-from kvstore.node.metadata.replica_state import AdvanceChange, BeginChange, CancelChange
-from kvstore.node.metadata.state import Metadata, apply_change
+from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, ChangeReport
+from kvstore.node.requests.handles import NO_HANDLE
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import Confirmers, Kind, Progress, ReplicaChange, change_of
 
@@ -35,7 +42,8 @@ class ChangeCoordinator:
             return
         begin = BeginChange(target, tuple(map(NodeId, request.replicas)))
         change = change_of(apply_change(metadata, begin).changes, target)
-        place, present = metadata.keyspaces.place_of(target), metadata.ring().replica_set(target)
+        place = metadata.keyspaces.place_of(target)
+        present = metadata.ring().replica_set(target)
         if change is not None and change.kind == Kind.LEADERLESS and place is not None and present is not None:
             check_direct_move(place.keyspace.settings, present, len(change.after))
         if change is not None and (down := [node for node in change.arriving if not self._is_up(node)]):
@@ -76,18 +84,21 @@ class ChangeCoordinator:
                 continue
             if not self._is_up(node):
                 reasons.append(f"{node} is down")
+            elif progress is None:
+                reasons.append(f"{node} has not reported yet")
             else:
-                reasons.append(f"{node} has not reported yet" if progress is None else f"{node}: {progress.waits_for}")
+                reasons.append(f"{node}: {progress.waits_for}")
         return reasons
 
     def _advance(self, out: StepOutput, group: MetadataGroup, change: ReplicaChange) -> bool:
+        """Propose the next step of a change, or its cancellation, if one is due. Return whether that was done."""
         if group.can_propose and must_cancel(change, group.metadata.nodes):
-            group.propose(out, 0, CancelChange(change.number))
+            group.propose(out, NO_HANDLE, CancelChange(change.number))
             return True
         if not group.can_propose or self.waits_for(group.metadata, change):
             return False
         values = {node: each.value for node, each in self.reports_of(change).items() if each.is_done and each.value}
-        group.propose(out, 0, AdvanceChange(change.number, change.step, values))
+        group.propose(out, NO_HANDLE, AdvanceChange(change.number, change.step, values))
         return True
 
     def _is_up(self, node: NodeId) -> bool:

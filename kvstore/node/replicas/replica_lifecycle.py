@@ -17,15 +17,11 @@ from kvstore.node.leader.group.hand_over import SealedRows
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.node.metadata.group import load_floor, put_floor
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.replicas.recovery_floor import load_floor, put_floor
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.replicas.replica_factory import (
-    CausalHost,
-    Host,
-    check_founders,
-)
+from kvstore.node.replicas.replica_factory import CausalHost, Host, check_founders
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import NO_KEYSPACES
 from kvstore.placement.keyspaces import Keyspace, Partition

@@ -82,7 +82,7 @@ from kvstore.core.log_entries import LOG_START, HardState
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.effects import REPLACED, DiskSeen
 from kvstore.node.members.liveness import Identity, Peer
-from kvstore.node.metadata.group import MetadataState
+from kvstore.node.metadata.state_machine import MetadataState
 from kvstore.placement.ring import Ring
 from kvstore.replication.raft.recovery import VOTE_USED
 from kvstore.storage import entry_log

@@ -51,7 +51,7 @@ class Freshness:
         """The users and roles; None while they may be too old."""
         if self.bound_ms and self._runtime.now().monotonic >= self._valid_until:
             return None
-        return known_access(self._runtime.node, has_caught_up=self._has_caught_up)
+        return known_access(self._runtime.node.replicas, self._runtime.node.me, has_caught_up=self._has_caught_up)
 
     def refresh(self) -> None:
         """Send the queries that are needed. The gate calls this several times a second."""

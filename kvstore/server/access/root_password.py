@@ -63,7 +63,7 @@ async def _commit(runtime: "NodeRuntime", action: SetRoot) -> None:
     """Submit the action until the metadata group accepts it."""
     attempts = 0
     while True:
-        if known_access(runtime.node) is not None:
+        if known_access(runtime.node.replicas, runtime.node.me) is not None:
             answer = await runtime.request(AccessRequest(action), REQUEST_MS_MAX)
             if not isinstance(answer, Failure):
                 return

@@ -30,8 +30,9 @@ from kvstore.core.errors import (
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.metadata.commands.keyspaces import ALTERING_NEEDS_LEVEL
 from kvstore.node.metadata.keyspace_planning import default_partitions
-from kvstore.node.metadata.state import ALTERING_NEEDS_LEVEL, check_founded
+from kvstore.node.metadata.state import check_founded
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, JoinRequest, PlanRequest
 from kvstore.node.requests.messages import (
     LEADERS_EPOCH,

@@ -17,7 +17,7 @@ from kvstore.core.limits import TTL_MS_MAX
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.rights import Grant, Right
 from kvstore.core.text_format import quoted
-from kvstore.node.metadata.access import ACCESS_NEEDS_LEVEL
+from kvstore.node.metadata.commands.access import ACCESS_NEEDS_LEVEL
 from kvstore.node.metadata.state import check_founded
 from kvstore.node.requests.cluster_requests import AccessRequest
 from kvstore.node.requests.messages import AdminResult, Request, RingRequest

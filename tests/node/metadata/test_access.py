@@ -37,7 +37,7 @@ def test_ring_and_status_have_no_users_and_a_refusal_is_not_logged():
     cluster, follower = started()
     cluster.answer(follower, AccessRequest(AddUser("lovelace")))
     node = cluster.nodes[follower]
-    assert "lovelace" in known_access(node).users
+    assert "lovelace" in known_access(node.replicas, node.me).users
     public = encode_ring(node.ring, node.leader_of).SerializeToString()
     assert b"lovelace" not in public + cluster.answer(follower, StatusRequest(follower)).json
     last = node.replicas.metadata_group.raft.last

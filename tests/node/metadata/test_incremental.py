@@ -8,9 +8,11 @@ import pytest
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.core.errors import NotConnected, UnknownKeyspace
 from kvstore.core.log_entries import Entry
-from kvstore.node.metadata.group import MetadataState
+from kvstore.node.metadata.commands.apply import apply_change, encode_change
+from kvstore.node.metadata.commands.cluster import RaiseLevel
+from kvstore.node.metadata.commands.keyspaces import CreateKeyspace, DropKeyspace
 from kvstore.node.metadata.keyspace_planning import plan_in_groups
-from kvstore.node.metadata.state import CreateKeyspace, DropKeyspace, RaiseLevel, apply_change, encode_change
+from kvstore.node.metadata.state_machine import MetadataState
 from kvstore.placement.keyspace_table import KeyspaceTable
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.engine import DiskBatch

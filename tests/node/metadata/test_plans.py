@@ -8,8 +8,10 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest, UnknownKeyspace
 from kvstore.node.member_status import lost_partitions_problems
-from kvstore.node.metadata import plan_executor, state
-from kvstore.node.metadata.plan_state import SetPlan
+from kvstore.node.metadata import plan_executor
+from kvstore.node.metadata.commands.cluster import RaiseLevel
+from kvstore.node.metadata.commands.keyspaces import CreateGroups, DropKeyspace
+from kvstore.node.metadata.commands.plans import SetPlan
 from kvstore.node.requests.cluster_requests import NodeReport
 from kvstore.placement.cluster_plan import (
     CancelPlan,
@@ -151,7 +153,7 @@ def test_new_keyspaces_use_new_nodes_and_avoid_those_that_leave():
 
 def test_groups_of_level_one_move_too():
     cluster = cluster_with(5, level=1)
-    cluster.apply(state.RaiseLevel(2))
+    cluster.apply(RaiseLevel(2))
     cluster.commit(Leave("n5"))
     assert cluster.settle() == 1
     assert cluster.held("leader") == dict.fromkeys(["n1", "n2", "n3", "n4"], 6)
@@ -232,7 +234,7 @@ def test_a_drop_discards_the_staged_change_of_its_keyspace():
     cluster = cluster_with(modes=MODES)
     for name in MODES[::2]:
         cluster.act(StageChange(SetReplicas(name, 1)))
-    cluster.apply(state.DropKeyspace("leader"))
+    cluster.apply(DropKeyspace("leader"))
     assert cluster.show().staged == (SetReplicas("multileader", 1),)
 
 
@@ -487,7 +489,7 @@ def two_halves(mode, *, zones=1):
     cluster.create("busy", mode=mode, replicas=3)
     pile_up(cluster, "busy", ("n1", "n2", "n3"))
     if mode == "leader":
-        cluster.apply(state.CreateGroups((("n4", "n5", "n6"),) * 8))  # a new keyspace gets the empty groups
+        cluster.apply(CreateGroups((("n4", "n5", "n6"),) * 8))  # a new keyspace gets the empty groups
     cluster.create("idle", mode=mode, replicas=3)
     pile_up(cluster, "idle", ("n4", "n5", "n6"))
     assert len(set(cluster.held().values())) == 1
@@ -586,7 +588,7 @@ def test_the_empty_group_of_a_dropped_keyspace_with_one_replica_is_removed():
     cluster.create("scratch", replicas=1)
     cluster.step(100)
     assert cluster.show().is_settled and min(len(group.replicas) for group in cluster.metadata.groups) == 1
-    cluster.apply(state.DropKeyspace("scratch"))
+    cluster.apply(DropKeyspace("scratch"))
     for _ in range(3):
         cluster.step(100)
     assert {len(group.replicas) for group in cluster.metadata.groups} == {3}
@@ -631,7 +633,7 @@ def random_change(cluster, rng):
                 f"k{cluster.metadata.next_keyspace}", mode=rng.choice(MODES), partitions=partitions, size=size
             )
         case "drop" if len(cluster.metadata.keyspaces) > 1 and not cluster.metadata.hand_over:
-            cluster.apply(state.DropKeyspace(keyspace.name))
+            cluster.apply(DropKeyspace(keyspace.name))
         case "cancel":
             cluster.act(CancelPlan())
 

@@ -5,20 +5,12 @@ from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest, Unavailable
 from kvstore.core.ids import METADATA_GROUP
-from kvstore.node.metadata.replica_state import AdvanceChange, BeginChange, CancelChange
-from kvstore.node.metadata.state import (
-    BeginHandOver,
-    CreateInGroups,
-    CreateKeyspace,
-    DropKeyspace,
-    FormCluster,
-    Metadata,
-    RaiseLevel,
-    SetNode,
-    apply_change,
-    decode_change,
-    encode_change,
-)
+from kvstore.node.metadata.commands.apply import apply_change, decode_change, encode_change
+from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel, SetNode
+from kvstore.node.metadata.commands.hand_overs import BeginHandOver
+from kvstore.node.metadata.commands.keyspaces import CreateInGroups, CreateKeyspace, DropKeyspace
+from kvstore.node.metadata.commands.replicas import AdvanceChange, BeginChange, CancelChange
+from kvstore.node.metadata.state import Metadata
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import MembershipState, NodeInfo
 

@@ -19,25 +19,18 @@ from kvstore.core.errors import (
 from kvstore.core.ids import ClusterId, Index, NodeId, Term, TimelineId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.config import LimitsConfig
-from kvstore.node.metadata.group import MetadataState
+from kvstore.node.metadata.commands.apply import Change, apply_change, encode_change
+from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel
+from kvstore.node.metadata.commands.keyspaces import CreateKeyspace, DropKeyspace
+from kvstore.node.metadata.commands.offline_leaders import AdmitLeader, ForgetLeader
 from kvstore.node.metadata.keyspace_planning import (
     check_partition_limits,
     default_partitions,
     plan_in_groups,
     with_defaults,
 )
-from kvstore.node.metadata.state import (
-    AdmitLeader,
-    Change,
-    CreateKeyspace,
-    DropKeyspace,
-    ForgetLeader,
-    FormCluster,
-    Metadata,
-    RaiseLevel,
-    apply_change,
-    encode_change,
-)
+from kvstore.node.metadata.state import Metadata
+from kvstore.node.metadata.state_machine import MetadataState
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo, OfflineLeader
 from kvstore.storage.engine import DiskBatch

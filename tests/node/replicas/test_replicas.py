@@ -7,7 +7,8 @@ import pytest
 from kvstore.core.ids import METADATA_GROUP, GroupId, Index
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.metadata.group import MetadataState, put_floor
+from kvstore.node.metadata.state_machine import MetadataState
+from kvstore.node.replicas.recovery_floor import put_floor
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage import group_metadata

@@ -15,8 +15,8 @@ from kvstore.core.errors import ConfigError, NotReady
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.local.cluster import environment
 from kvstore.local.ports import free_ports, is_free
+from kvstore.node.metadata.commands.cluster import SetNode
 from kvstore.node.metadata.plan_coordinator import PlanCoordinator
-from kvstore.node.metadata.state import SetNode
 from kvstore.placement.nodes import MembershipState
 from kvstore.server import REMOVED
 from kvstore.server.peers import joining

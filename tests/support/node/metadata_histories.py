@@ -4,17 +4,12 @@ from random import Random
 
 from kvstore.core.ids import ClusterId, NodeId, TimelineId
 from kvstore.core.log_entries import Seal
+from kvstore.node.metadata.commands.apply import apply_change
+from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel
+from kvstore.node.metadata.commands.hand_overs import AdvanceHandOver, BeginHandOver
+from kvstore.node.metadata.commands.keyspaces import CreateKeyspace, DropKeyspace
 from kvstore.node.metadata.keyspace_planning import plan_in_groups
-from kvstore.node.metadata.state import (
-    AdvanceHandOver,
-    BeginHandOver,
-    CreateKeyspace,
-    DropKeyspace,
-    FormCluster,
-    Metadata,
-    RaiseLevel,
-    apply_change,
-)
+from kvstore.node.metadata.state import Metadata
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
 

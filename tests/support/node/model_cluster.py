@@ -8,11 +8,17 @@ from random import Random
 
 from kvstore.core.ids import METADATA_GROUP, ClusterId, TimelineId
 from kvstore.core.log_entries import Seal
-from kvstore.node.metadata import keyspace_planning, state
+from kvstore.node.metadata import keyspace_planning
+from kvstore.node.metadata.commands.apply import apply_change, decode_change, encode_change
+from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel, SetNode
+from kvstore.node.metadata.commands.hand_overs import AdvanceHandOver
+from kvstore.node.metadata.commands.keyspaces import CreateKeyspace
+from kvstore.node.metadata.commands.replicas import AdvanceChange, BeginChange
 from kvstore.node.metadata.plan_actions import command_for
 from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_tasks import MOVES_PER_NODE_MAX
 from kvstore.node.metadata.plan_view import show_plan
+from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import NodeReport
 from kvstore.placement.cluster_plan import CommitPlan, StageChange
 from kvstore.placement.keyspaces import Settings
@@ -25,13 +31,13 @@ MB = 1 << 20
 class ModelCluster:
     def __init__(self, nodes=3, *, zones=1, seed=0, level=2):
         self.rng, self.zones, self.now = Random(seed), zones, 0
-        self.metadata, self.executor = state.Metadata(), PlanExecutor(0)
+        self.metadata, self.executor = Metadata(), PlanExecutor(0)
         self.down, self.sizes, self.load, self.hint_stores = set(), {}, {}, 0
         self.copied, self.begun = Counter(), []
         """Bytes that each node received, and the changes."""
         founders = tuple(self._node(number) for number in range(1, nodes + 1)) if isinstance(nodes, int) else nodes
-        self.apply(state.FormCluster(ClusterId("model"), TimelineId(1), tuple(founders)))
-        self.apply(state.RaiseLevel(level))
+        self.apply(FormCluster(ClusterId("model"), TimelineId(1), tuple(founders)))
+        self.apply(RaiseLevel(level))
 
     def _node(self, number, **fields):
         return NodeInfo(f"n{number}", **{"zone": f"z{(number - 1) % self.zones}"} | fields)
@@ -46,11 +52,11 @@ class ModelCluster:
         if settings.mode == "leader" and self.metadata.level > 1:
             self.apply(keyspace_planning.plan_in_groups(self.metadata, settings, if_absent=False))
         else:
-            self.apply(state.CreateKeyspace(settings, keyspace_planning.plan_own_replicas(self.metadata, settings)))
+            self.apply(CreateKeyspace(settings, keyspace_planning.plan_own_replicas(self.metadata, settings)))
 
     def join(self, **fields):
         node = self._node(len(self.metadata.nodes) + 1, standing=MembershipState.JOINING, **fields)
-        self.apply(state.SetNode(node))
+        self.apply(SetNode(node))
         return node.id
 
     def act(self, action):
@@ -70,16 +76,16 @@ class ModelCluster:
 
     def apply(self, command):
         before = self.metadata
-        self.metadata = state.apply_change(before, state.decode_change(state.encode_change(command)))
-        if isinstance(command, state.BeginChange):
+        self.metadata = apply_change(before, decode_change(encode_change(command)))
+        if isinstance(command, BeginChange):
             self._check_begin(self.metadata.changes[-1])
         self._check_layout()
 
     def move(self, group, row):
         """Move a group at once, as an operator might."""
-        self.metadata = state.apply_change(self.metadata, state.BeginChange(group, row))
+        self.metadata = apply_change(self.metadata, BeginChange(group, row))
         while changes := self.metadata.changes:
-            self.apply(state.AdvanceChange(changes[0].number, changes[0].step))
+            self.apply(AdvanceChange(changes[0].number, changes[0].step))
 
     def _check_begin(self, change):
         self.begun.append(change)
@@ -134,10 +140,10 @@ class ModelCluster:
         hand_over = self.metadata.hand_over
         while hand_over is not None and self.metadata.hand_over is not None:
             stage = self.metadata.hand_over.stage
-            self.apply(state.AdvanceHandOver(hand_over.number, stage, Seal(hand_over.number, 1, 1, 1)))
+            self.apply(AdvanceHandOver(hand_over.number, stage, Seal(hand_over.number, 1, 1, 1)))
         for change in self.metadata.changes:
             if self.rng.random() < 0.7 and (change.is_cancelled or self.down.isdisjoint(change.arriving)):
-                self.apply(state.AdvanceChange(change.number, change.step))
+                self.apply(AdvanceChange(change.number, change.step))
         down = [node.id for node in self.metadata.nodes if node.is_member and node.id in self.down]
         if (command := self.executor.step(self.now, self.metadata, down)) is not None:
             self.apply(command)

@@ -7,15 +7,9 @@ from kvstore.core.commands import decode_results
 from kvstore.core.ids import METADATA_GROUP
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.leader.group import rolling_sender
-from kvstore.node.metadata.state import SetNode
+from kvstore.node.metadata.commands.cluster import SetNode
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest
-from kvstore.node.requests.messages import (
-    Acks,
-    Failure,
-    FeedRequest,
-    ReadLevel,
-    ReadRequest,
-)
+from kvstore.node.requests.messages import Acks, Failure, FeedRequest, ReadLevel, ReadRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage import snapshot_parts
 from kvstore.placement.nodes import MembershipState

@@ -10,7 +10,7 @@ from kvstore.core.errors import ChangeIncomplete, NotReady, TransactionConflict
 from kvstore.core.transaction_messages import DecisionForgotten, PrepareRequest
 from kvstore.node.leader.txn.drop_fence import check_drop_fence
 from kvstore.node.metadata import abandoned_drops
-from kvstore.node.metadata.recovery import recovered
+from kvstore.node.metadata.commands.recovery import recovered
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.server.admin import drop_keyspace
 from kvstore.sim.faults import NetworkFaults, Weather
@@ -166,7 +166,7 @@ def test_the_fence_opens_after_a_recovery_has_lost_changes_of_the_settings(monke
         cluster.sleep(1)
         cluster.kill("n2", "n3")
         cluster.sleep(3)
-        monkeypatch.setattr("kvstore.node.metadata.state.recovered", without_the_changes)
+        monkeypatch.setattr("kvstore.node.metadata.commands.apply.recovered", without_the_changes)
         db.cluster.recover("n2", "n3")
         db = cluster.client()
         with db.transaction() as transaction:

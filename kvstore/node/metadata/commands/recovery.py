@@ -1,18 +1,24 @@
-"""The command that recovers the metadata from a disaster (`placement/recovery_plan.py`)."""
+"""The metadata command that lets groups continue after they have lost their quorum for good.
 
-from typing import TYPE_CHECKING, Final
+`kvstore cluster recover` leads to it (`members/disaster_recovery.py`), and every node applies it through
+`apply_change`. It replaces the replicas of these groups at once, without the steps of an ordinary change.
+
+The *lineage* of a group records which change brought each replica; a node discards a replica on its disk that has
+another number. A new *timeline* tells clients that acknowledged writes may be lost. The hand-over of a partition
+between two groups survives only if it was decided (ADOPTING) and its target still has data.
+"""
+
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId, TimelineId
 from kvstore.node.metadata.plan_state import Activity
+from kvstore.node.metadata.state import Metadata
 from kvstore.placement.hand_over import Stage
 from kvstore.placement.nodes import MembershipState
 from kvstore.placement.replica_change import Lineage
-
-if TYPE_CHECKING:
-    from kvstore.node.metadata.state import Metadata
 
 NUMBERS_SKIPPED: Final = 1 << 16
 """Lost entries of group 0 may have used the next numbers, and clients or the logs of other groups may have them."""
@@ -28,10 +34,12 @@ class Recover(msgspec.Struct, frozen=True, tag="recover"):
     timeline: TimelineId
 
 
-def recovered(state: "Metadata", command: Recover) -> "Metadata":
+def recovered(state: Metadata, command: Recover) -> Metadata:
     """Return the state after a recovery, apart from the replicas in the ring."""
-    ring, gap = state.ring(), NUMBERS_SKIPPED if METADATA_GROUP in command.replicas else 0
-    number, lineages = state.next_change + gap, dict(state.lineages)
+    ring = state.ring()
+    gap = NUMBERS_SKIPPED if METADATA_GROUP in command.replicas else 0
+    number = state.next_change + gap
+    lineages = dict(state.lineages)
     for group, nodes in command.replicas.items():
         before = ring.replica_set(group)
         assert before is not None, "a recovery is planned from the state that it changes"

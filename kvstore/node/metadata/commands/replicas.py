@@ -1,21 +1,24 @@
-"""The commands of group 0 that begin, advance and cancel changes of replicas (`placement/replica_change.py`)."""
+"""The metadata commands that begin, advance and cancel a change of replicas.
 
-from typing import TYPE_CHECKING
+Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
+version) is higher if anything has changed.
+
+A *change* moves the replicas of a Raft group, or of a partition in another mode, from the nodes `before` to the nodes
+`after`. It runs in numbered steps that depend on the mode (`placement/replica_change.py`). From the first step that
+`is_switched`, requests are routed to the new nodes. When a change ends, the *lineage* of the group records which change
+brought each replica, so that a node can tell it from an earlier replica on its disk.
+"""
 
 import msgspec
+from msgspec.structs import replace
 
-from kvstore.core.errors import (
-    InvalidRequest,
-    Unavailable,
-)
+from kvstore.core.errors import InvalidRequest, Unavailable
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.text_format import format_names, quoted
 from kvstore.node.leaderless.replica_changes import check_quorums_overlap, must_cancel
+from kvstore.node.metadata.state import Metadata
 from kvstore.placement.keyspaces import REPLICAS_MAX, Partition
 from kvstore.placement.replica_change import KIND_OF_MODE, RAFT_ABANDONED, Kind, ReplicaChange, lineage_after
-
-if TYPE_CHECKING:
-    from kvstore.node.metadata.state import Metadata
 
 
 class BeginChange(msgspec.Struct, frozen=True, tag="change"):
@@ -31,6 +34,7 @@ class AdvanceChange(msgspec.Struct, frozen=True, tag="advance change"):
     number: int
     step: int
     values: dict[NodeId, bytes] = {}
+    """What the nodes have reported in this step for later steps to use."""
 
 
 class CancelChange(msgspec.Struct, frozen=True, tag="cancel change"):
@@ -39,9 +43,14 @@ class CancelChange(msgspec.Struct, frozen=True, tag="cancel change"):
     number: int
 
 
-def with_change(state: "Metadata", begin: BeginChange) -> "Metadata":
-    ring, group, after = state.ring(), begin.group, begin.after
-    present, place, hand_over = ring.replica_set(group), ring.place_of(group), state.hand_over
+def with_change(state: Metadata, begin: BeginChange) -> Metadata:
+    """Return the state in which a change has begun. Raises InvalidRequest or Unavailable."""
+    ring = state.ring()
+    group = begin.group
+    after = begin.after
+    present = ring.replica_set(group)
+    place = ring.place_of(group)
+    hand_over = state.hand_over
     if present is None:
         raise InvalidRequest(f"there is no group {group}")
     if present.change is not None:
@@ -60,57 +69,59 @@ def with_change(state: "Metadata", begin: BeginChange) -> "Metadata":
     if place is not None and kind == Kind.LEADERLESS:
         check_quorums_overlap(place.keyspace.settings, len(present.replicas), len(after))
     change = ReplicaChange(state.next_change, group, kind, present.replicas, after)
-    return msgspec.structs.replace(
-        state, epoch=state.epoch + 1, changes=(*state.changes, change), next_change=change.number + 1
-    )
+    return replace(state, epoch=state.epoch + 1, changes=(*state.changes, change), next_change=change.number + 1)
 
 
-def with_next_step(state: "Metadata", advance: AdvanceChange) -> "Metadata":
+def with_next_step(state: Metadata, advance: AdvanceChange) -> Metadata:
+    """Return the state in which a change is in its next step, or has ended."""
     change = next((each for each in state.changes if (each.number, each.step) == (advance.number, advance.step)), None)
     if change is None:
         return state
     was_switched = change.present_step.is_switched
     if change.is_last_step:
         if change.kind == Kind.RAFT and RAFT_ABANDONED in advance.values.values():
-            change = msgspec.structs.replace(change, step=change.cancelled_step)
+            change = replace(change, step=change.cancelled_step)
         is_switched = not change.is_cancelled
-        state = msgspec.structs.replace(
+        state = replace(
             state,
             epoch=state.epoch + 1,
             changes=tuple(each for each in state.changes if each.number != change.number),
             lineages=state.lineages | {change.group: lineage_after(state.lineages, change)},
         )
     else:
-        change = msgspec.structs.replace(change, step=change.step + 1, values=change.values | advance.values)
-        state, is_switched = _replace_change(state, change), change.present_step.is_switched
+        change = replace(change, step=change.step + 1, values=change.values | advance.values)
+        state = _replace_change(state, change)
+        is_switched = change.present_step.is_switched
     return with_replicas(state, change.group, change.after) if is_switched and not was_switched else state
 
 
-def with_cancellation(state: "Metadata", number: int) -> "Metadata":
+def with_cancellation(state: Metadata, number: int) -> Metadata:
+    """Return the state in which a change is in the step that undoes it."""
     change = next((each for each in state.changes if each.number == number), None)
     if change is None or not (change.present_step.can_cancel or must_cancel(change, state.nodes)):
         return state
     if change.present_step.is_switched:
         state = with_replicas(state, change.group, change.before)
-    return _replace_change(state, msgspec.structs.replace(change, step=change.cancelled_step))
+    return _replace_change(state, replace(change, step=change.cancelled_step))
 
 
-def _replace_change(state: "Metadata", change: ReplicaChange) -> "Metadata":
+def _replace_change(state: Metadata, change: ReplicaChange) -> Metadata:
     changes = tuple(change if each.number == change.number else each for each in state.changes)
-    return msgspec.structs.replace(state, epoch=state.epoch + 1, changes=changes)
+    return replace(state, epoch=state.epoch + 1, changes=changes)
 
 
-def with_replicas(state: "Metadata", group: GroupId, replicas: tuple[NodeId, ...]) -> "Metadata":
+def with_replicas(state: Metadata, group: GroupId, replicas: tuple[NodeId, ...]) -> Metadata:
     """Return the state in which the ring names other replicas for a group, and for the partitions that it carries."""
     if group == METADATA_GROUP:
-        return msgspec.structs.replace(state, voters=replicas)
-    place, table = state.keyspaces.place_of(group), state.keyspaces
+        return replace(state, voters=replicas)
+    place = state.keyspaces.place_of(group)
+    table = state.keyspaces
     for keyspace in state.keyspaces if place is None else (place.keyspace,):
         partitions = tuple(
             Partition(each.group, replicas, each.carrier) if (each.carrier or each.group) == group else each
             for each in keyspace.partitions
         )
         if partitions != keyspace.partitions:
-            table = table.with_keyspace(msgspec.structs.replace(keyspace, partitions=partitions))
-    groups = (msgspec.structs.replace(each, replicas=replicas) if each.id == group else each for each in state.groups)
-    return msgspec.structs.replace(state, keyspaces=table, groups=tuple(groups))
+            table = table.with_keyspace(replace(keyspace, partitions=partitions))
+    groups = (replace(each, replicas=replicas) if each.id == group else each for each in state.groups)
+    return replace(state, keyspaces=table, groups=tuple(groups))

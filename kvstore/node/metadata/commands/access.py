@@ -1,0 +1,36 @@
+"""The metadata command that changes users, roles and tokens, whose rules are in `core/access`.
+
+The leader of the metadata group checks an action with `plan_access` before it proposes it, and every node applies it
+with `with_access`.
+"""
+
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from kvstore.core.access.actions import AccessAction, apply_action
+from kvstore.core.errors import NotYetAvailable
+from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.metadata.state import Metadata
+
+ACCESS_NEEDS_LEVEL: Final = "users and roles need format level 2: `kvstore cluster level` shows what it waits for"
+
+
+class ChangeAccess(msgspec.Struct, frozen=True, tag="access"):
+    """Change users, roles or tokens."""
+
+    action: AccessAction
+
+
+def plan_access(state: Metadata, action: AccessAction) -> ChangeAccess:
+    """Check an action, so that an invalid one is not logged. Raises NotYetAvailable or InvalidRequest."""
+    if state.level < GROUPS_LEVEL:
+        raise NotYetAvailable(ACCESS_NEEDS_LEVEL)
+    apply_action(state.access, action)
+    return ChangeAccess(action)
+
+
+def with_access(state: Metadata, change: ChangeAccess) -> Metadata:
+    access = apply_action(state.access, change.action)
+    return state if access is state.access else replace(state, epoch=state.epoch + 1, access=access)

@@ -1,0 +1,114 @@
+"""The metadata commands that begin, advance and cancel a hand-over.
+
+Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
+version) is higher if anything has changed.
+
+A *hand-over* moves one partition from its Raft group, the source, to another group on the same nodes, the target, and
+copies no rows. It has three stages. In PREPARING the replicas get ready. In SEALING the source logs a *seal*, after
+which it accepts no writes to the partition. In ADOPTING the target takes the rows over. The change to ADOPTING is the
+*decision*, which cannot be undone (`placement/hand_over.py`).
+
+A *trial* spreads a busy keyspace over several groups by hand-overs, and is reversed if that does not raise its
+throughput.
+"""
+
+import msgspec
+from msgspec.structs import replace
+
+from kvstore.core.errors import Unavailable
+from kvstore.core.ids import GroupId
+from kvstore.core.log_entries import Seal
+from kvstore.node.metadata.commands.keyspaces import replace_keyspace, resized_groups
+from kvstore.node.metadata.state import Metadata
+from kvstore.placement.hand_over import HandOver, Stage, partition_settings
+from kvstore.placement.keyspaces import Partition
+from kvstore.placement.replica_change import change_of
+from kvstore.placement.spreading import SpreadTrial
+
+
+class BeginHandOver(msgspec.Struct, frozen=True, tag="hand over"):
+    """Begin to hand a partition over to a group on the same nodes. No other hand-over is in progress."""
+
+    partition: GroupId
+    target: GroupId
+
+
+class AdvanceHandOver(msgspec.Struct, frozen=True, tag="advance"):
+    """End a stage of a hand-over. It has no effect if the hand-over is in another stage, or over."""
+
+    number: int
+    stage: Stage
+    seal: Seal | None = None
+
+
+class CancelHandOver(msgspec.Struct, frozen=True, tag="cancel"):
+    """Cancel a hand-over. It has no effect after the decision."""
+
+    number: int
+
+
+class SetTrial(msgspec.Struct, frozen=True, tag="trial"):
+    """Begin to spread a keyspace, or to bring it back. None ends the trial."""
+
+    trial: SpreadTrial | None
+
+
+def with_hand_over(state: Metadata, change: BeginHandOver) -> Metadata:
+    partition = change.partition
+    place = state.ring().place_of(change.partition)
+    assert place is not None and state.hand_over is None, "a change is planned from the state that it changes"
+    source = place.partition.carrier or partition
+    if source == change.target:
+        return state
+    for group in (source, change.target):
+        if (running := change_of(state.changes, group)) is not None:
+            raise Unavailable(f"a change of replicas is in progress ({running}): try again")
+    number = state.next_hand_over
+    settings = partition_settings(place.keyspace)
+    hand_over = HandOver(number, partition, source, change.target, place.partition.replicas, settings)
+    return replace(state, epoch=state.epoch + 1, hand_over=hand_over, next_hand_over=number + 1)
+
+
+def with_next_stage(state: Metadata, change: AdvanceHandOver) -> Metadata:
+    present = state.hand_over
+    if present is None or (present.number, present.stage) != (change.number, change.stage):
+        return state
+    if present.stage == Stage.ADOPTING:
+        return replace(state, epoch=state.epoch + 1, hand_over=None)
+    present = replace(present, stage=Stage(present.stage + 1), seal=change.seal)
+    state = replace(state, hand_over=present)
+    if present.stage == Stage.SEALING:
+        return replace(state, epoch=state.epoch + 1)
+    return _with_partition_in(state, present.partition, present.target)
+
+
+def _with_partition_in(state: Metadata, partition: GroupId, target: GroupId) -> Metadata:
+    """Return the state in which another group carries a partition. Its preferred leader is that of the group."""
+    place = state.keyspaces.place_of(partition)
+    assert place is not None, "dropping the keyspace cancels the hand-over"
+    partitions = list(place.keyspace.partitions)
+    nodes = next(group.replicas for group in state.groups if group.id == target)
+    partitions[place.number] = Partition(partition, nodes, target)
+    state = replace_keyspace(state, replace(place.keyspace, partitions=tuple(partitions)))
+    return replace(state, groups=resized_groups(state, [partitions[place.number]], [place.partition]))
+
+
+def without_hand_over(state: Metadata, number: int) -> Metadata:
+    present = state.hand_over
+    if present is None or present.number != number or present.stage == Stage.ADOPTING:
+        return state
+    return replace(state, epoch=state.epoch + 1, hand_over=None)
+
+
+def with_trial(state: Metadata, trial: SpreadTrial | None) -> Metadata:
+    """Return the state with another trial. One that ends is counted, unless its keyspace was dropped."""
+    ended = None
+    if trial is None and state.trial and state.keyspaces.by_id(state.trial.keyspace):
+        ended = state.trial
+    return replace(
+        state,
+        epoch=state.epoch + 1,
+        trial=trial,
+        spreads_kept=state.spreads_kept + (ended is not None and not ended.is_reversal),
+        spreads_undone=state.spreads_undone + (ended is not None and ended.is_reversal),
+    )

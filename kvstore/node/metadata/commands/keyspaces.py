@@ -1,0 +1,175 @@
+"""The metadata commands that create, alter and drop keyspaces.
+
+Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
+version) is higher if anything has changed.
+
+A partition either has replicas of its own, or belongs to a *shared group*: a Raft group that replicates many partitions
+in one log, and is called their *carrier*. Partitions and groups take their ids from one counter, `next_group`. The
+*revision* of a keyspace counts the changes of its settings, so that two concurrent changes cannot overwrite each other.
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+
+import msgspec
+from msgspec.structs import replace
+
+from kvstore.core.errors import KeyspaceExists, NotYetAvailable, Unavailable, UnknownKeyspace
+from kvstore.core.ids import GroupId, KeyspaceId, NodeId
+from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.text_format import quoted
+from kvstore.node.metadata.state import Metadata
+from kvstore.placement.alteration import altered, check_alteration
+from kvstore.placement.hand_over import Stage
+from kvstore.placement.keyspaces import Keyspace, Partition, Settings
+from kvstore.placement.nodes import HomeCluster
+from kvstore.placement.ring_plan import CarrierGroup
+
+ALTERING_NEEDS_LEVEL = "changing a keyspace needs format level 2: `kvstore cluster level` shows what it waits for"
+
+
+class CreateKeyspace(msgspec.Struct, frozen=True, tag="create"):
+    """Create a keyspace, with the replicas of all partitions as planned by the leader of group 0."""
+
+    settings: Settings
+    plan: tuple[tuple[NodeId, ...], ...]
+    if_absent: bool = False
+    home: HomeCluster | None = None
+
+
+class CreateGroups(msgspec.Struct, frozen=True, tag="groups"):
+    """Create groups that carry many partitions, on these nodes."""
+
+    plan: tuple[tuple[NodeId, ...], ...]
+
+
+class CreateInGroups(msgspec.Struct, frozen=True, tag="create in groups"):
+    """Create a keyspace in leader mode, in groups that carry many partitions."""
+
+    settings: Settings
+    shares: tuple[tuple[GroupId, int], ...]
+    """The groups, and how many partitions each one gets."""
+    new_groups: tuple[tuple[NodeId, ...], ...] = ()
+    """The nodes of groups to create. They get the numbers after those of the partitions."""
+    if_absent: bool = False
+
+
+class AlterKeyspace(msgspec.Struct, frozen=True, tag="alter"):
+    """Replace the settings that a keyspace has at this revision."""
+
+    keyspace: KeyspaceId
+    revision: int
+    settings: Settings
+
+
+class DropKeyspace(msgspec.Struct, frozen=True, tag="drop"):
+    """Drop a keyspace with all its data."""
+
+    name: str
+
+
+def with_keyspace(state: Metadata, change: CreateKeyspace) -> Metadata:
+    if _is_known(state, change):
+        return state
+    partitions = (Partition(GroupId(number), nodes) for number, nodes in enumerate(change.plan, state.next_group))
+    return _add_keyspace(state, change.settings, tuple(partitions), change.home)
+
+
+def with_carried_keyspace(state: Metadata, change: CreateInGroups) -> Metadata:
+    if _is_known(state, change):
+        return state
+    first = state.next_group  # the partitions get their numbers before the new groups
+    grown = with_groups(replace(state, next_group=first + change.settings.partitions), change.new_groups)
+    nodes = {group.id: group.replicas for group in grown.groups}
+    carriers = [group for group, count in change.shares for _ in range(count)]
+    partitions = (Partition(GroupId(number), nodes[group], group) for number, group in enumerate(carriers, first))
+    return _add_keyspace(grown, change.settings, tuple(partitions), None)
+
+
+def _is_known(state: Metadata, change: CreateKeyspace | CreateInGroups) -> bool:
+    """Return whether the keyspace exists and that is no error. Raises KeyspaceExists if it is one."""
+    name = change.settings.name
+    exists = state.keyspaces.get(name) is not None
+    if exists and not change.if_absent:
+        raise KeyspaceExists(f"keyspace {quoted(name)} exists already", keyspace=name)
+    return exists
+
+
+def _add_keyspace(
+    state: Metadata, settings: Settings, partitions: tuple[Partition, ...], home: HomeCluster | None
+) -> Metadata:
+    keyspace = Keyspace(KeyspaceId(state.next_keyspace), settings, partitions, home=home)
+    return replace(
+        replace_keyspace(state, keyspace),
+        groups=resized_groups(state, partitions, ()),
+        next_group=max(state.next_group, partitions[-1].group + 1),
+        next_keyspace=state.next_keyspace + 1,
+    )
+
+
+def new_groups(first: int, plan: tuple[tuple[NodeId, ...], ...]) -> list[CarrierGroup]:
+    return [CarrierGroup(GroupId(number), nodes) for number, nodes in enumerate(plan, first)]
+
+
+def with_groups(state: Metadata, plan: tuple[tuple[NodeId, ...], ...]) -> Metadata:
+    groups = (*state.groups, *new_groups(state.next_group, plan))
+    return replace(state, groups=groups, next_group=state.next_group + len(plan))
+
+
+def resized_groups(
+    state: Metadata, added: Iterable[Partition], removed: Iterable[Partition]
+) -> tuple[CarrierGroup, ...]:
+    """Return the shared groups with their sizes after a change of partitions."""
+    more = Counter(partition.carrier for partition in added)
+    more.subtract(partition.carrier for partition in removed)
+    return tuple(replace(group, size=group.size + more[group.id]) for group in state.groups)
+
+
+def plan_alteration(state: Metadata, change: AlterKeyspace) -> AlterKeyspace:
+    """Check a change of settings. Raises NotYetAvailable, UnknownKeyspace, Unavailable or InvalidRequest."""
+    if state.level < GROUPS_LEVEL:
+        raise NotYetAvailable(ALTERING_NEEDS_LEVEL)
+    members = [node.id for node in state.nodes if node.is_member]
+    check_alteration(_keyspace_to_alter(state, change), change.settings, members)
+    return change
+
+
+def with_settings(state: Metadata, change: AlterKeyspace) -> Metadata:
+    return replace_keyspace(state, altered(_keyspace_to_alter(state, change), change.settings))
+
+
+def _keyspace_to_alter(state: Metadata, change: AlterKeyspace) -> Keyspace:
+    keyspace = state.keyspaces.by_id(change.keyspace)
+    name = change.settings.name
+    if keyspace is None:
+        raise UnknownKeyspace(f"keyspace {quoted(name)} was dropped", keyspace=name)
+    if keyspace.revision != change.revision:
+        raise Unavailable(f"another change of keyspace {quoted(name)} came first: try again")
+    return keyspace
+
+
+def without_keyspace(state: Metadata, change: DropKeyspace) -> Metadata:
+    keyspace = state.keyspaces.get(change.name)
+    hand_over = state.hand_over
+    if keyspace is None:
+        raise UnknownKeyspace(f"there is no keyspace {quoted(change.name)}", keyspace=change.name)
+    if hand_over is not None and hand_over.stage != Stage.ADOPTING and hand_over.settings.keyspace == keyspace.id:
+        hand_over = None
+    rest = state.keyspaces.without(keyspace)
+    groups = resized_groups(state, (), keyspace.partitions)
+    numbers = {partition.group for partition in keyspace.partitions}
+    return replace(
+        state,
+        epoch=state.epoch + 1,
+        keyspaces=rest,
+        groups=groups,
+        hand_over=hand_over,
+        changes=tuple(each for each in state.changes if each.group not in numbers),
+        lineages={group: each for group, each in state.lineages.items() if group not in numbers},
+        plan=state.plan.without_keyspace(keyspace.name),
+    )
+
+
+def replace_keyspace(state: Metadata, keyspace: Keyspace) -> Metadata:
+    """Return the state with a new keyspace, or with another version of one."""
+    return replace(state, epoch=state.epoch + 1, keyspaces=state.keyspaces.with_keyspace(keyspace))

@@ -1,0 +1,77 @@
+"""The metadata commands about offline leaders.
+
+Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
+version) is higher if anything has changed.
+
+An *offline leader* is an embedded database, as on a laptop, that accepts writes to a multileader keyspace and
+synchronizes them with a cluster, its *home*, when it is connected. The cluster records its offline leaders, because it
+must keep what they have not received yet.
+"""
+
+import msgspec
+from msgspec.structs import replace
+
+from kvstore.core.errors import InvalidRequest, WrongMode
+from kvstore.core.ids import NodeId
+from kvstore.core.text_format import format_names, quoted
+from kvstore.node.metadata.commands.keyspaces import replace_keyspace
+from kvstore.node.metadata.state import Metadata
+from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, REJOIN, HomeCluster, OfflineLeader, with_session
+
+
+class AdmitLeader(msgspec.Struct, frozen=True, tag="admit"):
+    """Begin a session of an offline leader of a keyspace, which may be a new one."""
+
+    keyspace: str
+    leader: OfflineLeader
+    before: tuple[int, ...]
+    """Its earlier sessions, by which the cluster may know it."""
+
+
+class ForgetLeader(msgspec.Struct, frozen=True, tag="forget"):
+    """Remove an offline leader, so that no node waits for it any more."""
+
+    name: NodeId
+
+
+class ChangeHome(msgspec.Struct, frozen=True, tag="home"):
+    """Record, in an embedded database, the home cluster of a keyspace that it leads."""
+
+    keyspace: str
+    home: HomeCluster
+
+
+def with_leader(state: Metadata, change: AdmitLeader) -> Metadata:
+    keyspace = state.ring().keyspace(change.keyspace)
+    if keyspace.settings.mode != "multileader" or keyspace.home is not None:
+        raise WrongMode(
+            f"keyspace {keyspace.name!r} cannot have offline leaders: only multileader keyspaces of a cluster can"
+        )
+    others = {
+        leader.name
+        for each in state.keyspaces.with_own_replicas
+        if each is not keyspace
+        for leader in each.offline_leaders
+    }
+    if change.leader.name in others:
+        raise InvalidRequest(f"{change.leader.name} is an offline leader of another keyspace: choose another name")
+    advice = JOIN_FROM_EMPTY_FOLDER if keyspace.settings.conflicts == "lww" else REJOIN
+    offline_leaders = with_session(keyspace.offline_leaders, change.leader, change.before, state.nodes, advice)
+    if offline_leaders == keyspace.offline_leaders:
+        return state
+    return replace_keyspace(state, replace(keyspace, offline_leaders=offline_leaders))
+
+
+def without_leader(state: Metadata, name: NodeId) -> Metadata:
+    keyspaces = state.keyspaces.with_own_replicas
+    for keyspace in keyspaces:
+        rest = tuple(leader for leader in keyspace.offline_leaders if leader.name != name)
+        if rest != keyspace.offline_leaders:
+            return replace_keyspace(state, replace(keyspace, offline_leaders=rest))
+    known = format_names(leader.name for keyspace in keyspaces for leader in keyspace.offline_leaders)
+    raise InvalidRequest(f"there is no offline leader {quoted(name)}; known: {known}", node=name)
+
+
+def with_home(state: Metadata, change: ChangeHome) -> Metadata:
+    keyspace = state.ring().keyspace(change.keyspace)
+    return replace_keyspace(state, replace(keyspace, home=change.home))

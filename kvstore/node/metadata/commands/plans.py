@@ -1,0 +1,71 @@
+"""The metadata commands that record planned changes of the cluster, and remove Raft groups that are left empty.
+
+Every node applies them through `apply_change`. The functions are pure: they return new metadata, whose `epoch` (its
+version) is higher if anything has changed.
+
+The *plan* holds what operators have staged and committed, such as that a node leaves. A *shared group* is a Raft group
+that replicates many partitions; its `size` is their number. A *trial* is an attempt to spread a busy keyspace over
+several such groups.
+"""
+
+import msgspec
+from msgspec.structs import replace
+
+from kvstore.core.errors import InvalidRequest
+from kvstore.core.ids import GroupId, KeyspaceId
+from kvstore.node.metadata.plan_state import PlanState
+from kvstore.node.metadata.state import Metadata
+from kvstore.placement.alteration import altered
+from kvstore.placement.nodes import NodeInfo
+from kvstore.placement.replica_change import change_of
+
+
+class SetPlan(msgspec.Struct, frozen=True, tag="plan"):
+    """Replace the state of the plan, together with what follows from it."""
+
+    plan: PlanState
+    nodes: tuple[NodeInfo, ...] = ()
+    """Nodes whose description changes."""
+    replicas: dict[KeyspaceId, int] = {}
+    """New numbers of replicas in the settings of keyspaces."""
+    cancelled: tuple[int, ...] = ()
+    """Changes of replicas to cancel."""
+
+
+class DropGroup(msgspec.Struct, frozen=True, tag="drop group"):
+    """Remove a shared group that carries no partition."""
+
+    group: GroupId
+
+
+def with_plan(state: Metadata, command: SetPlan) -> Metadata:
+    """Return the state with the plan and the numbers of replicas. A trial ends, because its groups may change."""
+    table = state.keyspaces
+    for number, count in command.replicas.items():
+        if (keyspace := table.by_id(number)) is not None and keyspace.settings.replicas != count:
+            table = table.with_keyspace(altered(keyspace, replace(keyspace.settings, replicas=count)))
+    trial = None if command.plan.activity else state.trial
+    return replace(state, epoch=state.epoch + 1, plan=command.plan, keyspaces=table, trial=trial)
+
+
+def without_group(state: Metadata, group: GroupId) -> Metadata:
+    """Return the state without an empty shared group. Raises InvalidRequest if the group is in use."""
+    hand_over = state.hand_over
+    is_empty = any(each.id == group and not each.size for each in state.groups)
+    is_moving = change_of(state.changes, group) is not None and group not in lost_empty_groups(state)
+    if not is_empty or is_moving or (hand_over and group in (hand_over.source, hand_over.target)):
+        raise InvalidRequest(f"group {group} is in use")
+    return replace(
+        state,
+        epoch=state.epoch + 1,
+        groups=tuple(each for each in state.groups if each.id != group),
+        changes=tuple(each for each in state.changes if each.group != group),
+        lineages={number: each for number, each in state.lineages.items() if number != group},
+    )
+
+
+def lost_empty_groups(state: Metadata) -> list[GroupId]:
+    """Return the empty shared groups whose change cannot end, because the majority of their replicas is dead."""
+    dead = {node.id for node in state.nodes if not node.is_member}
+    lost = {each.group for each in state.changes if 2 * len(dead.intersection(each.before)) >= len(each.before)}
+    return [group.id for group in state.groups if group.id in lost and not group.size]

@@ -1,0 +1,71 @@
+"""Turns a request about keyspaces, users or offline leaders into a command for the log of the metadata group.
+
+The leader of that group calls `plan_request` with the present metadata. All choices, such as the nodes of new
+partitions, are made here once and written into the command, so that every node applies the same change. A request has a
+`home` if an embedded database creates its copy of a cluster's keyspace; that cluster has checked the limits already.
+"""
+
+from kvstore.core.errors import NotYetAvailable, Unavailable, UnknownKeyspace
+from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.config import LimitsConfig
+from kvstore.node.metadata.commands.access import plan_access
+from kvstore.node.metadata.commands.apply import Change
+from kvstore.node.metadata.commands.keyspaces import AlterKeyspace, CreateKeyspace, DropKeyspace, plan_alteration
+from kvstore.node.metadata.commands.offline_leaders import AdmitLeader, ChangeHome, ForgetLeader
+from kvstore.node.metadata.keyspace_planning import (
+    check_partition_limits,
+    plan_in_groups,
+    plan_own_replicas,
+    with_defaults,
+)
+from kvstore.node.metadata.state import Metadata
+from kvstore.node.requests.cluster_requests import AccessRequest, AlterKeyspaceRequest
+from kvstore.node.requests.messages import (
+    AdmitRequest,
+    ChangeHomeRequest,
+    ChangeRequest,
+    CreateKeyspaceRequest,
+    DropKeyspaceRequest,
+    ForgetRequest,
+)
+from kvstore.placement.keyspaces import LIMITS_NEED_LEVEL
+
+
+def plan_request(state: Metadata, request: ChangeRequest, limits: LimitsConfig) -> Change:
+    """Return the command for a request. Raises KvError if the request is refused."""
+    match request:
+        case CreateKeyspaceRequest():
+            return _plan_creation(state, request, limits)
+        case AlterKeyspaceRequest():
+            return plan_alteration(state, AlterKeyspace(request.keyspace, request.revision, request.settings))
+        case DropKeyspaceRequest():
+            return _plan_drop(state, request)
+        case AccessRequest():
+            return plan_access(state, request.action)
+        case AdmitRequest():
+            return AdmitLeader(request.keyspace, request.leader, request.before)
+        case ForgetRequest():
+            return ForgetLeader(request.name)
+        case ChangeHomeRequest():
+            return ChangeHome(request.keyspace, request.home)
+
+
+def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: LimitsConfig) -> Change:
+    settings = with_defaults(request.settings, state.nodes)
+    if (settings.ttl_ms or settings.quota_bytes) and state.level < GROUPS_LEVEL and request.home is None:
+        raise NotYetAvailable(LIMITS_NEED_LEVEL)
+    if request.home is None and state.keyspaces.get(settings.name) is None:
+        check_partition_limits(settings, state, limits)
+    if state.level >= GROUPS_LEVEL and settings.mode == "leader" and request.home is None:
+        return plan_in_groups(state, settings, if_absent=request.if_absent)
+    return CreateKeyspace(settings, plan_own_replicas(state, settings), request.if_absent, request.home)
+
+
+def _plan_drop(state: Metadata, request: DropKeyspaceRequest) -> DropKeyspace:
+    keyspace = state.ring().keyspace(request.name)
+    if request.id not in (keyspace.id, None):
+        message = f"keyspace {request.name!r} was created after this drop began; it was not dropped"
+        raise UnknownKeyspace(message, keyspace=request.name)
+    if request.revision not in (keyspace.revision, None):
+        raise Unavailable(f"nothing was dropped: keyspace {request.name!r} was changed meanwhile; try again")
+    return DropKeyspace(request.name)
