@@ -30,7 +30,10 @@ def test_a_change_reaches_all_nodes_and_their_disks_at_once():
         cluster.crash(name)
     for name in cluster.names:
         cluster.start(name)
-        assert known_access(cluster.nodes[name]).enabled and cluster.nodes[name].ring.epoch == epoch
+        assert (
+            known_access(cluster.nodes[name].replicas, cluster.nodes[name].me).enabled
+            and cluster.nodes[name].ring.epoch == epoch
+        )
 
 
 def test_ring_and_status_have_no_users_and_a_refusal_is_not_logged():
@@ -57,7 +60,7 @@ def test_a_node_that_lost_its_disk_never_uses_the_state_from_before_the_lock(raf
 
     def observed_step(name, events):
         step(name, events)
-        access = known_access(cluster.nodes[follower])
+        access = known_access(cluster.nodes[follower].replicas, cluster.nodes[follower].me)
         seen.add(access and access.enabled)
 
     cluster.step = observed_step
