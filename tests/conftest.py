@@ -24,6 +24,10 @@ ROOT = Path(__file__).parents[1]
 hypothesis.settings.register_profile("explore", deadline=None, print_blob=True, derandomize=False)
 hypothesis.settings.register_profile("kvstore", deadline=None, print_blob=True, derandomize=True)
 hypothesis.settings.load_profile("kvstore")
+# `chaos mutants` needs only the first failure, not the smallest.
+hypothesis.settings.register_profile(
+    "mutants", hypothesis.settings.get_profile("kvstore"), phases=["explicit", "generate"], report_multiple_bugs=False
+)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -1,44 +1,23 @@
-"""Mutation tests: safety rules, each with the smallest patch that breaks it. They prove that the simulator finds bugs.
+"""Mutation tests: safety rules, each with the smallest patch that breaks it. They prove that the checks find bugs.
 
-A mutation is active only inside `with rule.broken():`, in one process, and changes no file. `python -m chaos mutants`
-runs seeds until each broken rule is detected, and reports by which seed and which check. `results.md` keeps
-these results.
+A mutation is active only inside `with rule.broken():`, in one process, and changes no file. The test that detects it
+carries `@pytest.mark.detects("rule")`.
 
-    patching.py           replacing a name in a module or class for a while
-    rules.py              all rules by name
-    elections.py          elections, leases and reads
-    log_replication.py    logs, commitment and snapshots
-    recovery.py           nodes that lost their disk
-    state_machine.py      state, flushes, outcomes, requests
-    leaderless.py         quorums, merging, dots, repair and anti-entropy; run in mode leaderless
-    tombstone_gc.py       collection of tombstones; run in mode leaderless
-    crdt.py               CRDT updates
-    merge_functions.py    merge functions; run with keyspaces that have one
-    multileader.py        causal order, logs and state transfer; run in mode multileader
-    write_attempts.py     expiry and stamps of retries without a single leader
-    dots_and_hints.py     returned versions, actors after a restart, hints during joins
-    client_guarantees.py  sessions in each mode, change feeds, locks
-    transactions.py       validation, locks, decisions and visibility of transactions
-    transaction_states.py limits, expiries before a decision, shared lock objects
-    drops.py              dropping a keyspace beside transactions
-    key_replicas.py       the copies of a key, and paused repair
-    shared_groups.py      groups that carry many partitions
-    hand_over.py          moving a partition to another group
-    copies.py             data directories that are copied, or return
-    plans.py              leaves, replacements, numbers of replicas and balancing
-    keyspace_settings.py  changing the settings of a keyspace
-    disaster_recovery.py  groups that have lost their quorum for good
-    health.py             readiness, bad disks, contradicted entries
-    backup.py             consistency and files of backups; `python -m chaos backup --broken RULE` runs them
-    users.py              users, passwords and tokens
-    known_bugs.py         bugs that other stores had
-    regressions.py        faults of earlier revisions
-    environment.py        faults of disk, network and clock that the nodes cannot handle
-    wall_clocks.py        a clock that is far ahead
-    table.py              results.md: which seed detected which rule
-    command.py            python -m chaos mutants
-    node.py               a real node that breaks a rule: --broken of `chaos live`
-    compare_live.py       python -m chaos agree: rules that clients can see broken, simulated and on real nodes
+rules       rules.py         all rules by name
+            leader/, causal/, cluster/, clients/   the rules of each part of the product
+            known_bugs.py    bugs that other stores had
+            regressions.py   faults of earlier revisions
+            patching.py      replaces a name in a module or class for a while
+            usage.py         notices a patch that is never called or no longer fits
+
+detection   command.py       `python -m chaos mutants`
+            by_tests.py      runs the marked tests, which markers.py finds
+            by_seeds.py      searches seeds of the simulator; checks.toml has the checks that fail
+            forks.py         gives each rule a process of its own
+            results.py       caches results and seeds
+
+real nodes  node.py          a node that breaks a rule: --broken of `chaos live`
+            compare_live.py  `python -m chaos agree`: the same broken rule, simulated and on real nodes
 
 Rules that are guarded twice are not in the list, because breaking only one guard has no visible effect:
 

@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from types import ModuleType
 from typing import Any, Final
 
+from chaos.mutations.usage import Usage
+
 Owner = ModuleType | type
 NOT_IN_NODES: Final = ("chaos.", "kvstore.client.", "kvstore.sim.", "kvstore.storage.memory_engine")
 """Prefixes of modules that real nodes do not run."""
@@ -42,12 +44,13 @@ class Break(tuple[Patch, ...]):
     __slots__ = ()
 
     @contextmanager
-    def __call__(self) -> Iterator[None]:
+    def __call__(self) -> Iterator[Usage]:
+        usage = Usage()
         with ExitStack() as stack:
             for patch in self:
-                replacement = patch.wrap(patch.owner.__dict__[patch.name])
+                replacement = usage.watch(patch.name, patch.wrap(patch.owner.__dict__[patch.name]))
                 stack.enter_context(replaced(patch.owner, patch.name, replacement))
-            yield
+            yield usage
 
 
 def replace_with(owner: Owner, name: str, replacement: Any) -> Break:

@@ -57,6 +57,7 @@ def test_hints_are_delivered_when_repair_is_resumed():
         assert found.agree and not found["n3"].hints_on and not found.is_repair_paused
 
 
+@pytest.mark.detects("paused-repair-sends-nothing")
 def test_the_pause_outlasts_a_restart_and_anti_entropy_follows_it():
     with SimCluster(mode="leaderless", partitions=1) as cluster:
         db = make_n3_stale(cluster)

@@ -47,6 +47,7 @@ def position(actor, index):
     return encode_context({LOG: index, ACTOR_KEY: actor})
 
 
+@pytest.mark.detects("watch-offers-other-positions", "watch-offers-no-gaps")
 def test_a_new_replica_continues_from_the_sources_that_were_read_without_a_gap(sources: Sources) -> None:
     positions = {A: position(11, 5), B: position(13, 6)}
     sources.begin([A])

@@ -37,6 +37,7 @@ def test_dense_and_sparse_sums_are_rounded_to_the_type():
     assert double == b"\x94\xa6vector\xa7float64\xc4\x08" + struct.pack("<d", 0.1 + 0.2) + b"\x90"
 
 
+@pytest.mark.detects("pushes-are-added-once")
 def test_a_numbered_push_is_added_once():
     first, second = addition(1, 0, 0, worker=2, push=1), addition(0, 1, 0, worker=2, push=5)
     value = after(first, first, second, addition(0, 0, 1, worker=0, push=1), first, second)

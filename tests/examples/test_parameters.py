@@ -88,6 +88,7 @@ class Run:
 
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("delay", [0, 2, None])
+@pytest.mark.detects("restarts-complete-the-push", "delays-are-bounded", "sequential-pushes-wait")
 def test_sums_are_exact_and_delays_bounded_while_nodes_and_workers_are_killed(delay, seed):
     with SimCluster(seed=seed) as cluster:
         cluster.inject(ClientWeather(NetworkFaults(slow_per_mille=100, slow_us_max=30_000, loss_per_mille=5)))

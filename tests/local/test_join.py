@@ -159,6 +159,7 @@ async def test_a_refused_first_join_fails_where_the_last_writer_wins(cluster: In
         await db.sync(timeout=TIMEOUT_S)
 
 
+@pytest.mark.detects("offline-writes-need-admission")
 async def test_where_the_last_writer_wins_a_leader_writes_only_after_its_admission(cluster, tmp_path):
     plans = f"{url(cluster)}/plans"
     async with kvstore.AsyncClient(plans, timeout=TIMEOUT_S) as client:

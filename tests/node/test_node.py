@@ -364,6 +364,7 @@ def test_keyspaces_come_and_go_at_run_time(cluster: SteppedCluster) -> None:
         assert not list(engine.scan(b"d", b"e")), "doomed states are removed"
 
 
+@pytest.mark.detects("new-groups-are-not-dropped")
 def test_bad_requests_change_nothing(cluster: SteppedCluster) -> None:
     group = cluster.group_of(b"key")
     leader = cluster.leader_of(b"key")

@@ -9,6 +9,7 @@ PAIRS = {f"k{number}": bytes([number]) * 20_000 for number in range(100)}
 
 
 @pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+@pytest.mark.detects("ready-after-recovery")
 def test_all_disks_can_be_replaced_in_turn_by_waiting_for_readiness(mode):
     with SimCluster(mode=mode, partitions=2) as cluster:
         db = cluster.client()

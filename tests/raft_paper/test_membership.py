@@ -67,6 +67,7 @@ def test_4_1_the_quorums_of_consecutive_configurations_intersect(voters):
         assert all(one & other for first, then in pairs for one, other in product(quorums(first), quorums(then)))
 
 
+@pytest.mark.detects("configuration-from-append")
 def test_4_1_a_configuration_counts_as_soon_as_it_is_in_the_log():
     cluster = led_by_n1(3, learners=1)
     isolate(cluster, "n1", "n2")
@@ -76,6 +77,7 @@ def test_4_1_a_configuration_counts_as_soon_as_it_is_in_the_log():
     assert cluster["n1"].commit < index, "two are a majority only of the old voters"
 
 
+@pytest.mark.detects("configuration-is-taken-back")
 def test_4_1_a_server_falls_back_when_the_entry_is_removed():
     cluster = led_by_n1(3, learners=1)
     isolate(cluster, "n1", "n4")
@@ -87,6 +89,7 @@ def test_4_1_a_server_falls_back_when_the_entry_is_removed():
     assert {str(cluster[name].configuration) for name in ("n1", "n4")} == {"voters=n1,n2,n3 learners=n4"}
 
 
+@pytest.mark.detects("one-change-at-a-time")
 def test_4_1_the_next_change_waits_until_the_last_one_is_committed():
     cluster = led_by_n1(3, learners=2)
     assert cluster.change("n1", "n4:voter").accepted and cluster.change("n1", "n5:voter").refused
@@ -105,6 +108,7 @@ def test_4_1_a_server_votes_for_and_follows_a_leader_that_it_does_not_know():
     assert "n4" not in cluster["n3"].peers and collects_votes(cluster, "n4") and commits(cluster, "n4")
 
 
+@pytest.mark.detects("change-after-own-entry")
 def test_4_1_the_known_bug_a_leader_changes_nothing_before_it_has_committed_an_entry():
     """Ongaro's correction of 2015. Without it, n2 and n3 commit the removal of n1, and n1 is elected without it."""
     cluster = led_by_n1(4, learners=1)
@@ -122,6 +126,7 @@ def test_4_1_the_known_bug_a_leader_changes_nothing_before_it_has_committed_an_e
     assert removal.refused
 
 
+@pytest.mark.detects("learners-do-not-count")
 def test_4_2_1_learners_count_for_no_commit_lease_or_read():
     cluster = led_by_n1(3, learners=2)
     isolate(cluster, "n1", "n4", "n5")
@@ -132,6 +137,7 @@ def test_4_2_1_learners_count_for_no_commit_lease_or_read():
     assert cluster.nodes["n1"].failed == [1] and not cluster["n1"].is_leader
 
 
+@pytest.mark.detects("learners-do-not-elect")
 def test_4_2_1_learners_elect_no_leader_and_never_campaign():
     cluster = led_by_n1(3, learners=2)
     isolate(cluster, "n2", "n4", "n5")
@@ -141,6 +147,7 @@ def test_4_2_1_learners_elect_no_leader_and_never_campaign():
 
 
 @pytest.mark.parametrize("state", ["behind", "down", "new disk"])
+@pytest.mark.detects("change-keeps-quorum")
 def test_4_2_1_a_server_that_a_quorum_needs_is_promoted_only_when_it_has_caught_up(state):
     cluster = led_by_n1(1, learners=1)
     if state == "behind":
@@ -156,6 +163,7 @@ def test_4_2_1_a_server_that_a_quorum_needs_is_promoted_only_when_it_has_caught_
     assert cluster.change("n1", "n2:voter").refused and commits(cluster, "n1")
 
 
+@pytest.mark.detects("removed-leader-does-not-count")
 def test_4_2_2_a_removed_leader_does_not_count_itself_and_has_no_lease():
     cluster = led_by_n1(3)
     isolate(cluster, "n3")
@@ -169,6 +177,7 @@ def test_4_2_2_a_removed_leader_does_not_count_itself_and_has_no_lease():
     assert not cluster["n1"].is_leader and commits(cluster, cluster["n2"].leader)
 
 
+@pytest.mark.detects("removed-voter-campaigns")
 def test_4_2_2_a_server_campaigns_until_its_removal_is_committed():
     """Figure 4.6: n1 has the longer log, so n2 cannot be elected without it."""
     cluster = led_by_n1(2)
@@ -189,6 +198,7 @@ def test_4_2_3_a_removed_server_does_not_disrupt():
 
 
 @pytest.mark.parametrize("side", [("n1", "n2", "n3"), ("n1", "n4", "n5")], ids=["old", "new"])
+@pytest.mark.detects("joint-commits-by-both", "joint-elects-by-both")
 def test_4_3_joint_consensus_needs_both_majorities(side):
     cluster = led_by_n1(3, learners=2)
     assert cluster.change("n1", "n2:removed n3:removed n4:voter n5:voter", joint=True).accepted
@@ -212,6 +222,7 @@ def test_4_3_the_next_leader_leaves_the_joint_configuration():
 # --- rules that the thesis does not have ------------------------------------------------------------------------------
 
 
+@pytest.mark.detects("versions-never-fall")
 def test_a_request_with_an_older_version_is_refused():
     cluster = led_by_n1(3)
     assert cluster.change("n1", "", version=3).accepted
@@ -219,6 +230,7 @@ def test_a_request_with_an_older_version_is_refused():
     assert cluster.change("n1", "n4:learner", version=2).refused
 
 
+@pytest.mark.detects("only-voter-waits-for-disk")
 def test_an_only_voter_sends_nothing_before_its_vote_is_on_disk():
     """Otherwise it leads the same term twice, and its learner has entries of the first time."""
     cluster = led_by_n1(1, learners=1)
@@ -248,6 +260,7 @@ def test_a_snapshot_and_a_compacted_log_have_the_configuration():
         assert not cluster[name].log.entries and cluster[name].voters == ("n1", "n2", "n3", "n4")
 
 
+@pytest.mark.detects("recovery-asks-new-voters")
 def test_a_replica_without_its_disk_waits_for_the_terms_of_voters_that_it_learns_of():
     """It may have voted for n4, which its first configuration does not have."""
     cluster = led_by_n1(3, learners=1)
@@ -263,6 +276,7 @@ def test_a_replica_without_its_disk_waits_for_the_terms_of_voters_that_it_learns
     assert cluster["n3"].recovery is None
 
 
+@pytest.mark.detects("recovery-after-configuration")
 def test_a_recovery_is_not_confirmed_while_the_configuration_is_uncommitted():
     """The answer would name an index before the configuration, and the replica would ask the wrong voters."""
     cluster = led_by_n1(3, learners=2)

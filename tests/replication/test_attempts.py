@@ -32,5 +32,6 @@ def test_a_retry_has_the_time_of_the_first_attempt(operation):
         (Sibling(1, 1, stamp_at(11_000), b"from the future"), {}),
     ],
 )
+@pytest.mark.detects("retries-beat-older-values")
 def test_a_retry_beats_an_older_value_whose_clock_was_ahead(value, seen):
     assert stamp_beside(value, seen) > value.stamp

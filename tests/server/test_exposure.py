@@ -58,6 +58,7 @@ def test_loopback():
 
 
 @pytest.mark.parametrize("listener", ListenConfig.__slots__)
+@pytest.mark.detects("exposed-nodes-are-refused")
 def test_every_listener_counts(local, listener):
     check_new_node(local)
     with pytest.raises(ConfigError, match=f"listen.{listener} = .* no TLS and no users: .*`insecure = true`"):

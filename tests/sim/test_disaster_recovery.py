@@ -44,6 +44,7 @@ def check_full_strength(db, nodes):
         assert all(set(partition.replicas) == set(nodes) for partition in db.keyspace(mode).partitions()), mode
 
 
+@pytest.mark.detects("lost-writes-end-the-timeline")
 def test_the_last_node_of_three_serves_and_grows_again():
     with SimCluster(3, seed=0) as cluster:
         db = filled(cluster)
@@ -108,6 +109,7 @@ def test_partitions_without_any_replica_begin_empty_and_the_others_stay():
         check_service(cluster)
 
 
+@pytest.mark.detects("the-newest-log-continues")
 def test_the_replica_with_the_newest_log_continues():
     with SimCluster(5, seed=5) as cluster:
         db = filled(cluster, replicas=5)

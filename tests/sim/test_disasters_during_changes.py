@@ -64,6 +64,7 @@ def interrupt(monkeypatch, db, *lost):
         db.cluster.recover(*lost, timeout=1)
 
 
+@pytest.mark.detects("an-adoption-precedes-the-recovery-of-its-source")
 def test_a_partition_is_adopted_before_its_source_continues_on_another_node(monkeypatch):
     with SimCluster(5, seed=1) as cluster:
         _, partition = filled(cluster, replicas=5)
@@ -104,6 +105,7 @@ async def hand_over_until_decided(cluster, partition, to, observer):
         ("multileader", "removing"),
     ],
 )
+@pytest.mark.detects("replicas-of-a-change-continue")
 def test_the_former_replica_continues_if_the_new_one_is_lost(mode, step):
     with SimCluster(3, seed=2) as cluster:
         db, partition = filled(cluster, mode=mode, replicas=1)

@@ -107,6 +107,7 @@ def test_a_crash_while_joining_is_harmless(after_ms):
     assert list(sim.ring.nodes) == ["n1", "n2", "n3", "n4"] and not machine.node.identity.wiped
 
 
+@pytest.mark.detects("rejoin-recovers")
 def test_a_node_that_joined_detects_a_lost_disk_and_an_older_one():
     sim = started()
     machine = joined(sim)
@@ -139,6 +140,7 @@ def test_a_founder_without_disk_takes_its_peers_from_the_cluster(joins):
     assert machine.node.replicas.metadata_group.raft.configuration.is_voter("n1")
 
 
+@pytest.mark.detects("member-list-of-own-cluster")
 def test_the_only_founder_ends_if_it_founds_another_cluster_on_an_empty_disk():
     sim = started(1)
     added = joined(sim)
@@ -194,6 +196,7 @@ def test_a_founder_that_is_listed_only_in_its_own_file_is_refused():
     assert stranger.manifest == {} and sim.machines["n1"].member_list.get("n5") is None
 
 
+@pytest.mark.detects("join-needs-new-name")
 def test_refusals_change_nothing():
     sim = started()
     joined(sim)
@@ -240,6 +243,7 @@ def test_a_cluster_that_holds_level_1_admits_no_node():
 
 
 @pytest.mark.parametrize("fault", [None, Crash(("n4",)), WipeDisk("n4")], ids=["running", "down", "wiped"])
+@pytest.mark.detects("removed-is-refused")
 def test_a_removed_node_ends_whenever_it_starts(fault):
     sim = started()
     machine = joined(sim)
@@ -269,6 +273,7 @@ def test_frames_of_a_removed_node_are_refused():
     assert sim.ring.keyspaces.get("default") and not machine.is_up
 
 
+@pytest.mark.detects("member-list-only-advances")
 def test_an_older_list_does_not_bring_a_removed_node_back():
     sim = started()
     joined(sim)

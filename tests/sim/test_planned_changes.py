@@ -79,6 +79,7 @@ def test_a_drained_node_leads_nothing_until_it_is_undrained():
     run(scenario, modes=())
 
 
+@pytest.mark.detects("leaving-takes-no-hints")
 def test_a_node_that_leaves_takes_no_hints():
     settings = {"partitions": 1, "replicas": 2, "read_quorum": 1, "write_quorum": 2, "sloppy": True}
     with SimCluster(3, mode="leaderless", **settings) as cluster:

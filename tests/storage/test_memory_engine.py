@@ -44,6 +44,7 @@ def test_a_range_delete_meets_what_unsynced_batches_put() -> None:
     assert everything(engine) == {b"d": b"1"}
 
 
+@pytest.mark.detects("commits-are-whole")
 def test_a_crash_keeps_a_prefix_of_whole_batches() -> None:
     seen: Counter[int] = Counter()
     for seed in range(200):

@@ -1,5 +1,6 @@
 """Locks of transactions: which one waits, which one restarts, and that none holds a lock after its end."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import defstruct
@@ -64,6 +65,7 @@ REQUESTS = st.tuples(
 
 
 @given(st.lists(REQUESTS | st.tuples(st.sampled_from(["release", "commit", "reserve"]), st.integers(1, 5))))
+@pytest.mark.detects("locked-ranges-exclude-each-other")
 def test_the_lock_of_a_range_has_the_effect_of_a_lock_on_each_of_its_keys(steps) -> None:
     locks, by_keys, every_key = LockTable(), LockTable(), [b"", *KEYS]
     for step in steps:

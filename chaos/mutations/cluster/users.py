@@ -1,4 +1,4 @@
-"""Rules for users and logins. `chaos sim` has no logins: the tests that `results.md` names detect them."""
+"""Rules for users and logins. `chaos sim` has no logins, so only tests detect them."""
 
 from chaos.mutations.patching import Rule, replace_with, return_true
 from kvstore.core.access.state import Access

@@ -141,6 +141,7 @@ BUGS = {
 
 
 @pytest.mark.parametrize("rule", BUGS)
+@pytest.mark.detects("compaction-point-is-exact", "future-cursors-are-refused", "damaged-logs-recover")
 def test_the_bug_is_absent(rule):
     scenario, _ = BUGS[rule]
     scenario()

@@ -50,6 +50,7 @@ def test_the_ttl_of_an_increment_counts_from_the_first_one(db, shared):
         db.increment("hits", ttl=10**9)
 
 
+@pytest.mark.detects("edits-keep-the-expiry")
 def test_numbers_and_appends_keep_the_expiry(db):
     db.put("n", b"41", ttl="1h")
     expires = db.read("n").expires

@@ -34,6 +34,7 @@ def contend(cluster, clients, callers, hold_s, seconds, meanwhile=None):
 
 
 @pytest.mark.parametrize(("clients", "callers", "hold_s"), [(2, 2, 3), (3, 3, 0.1), (1, 4, 0.1), (4, 40, 0.02)])
+@pytest.mark.detects("lock-holders-take-turns")
 def test_a_holder_that_asks_again_waits_for_the_others(cluster, clients, callers, hold_s):
     holders = contend(cluster, clients, callers, hold_s, seconds=3 * callers * hold_s)
     assert len(holders) > 2 * callers

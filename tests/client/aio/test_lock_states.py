@@ -177,6 +177,7 @@ def test_a_failed_release_can_be_repeated(cluster):
 
 
 @pytest.mark.parametrize("first_holder", ["keeps it", "releases early", "loses it"])
+@pytest.mark.detects("lock-objects-have-one-caller")
 def test_callers_that_share_a_lock_object_never_release_the_lock_of_another(cluster, first_holder):
     db = cluster.async_client()
     lock = db.lock("report", ttl=600, timeout=5)

@@ -51,6 +51,7 @@ def client_in_zone_of(cluster, node):
     return cluster.client(zone=next(each.zone for each in cluster.client().nodes() if each.id == node))
 
 
+@pytest.mark.detects("instant-is-from-all-leaders")
 def test_the_nearest_replica_serves_the_snapshot_and_others_continue_when_it_is_killed(served_by):
     with SimCluster(partitions=4) as cluster:
         cluster.client().put_many(OLD)
@@ -68,6 +69,7 @@ def test_the_nearest_replica_serves_the_snapshot_and_others_continue_when_it_is_
         assert found == OLD and served_by[-1] != "n3"
 
 
+@pytest.mark.detects("snapshot-pages-need-the-position")
 def test_a_replica_that_lags_does_not_serve_the_snapshot(served_by):
     with SimCluster(partitions=1) as cluster:
         db = cluster.client()

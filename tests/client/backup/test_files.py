@@ -59,6 +59,7 @@ DAMAGES = {
 
 
 @pytest.mark.parametrize("damage", DAMAGES)
+@pytest.mark.detects("backup-blocks-are-checked")
 def test_a_damaged_file_is_named_with_the_cause(db, target, damage):
     name, do, cause = DAMAGES[damage]
     path = min(target.iterdir()) / name

@@ -83,6 +83,7 @@ def test_the_writes_before_the_loss_of_the_cluster_are_restored(tmp_path, mode):
         assert restored(cluster.client(), tmp_path) == {b"first": b"1", b"second": b"2"}
 
 
+@pytest.mark.detects("backup-ends-at-a-checkpoint")
 def test_the_instant_of_an_early_end_is_before_the_writes_that_were_not_read(tmp_path):
     with SimCluster(1, partitions=1) as cluster:
         written = []
@@ -99,6 +100,7 @@ def test_the_instant_of_an_early_end_is_before_the_writes_that_were_not_read(tmp
             restored(db, tmp_path, at=written[0])
 
 
+@pytest.mark.detects("backup-trusts-only-earlier-boots")
 def test_nodes_that_start_on_older_disks_during_a_checkpoint_do_not_continue_its_logs(tmp_path):
     with SimCluster(3, mode="multileader", partitions=4) as cluster:
         db = cluster.client(timeout=60)

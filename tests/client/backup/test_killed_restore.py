@@ -42,6 +42,7 @@ def cluster():
 
 
 @pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
+@pytest.mark.detects("backups-skip-incomplete-keyspaces")
 def test_a_part_never_passes_for_the_whole(cluster, tmp_path, mode):
     db = cluster.client()
     kill_a_restore(db, tmp_path, mode)

@@ -18,6 +18,12 @@ ROWS = {b"key%03d" % number: b"%0100d" % number for number in range(60)}
 
 
 @pytest.mark.parametrize("mode", MODES)
+@pytest.mark.detects(
+    "backup-has-only-executed-writes",
+    "backup-cuts-leader-logs",
+    "backup-cuts-multileader-logs",
+    "backup-cuts-leaderless-logs",
+)
 def test_the_log_between_two_backups_gives_each_instant(tmp_path, mode):
     with SimCluster(1, mode=mode, partitions=2) as cluster:
         db = cluster.client()
@@ -51,6 +57,7 @@ def test_a_restore_warns_of_a_keyspace_that_was_dropped_after_its_instant(tmp_pa
         assert warning.startswith("not restored: orders") and full.name in warning
 
 
+@pytest.mark.detects("backup-differences-have-deletes")
 def test_without_the_log_an_increment_has_the_rows_that_differ(tmp_path):
     with SimCluster(1, mode="leaderless") as cluster:
         db = cluster.client()
@@ -70,6 +77,7 @@ def test_without_the_log_an_increment_has_the_rows_that_differ(tmp_path):
 
 
 @pytest.mark.parametrize(("mode", "undone"), [("leader", 1), ("leader", 40), ("multileader", 1)])
+@pytest.mark.detects("backup-detects-restored-disks")
 def test_an_increment_after_a_physical_restore_has_the_present_rows(tmp_path, mode, undone):
     """With many undone writes, the log does not reach the position of the backup again."""
     with SimCluster(3, mode=mode, partitions=1) as cluster:
@@ -173,6 +181,7 @@ def test_a_difference_over_the_most_earlier_pages_is_restored_after_a_whole_page
         assert restored(db, tmp_path) == dict(db.scan())
 
 
+@pytest.mark.detects("backup-reads-all-leaders")
 def test_writes_of_leaders_that_are_cut_off_from_each_other_are_included(tmp_path):
     with SimCluster(3, mode="multileader") as cluster:
         cluster.partition(["n3"])
@@ -189,6 +198,7 @@ def test_writes_of_leaders_that_are_cut_off_from_each_other_are_included(tmp_pat
         assert restored(db, tmp_path / "some") == {b"together": b"1"}
 
 
+@pytest.mark.detects("backup-reads-a-majority")
 def test_a_leaderless_partition_is_begun_again_when_a_majority_has_restarted(tmp_path):
     with SimCluster(3, mode="leaderless") as cluster:
 
@@ -211,6 +221,7 @@ def test_a_leaderless_partition_is_begun_again_when_a_majority_has_restarted(tmp
 
 
 @pytest.mark.parametrize("source", ["pages", "log"])
+@pytest.mark.detects("backup-pages-drop-twins", "backup-logs-drop-twins")
 def test_another_attempt_of_a_deleted_write_does_not_come_back(tmp_path, source):
     with SimCluster(3, mode="leaderless") as cluster:
         db = cluster.client()
@@ -226,6 +237,7 @@ def test_another_attempt_of_a_deleted_write_does_not_come_back(tmp_path, source)
         assert restored(db, tmp_path) == {}
 
 
+@pytest.mark.detects("backup-has-whole-transactions")
 def test_a_transaction_is_whole_from_the_stamp_of_its_commit_on(tmp_path):
     with SimCluster(3, partitions=1) as cluster:
         db = cluster.client()
@@ -245,6 +257,7 @@ def test_a_transaction_is_whole_from_the_stamp_of_its_commit_on(tmp_path):
             assert db.exists("second") == count
 
 
+@pytest.mark.detects("backup-applies-writes-once")
 def test_updates_between_the_start_and_a_page_count_once(tmp_path):
     with SimCluster(1, partitions=1) as cluster:
 
@@ -262,6 +275,7 @@ def test_updates_between_the_start_and_a_page_count_once(tmp_path):
 
 
 @pytest.mark.parametrize("mode", MODES)
+@pytest.mark.detects("backup-closes-its-instant", "backup-closes-clocks")
 def test_later_writes_are_after_the_instant_although_a_clock_is_behind(tmp_path, mode):
     with SimCluster(3, mode=mode, partitions=1) as cluster:
         slow = cluster.client().read("key").receipt.node
@@ -272,6 +286,7 @@ def test_later_writes_are_after_the_instant_although_a_clock_is_behind(tmp_path,
         assert db.put("later", b"value").wall > round(instant.timestamp() * 1000)
 
 
+@pytest.mark.detects("backup-reads-what-is-on-disk")
 def test_a_node_names_a_position_only_when_its_disk_has_it():
     with SimCluster(1, mode="multileader") as cluster:
 

@@ -88,6 +88,7 @@ def test_embedded(tmp_path, monkeypatch):
         assert users.find(tags="7", name="Eve") == {}
 
 
+@pytest.mark.detects("unknown-fields-are-kept")
 def test_an_old_writer_keeps_fields_and_indexes_that_it_does_not_know(db, users):
     old = db.documents("u/", OldUser)
     users.put("1", User("Ada", "Rome"))
@@ -98,6 +99,7 @@ def test_an_old_writer_keeps_fields_and_indexes_that_it_does_not_know(db, users)
     assert old.find(name="Eve") == {b"1": OldUser("Eve")}
 
 
+@pytest.mark.detects("unfinished-indexes-do-not-answer")
 def test_an_index_with_another_default_does_not_answer_for_that_value(db, users):
     class Moved(msgspec.Struct):
         city: str = "Lima"
@@ -156,6 +158,7 @@ def test_a_failed_write_cannot_be_committed(db, users):
 
 @pytest.mark.parametrize("level", ["serializable", "snapshot"])
 @pytest.mark.parametrize("change", ["index", "name"])
+@pytest.mark.detects("documents-conflict-with-new-indexes")
 def test_a_write_conflicts_with_a_new_index_and_with_the_same_unique_value(db, users, level, change):
     with pytest.raises(errors.TransactionConflict), db.transaction(level=level) as tx:
         tx.documents("u/", User).put("1", User("Ada", tags=["cat"]))
@@ -185,6 +188,7 @@ def test_a_document_that_is_written_after_the_scan_of_a_build_is_indexed(cluster
     assert cluster.run(db.documents("late/", User).find(city="Oslo")) == {b"2": User("Bob")}
 
 
+@pytest.mark.detects("builds-finish-their-own-index")
 def test_a_build_does_not_finish_an_index_that_was_dropped_and_created_again(cluster, monkeypatch):
     users, backfill = cluster.async_client().documents("again/", User), documents._backfill
 
@@ -199,6 +203,7 @@ def test_a_build_does_not_finish_an_index_that_was_dropped_and_created_again(clu
         cluster.run(users.create_index("name"))
 
 
+@pytest.mark.detects("index-entries-outlive-documents")
 def test_entries_expire_after_their_document(cluster, db, users):
     users.put("1", User("Ada", tags=["cat"]), ttl=2)
     users.put("2", User("Bob"), ttl=2)

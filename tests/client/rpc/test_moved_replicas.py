@@ -63,6 +63,7 @@ def test_watches_cursors_and_sessions_continue(mode):
 
 @pytest.mark.parametrize(("replicas", "at_once"), [(1, 1), (2, 1), (2, 2)])
 @pytest.mark.parametrize("mode", CAUSAL_MODES)
+@pytest.mark.detects("new-replica-copies-the-feed", "feed-history-refuses-older-cursors")
 def test_watches_and_cursors_outlive_all_replicas(mode, replicas, at_once):
     with SimCluster(nodes=replicas + at_once, seed=2, mode=mode, partitions=1, replicas=replicas) as cluster:
         db = cluster.client()
@@ -83,6 +84,7 @@ def test_watches_and_cursors_outlive_all_replicas(mode, replicas, at_once):
 
 
 @pytest.mark.parametrize("mode", CAUSAL_MODES)
+@pytest.mark.detects("feed-history-reaches-the-log")
 def test_a_history_of_several_pages_is_delivered_in_order(mode, monkeypatch):
     monkeypatch.setattr(feed_copy, "EXAMINED_MAX", 4)
     with SimCluster(nodes=2, seed=5, mode=mode, partitions=1, replicas=1) as cluster:
@@ -99,6 +101,7 @@ def test_a_history_of_several_pages_is_delivered_in_order(mode, monkeypatch):
             assert received[-len(keys[number + 1 :]) :] == keys[number + 1 :] and len(set(received)) == len(received)
 
 
+@pytest.mark.detects("feed-has-what-the-source-lacks")
 def test_a_leaderless_watch_gets_a_write_that_the_source_of_the_copy_lacks():
     with SimCluster(nodes=3, seed=6, mode="leaderless", partitions=1, replicas=2) as cluster:
         db = cluster.client()
@@ -228,6 +231,7 @@ def test_an_idle_client_outlives_all_nodes_that_it_knew():
 
 
 @pytest.mark.parametrize("has_propagated", [False, True])
+@pytest.mark.detects("cursor-marks-recent-gaps")
 def test_a_cursor_relies_on_a_restarted_replica_only_after_the_propagation_time(monkeypatch, has_propagated):
     monkeypatch.setattr(change_feed, "PROPAGATION_S", 20.0)
 
@@ -256,6 +260,7 @@ def test_a_cursor_relies_on_a_restarted_replica_only_after_the_propagation_time(
 
 
 @pytest.mark.parametrize("has_lost_disk", [True, False])
+@pytest.mark.detects("snapshot-has-recent-writes")
 def test_a_cursor_continues_on_a_voter_that_was_filled_from_a_snapshot(has_lost_disk):
     settings = {"raft": {"log_entries_max": 20}, "storage": {"flush_interval_ms": 100}}
     with SimCluster(nodes=3, seed=3, partitions=1, settings=settings) as cluster:

@@ -50,6 +50,7 @@ class Carts:
         return batch.futures[0].result()
 
 
+@pytest.mark.detects("sessions-look-at-answers")
 def test_a_leaderless_read_queries_more_replicas_until_one_has_what_was_seen() -> None:
     carts = Carts()
     assert [carts.requested(tries)[1] for tries in range(4)] == [1, 2, 3, 1]

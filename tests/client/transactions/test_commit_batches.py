@@ -126,6 +126,7 @@ def test_commits_with_a_partition_that_has_moved_are_sent_alone(cluster, commits
 
 
 @pytest.mark.parametrize("is_disk_full", [False, True])
+@pytest.mark.detects("commits-keep-their-attempts")
 def test_a_batch_without_a_response_is_repeated_with_its_operation_ids(cluster, monkeypatch, is_disk_full):
     on_response, failure = RequestDispatcher.on_response, encode_failure(Failure.of(OutcomeUnknown("lost")))
 

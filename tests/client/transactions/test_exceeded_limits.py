@@ -26,6 +26,7 @@ def space():
         (KeyTooLarge, lambda tx: tx.counter("a" * 1000).add()),
     ],
 )
+@pytest.mark.detects("limits-end-transactions")
 def test_a_transaction_fails_and_releases_its_locks(space, monkeypatch, error, exceed):
     monkeypatch.setattr(read_write_set, "OPERATIONS_MAX", 5)
     with pytest.raises(error), space.transaction(strategy="pessimistic") as tx:

@@ -153,6 +153,7 @@ def test_commits_that_get_no_answer_keep_the_others_waiting_only_briefly(cluster
     cluster.run(main())
 
 
+@pytest.mark.detects("queued-commits-end-their-locks")
 def test_a_commit_that_expires_in_the_queue_releases_its_locks(cluster, stuck_keys):
     async def main():
         names = await in_other_groups(cluster, 2)
@@ -169,6 +170,7 @@ def test_a_commit_that_expires_in_the_queue_releases_its_locks(cluster, stuck_ke
     cluster.run(main())
 
 
+@pytest.mark.detects("wounded-waiters-fail-at-once")
 def test_a_waiting_transaction_that_has_lost_a_lock_fails_without_waiting_for_its_turn(cluster):
     async def main():
         await cluster.db.create_keyspace("one", partitions=1)
@@ -225,6 +227,7 @@ def test_a_commit_waits_for_all_replicas_if_its_space_asks_for_that(cluster, key
 
 
 @pytest.mark.parametrize("seed", [1, 4, 5])
+@pytest.mark.detects("retries-wait-for-all-replicas")
 def test_retries_of_commits_that_wait_for_all_replicas_do_not_succeed_while_one_is_down(monkeypatch, seed):
     on_answer = Coordinator.on_answer
 

@@ -96,6 +96,7 @@ def test_consumers_of_a_queue_take_each_item_once_while_it_is_filled(run):
     run(work)
 
 
+@pytest.mark.detects("repeated-scans-lock-their-ranges")
 def test_only_writes_into_the_range_wait_and_only_until_the_transaction_ends(run):
     async def work(db, other):
         async def scan(tx):

@@ -73,6 +73,7 @@ def test_reads_whose_locks_were_lost_are_validated_although_the_transaction_has_
 
 
 @pytest.mark.parametrize("how", ["get", "spanning", "scan"])
+@pytest.mark.detects("snapshots-await-expiries")
 def test_a_value_that_a_snapshot_found_expired_does_not_return_with_a_slower_clock(how):
     async def work(cluster):
         db = cluster.async_client()
@@ -109,6 +110,7 @@ def test_reads_in_one_partition_do_not_conflict_although_the_keyspace_has_two_gr
 
 
 @pytest.mark.parametrize("scans", [False, True])
+@pytest.mark.detects("covered-partitions-have-nothing-prepared")
 def test_reads_in_one_partition_are_validated_if_a_two_phase_commit_is_open_there(scans):
     async def commit(db, key):
         async with db.transaction() as tx:

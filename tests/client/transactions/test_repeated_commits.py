@@ -63,6 +63,7 @@ def test_a_repeated_commit_that_has_lost_its_lock_gets_a_conflict():
         cluster.run(work(cluster.async_client()))
 
 
+@pytest.mark.detects("refusals-are-logged")
 def test_a_refused_commit_stays_refused_after_the_lock_has_ended(monkeypatch):
     monkeypatch.setattr(Route, "common_target", lambda *_: None)  # in a batch it would get no result
 

@@ -81,6 +81,7 @@ async def put_each(db, keys):
 
 @pytest.mark.parametrize("write", [put_each, put_atomically, put_in_transaction])
 @pytest.mark.parametrize("exclusive", [False, True])
+@pytest.mark.detects("waiting-writes-reserve-their-keys")
 def test_a_write_succeeds_although_transactions_always_hold_one_of_its_keys(run, write, exclusive):
     async def work(db):
         keys = ["key", await neighbour_of(db, "key")]

@@ -57,11 +57,13 @@ LOGINS = {"password": Login("ada", SERIAL, OLD), "token": Login("ada", SERIAL, t
         ([DeleteUser("ada"), AddUser("ada", OLD)], 0, []),
     ],
 )
+@pytest.mark.detects("logins-end-with-their-secret")
 def test_a_login_ends_with_its_user_password_or_token(steps, now_ms, valid):
     state = after(LOCKED, *steps)
     assert [kind for kind, login in LOGINS.items() if state.is_valid(login, now_ms)] == valid
 
 
+@pytest.mark.detects("an-administrator-remains")
 def test_no_sequence_of_actions_leaves_a_locked_cluster_without_an_administrator():
     steps = [SetEnabled(True), SetEnabled(False), AddRole("ops"), DeleteRole("ops"), DeleteRole("root")]
     steps += [AlterRole(role, **{how: (ADMIN,)}) for role in ("ops", "root") for how in ("grant", "revoke")]

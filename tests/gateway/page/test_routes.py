@@ -158,6 +158,7 @@ async def test_the_overview_explains_a_lost_node_and_a_lost_majority(api, monkey
     assert [row["is_available"] for row in (await api.get("/page/keyspaces")).json["keyspaces"]] == [False] * 3
 
 
+@pytest.mark.detects("copies-need-the-read-right")
 async def test_a_user_sees_and_counts_only_what_the_rights_allow(tmp_path):
     async with running_cluster(tmp_path, 1) as cluster, api_of(cluster) as api:
         access = api.db.access

@@ -137,6 +137,7 @@ def test_a_reader_needs_no_right_to_lock_after_conflicts(nodes, monkeypatch):
     assert logged_in(nodes, "r", b"")[1]("MGET theirs:a missing") == [b"secret", None]
 
 
+@pytest.mark.detects("redis-logins-end")
 def test_a_connection_ends_with_its_login(nodes):
     name, redis = logged_in(nodes)
     nodes.run(change(nodes, AlterUser(name, password=hash_password("another password", n=2))))

@@ -54,6 +54,7 @@ def test_a_value_expires_and_transactions_do_not_prolong_it(redis):
 
 
 @pytest.mark.parametrize("mode", ["leaderless", "multileader"])
+@pytest.mark.detects("redis-keys-in-order", "redis-commands-wait")
 def test_other_modes_refuse_by_name_what_they_cannot_keep(nodes, redis, mode):
     nodes.client().create_keyspace(mode, mode=mode, partitions=1)
     replies = redis.pipeline([f"SELECT {mode}", "SET a 1", "SET a 2 EX 100", "GET a", "KEYS *", "TTL a"])
@@ -100,6 +101,7 @@ def test_every_snapshot_has_a_beginning_of_a_pipeline(nodes, redis, form, refuse
 
 
 @pytest.mark.parametrize("count", [1, 8])
+@pytest.mark.detects("redis-reads-undivided")
 def test_a_delayed_read_is_not_overtaken_by_later_ones(nodes, redis, monkeypatch, count):
     names, held, submit = [f"data{i}" for i in range(count)], [], nodes.one.submit_request
 
@@ -253,6 +255,7 @@ def test_exec_reads_its_keys_together(nodes, redis):
         (["SET w 1"], ["EXPIRE w 100"], False),
     ],
 )
+@pytest.mark.detects("redis-watch-is-checked", "redis-watch-reads-history")
 def test_exec_fails_if_a_watched_key_of_another_database_has_changed(nodes, redis, before, between, commits):
     other = nodes.connect("n2")
     other.pipeline(before)
@@ -346,6 +349,7 @@ def test_wait_counts_the_keyspace_with_the_fewest_replicas_each_time(nodes, redi
     assert redis.pipeline(commands)[-2:] == [0, 0]
 
 
+@pytest.mark.detects("redis-wait-asks-replicas")
 def test_cluster_clients_and_wait_while_a_node_stops(nodes, redis, monkeypatch):
     assert redis.pipeline(["SET a 1", "WAIT 1 0", "WAIT 2 0", "WAITAOF 1 2 0"]) == [b"OK", 1, 2, [1, 2]]
     assert redis("CLUSTER KEYSLOT {user1000}.following") == 3443

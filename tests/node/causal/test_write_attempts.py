@@ -31,6 +31,7 @@ def values_everywhere(cluster):
 
 @both_modes
 @pytest.mark.parametrize("ms", [150, 1000])
+@pytest.mark.detects("writes-are-not-hedged", "reads-wait-for-slow-writes")
 def test_an_element_that_was_added_at_a_slow_node_stays_removed(mode, ms):
     with SimCluster(mode=mode, conflicts="crdt:set", partitions=1) as cluster:
         tags = client_of(cluster, 1).set("k")
@@ -57,6 +58,7 @@ def test_a_write_stays_at_a_slow_node_and_the_next_ones_go_elsewhere(mode):
 
 @both_modes
 @pytest.mark.parametrize("conflicts", ["lww", "siblings"])
+@pytest.mark.detects("attempts-expire")
 def test_a_paused_node_refuses_a_write_that_went_to_another_node(mode, conflicts):
     with SimCluster(mode=mode, conflicts=conflicts, partitions=1) as cluster:
         db = client_of(cluster, 1)
@@ -70,6 +72,7 @@ def test_a_paused_node_refuses_a_write_that_went_to_another_node(mode, conflicts
 
 @both_modes
 @pytest.mark.parametrize("newer", [b"new", None])
+@pytest.mark.detects("retries-keep-their-time")
 def test_a_retry_loses_against_what_was_written_since_the_first_attempt(mode, newer):
     async def overwrite_before_the_retry():
         first, second = cluster.async_client(near=1), cluster.async_client(near=2)
@@ -87,6 +90,7 @@ def test_a_retry_loses_against_what_was_written_since_the_first_attempt(mode, ne
 
 
 @both_modes
+@pytest.mark.detects("forwarded-writes-wait")
 def test_a_forwarded_write_is_not_executed_after_its_retry(mode, monkeypatch):
     with SimCluster(4, mode=mode, conflicts="lww", partitions=1, replicas=3) as cluster:
         db = cluster.client()

@@ -49,6 +49,7 @@ async def write_at_random(db, rng, count):
 
 
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.detects("replaced-values-expire-first")
 def test_every_watch_gets_each_expiration_once_and_in_the_order_of_its_key(seed, monkeypatch):
     monkeypatch.setattr(change_search, "EXAMINED_MAX", 3)
 
@@ -90,6 +91,7 @@ def test_a_waiting_watch_gets_its_key_after_many_commands_of_which_one_has_no_ef
         cluster.run(scenario(cluster))
 
 
+@pytest.mark.detects("removed-expirations-are-reported")
 def test_a_cursor_is_too_old_only_if_an_expired_value_was_removed():
     with SimCluster(nodes=1, partitions=1, history_seconds=1, settings=FLUSH) as cluster:
         db = cluster.client()

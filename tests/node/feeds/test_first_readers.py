@@ -74,6 +74,7 @@ def test_only_the_watched_keyspace_gets_an_archive():
 
 
 @pytest.mark.parametrize("event", ["failover", "restart", "lost disk", "hand-over"])
+@pytest.mark.detects("retention-on-disk", "retention-is-adopted")
 def test_a_first_cursor_stays_valid(event):
     with SimCluster(3, settings=SETTINGS) as cluster:
         db = cluster.client()
@@ -139,6 +140,7 @@ def test_many_partitions_are_retained_by_entries_that_follow_each_other_at_once(
         assert db.write("k", b"v").receipt.index == before + 4
 
 
+@pytest.mark.detects("backups-start-retention")
 def test_a_backup_starts_the_retention(tmp_path):
     with SimCluster(3, settings=SETTINGS) as cluster:
         db = cluster.client()
@@ -162,6 +164,7 @@ def test_all_replicas_keep_the_long_log_for_one_that_is_down():
 
 
 @pytest.mark.parametrize("was_watched", [False, True])
+@pytest.mark.detects("idle-feeds-have-archives")
 def test_a_cut_keeps_the_cursor_of_an_idle_partition_that_has_lost_its_archive(was_watched, monkeypatch):
     monkeypatch.setattr(log_retention, "HEADERS_AT_ONCE", 3)
     with SimCluster(1, settings=SETTINGS) as cluster:
@@ -176,6 +179,7 @@ def test_a_cut_keeps_the_cursor_of_an_idle_partition_that_has_lost_its_archive(w
         assert keys_after(db, cursor, len(KEYS)) == KEYS
 
 
+@pytest.mark.detects("unretained-archives-end")
 def test_a_position_from_before_the_retention_is_refused_if_writes_are_missing():
     """A backup may have one. After a restart the group has not counted which keyspaces its log has."""
     with SimCluster(1, settings=SETTINGS) as cluster:

@@ -32,6 +32,7 @@ def test_requests_for_other_keys_share_one_pass(watched: Watched, monkeypatch: p
 @pytest.mark.parametrize(
     ("prefix", "is_key"), [(b"k1", False), (b"k1", True), (b"k49", True), (b"", False), (b"z", True)]
 )
+@pytest.mark.detects("span-with-a-match-is-read", "span-is-entered-from-within")
 def test_no_change_is_skipped(watched: Watched, monkeypatch: pytest.MonkeyPatch, prefix: bytes, is_key: bool) -> None:
     monkeypatch.setattr(change_search, "EXAMINED_MAX", 12)  # so that spans end within an entry
     monkeypatch.setattr(change_search, "KEYS_MIN", 8)

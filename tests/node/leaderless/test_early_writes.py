@@ -11,6 +11,7 @@ def values_of(db):
 
 
 @pytest.mark.parametrize("replacement", [b"second", None])
+@pytest.mark.detects("named-values-are-fetched")
 def test_a_lagging_coordinator_replaces_the_named_value_alone(replacement):
     with SimCluster(mode="leaderless", partitions=1) as cluster:
         here, there = cluster.client(near=1), cluster.client(near=3)

@@ -115,6 +115,7 @@ def test_hints_are_returned_and_the_hint_store_is_removed() -> None:
     assert sum(hints_status(five.nodes[name]).returned for name in five.others) == 80
 
 
+@pytest.mark.detects("hint-stores-begin-empty")
 def test_a_new_store_does_not_read_rows_whose_deletion_is_not_on_disk_yet() -> None:
     five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.b)
@@ -151,6 +152,7 @@ def test_a_fallback_node_keeps_its_hints_across_a_restart() -> None:
 
 
 @pytest.mark.usefixtures("late_keyspace_flush")
+@pytest.mark.detects("unopened-hints-do-not-vote")
 def test_a_fallback_node_keeps_hints_of_a_keyspace_that_its_metadata_on_disk_lacks() -> None:
     five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.c)

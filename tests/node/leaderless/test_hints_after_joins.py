@@ -1,9 +1,12 @@
 """A hint stays valid while its node is down, whichever nodes join meanwhile."""
 
+import pytest
+
 from kvstore.sim.faults import Mend, Partition, between
 from kvstore.testing import SimCluster
 
 
+@pytest.mark.detects("all-members-vote-on-tombstones")
 def test_the_last_copy_of_a_sloppy_write_survives_a_join():
     settings = {"leaderless": {"collect_after_ms": 100}}
     with SimCluster(5, mode="leaderless", partitions=1, replicas=2, sloppy=True, settings=settings) as cluster:

@@ -76,6 +76,7 @@ def test_a_retried_increment_counts_once_after_the_move():
         assert moving.db.counter("hits").value() == 3
 
 
+@pytest.mark.detects("hints-before-the-replica")
 def test_a_node_with_hints_returns_them_before_it_becomes_a_replica():
     with Moving(nodes=4, write_quorum=3, read_quorum=1, sloppy=True) as moving:
         (new,), away = moving.spare, moving.old[1]
@@ -91,6 +92,7 @@ def test_a_node_with_hints_returns_them_before_it_becomes_a_replica():
         assert moving.values_on(new, "k") == moving.values_on(away, "k") == [b"v"]
 
 
+@pytest.mark.detects("replicas-wait-for-deleted-hints")
 def test_a_new_replica_does_not_read_the_log_of_hints_whose_deletion_is_not_on_disk():
     with Moving(nodes=4, write_quorum=3, read_quorum=1, sloppy=True) as moving:
         (new,), away = moving.spare, moving.old[1]
@@ -114,6 +116,7 @@ def test_a_new_replica_does_not_read_the_log_of_hints_whose_deletion_is_not_on_d
         assert moving.values_on(new, "k") == [b"v"]
 
 
+@pytest.mark.detects("hints-outlive-their-owner")
 def test_hints_for_a_replica_that_has_left_go_to_the_present_ones():
     with Moving(write_quorum=3, read_quorum=1, sloppy=True) as moving:
         leaving = moving.old[1]
@@ -143,6 +146,7 @@ def test_a_cancelled_change_waits_for_no_new_replica_and_leaves_no_rows():
         moving.wait(lambda: load_metadata(moving.simulator.machines[new].disk.engine, moving.group) is None)
 
 
+@pytest.mark.detects("old-rings-are-not-used")
 def test_a_replica_on_an_older_disk_takes_no_part_until_it_has_the_present_metadata():
     with Moving(replicas=1) as moving:
         (first,), cluster = moving.old, moving.cluster
@@ -184,6 +188,7 @@ def test_a_dead_node_is_replaced_and_tombstones_are_collected_again():
 
 
 @pytest.mark.parametrize("step", ["copying", "switching"])
+@pytest.mark.detects("dead-replicas-replace-none")
 def test_the_old_replica_stays_if_the_only_new_one_is_declared_dead(step):
     with Moving(nodes=4, replicas=1) as moving:
         moving.db.put("k", b"v")
@@ -197,6 +202,7 @@ def test_the_old_replica_stays_if_the_only_new_one_is_declared_dead(step):
         assert moving.db.get("k") == b"v"
 
 
+@pytest.mark.detects("lost-copies-are-replaced", "confirmations-know-the-dead")
 def test_a_write_that_only_a_leaving_replica_has_survives_the_death_of_the_new_one_in_the_last_step():
     with Moving(nodes=4, replicas=2, write_quorum=1, leaderless={"exchange_interval_ms": 3_600_000}) as moving:
         (stays, leaves), new = moving.old, moving.spare[-1]
@@ -213,6 +219,7 @@ def test_a_write_that_only_a_leaving_replica_has_survives_the_death_of_the_new_o
         assert moving.db.get("k") == b"v"
 
 
+@pytest.mark.detects("rounds-are-not-reused")
 def test_a_hint_from_before_a_move_does_not_restore_a_deleted_value():
     """Like a released node, the collector asks only the present fallback nodes, so the tombstone goes."""
     with RULES["all-members-vote-on-tombstones"].broken(), Moving(5, 2, sloppy=True, conflicts="lww") as moving:
@@ -238,6 +245,7 @@ def test_a_hint_from_before_a_move_does_not_restore_a_deleted_value():
         assert db.get("k", read="all") is None
 
 
+@pytest.mark.detects("lost-rounds-are-skipped")
 def test_a_collector_that_lost_its_disk_does_not_repeat_the_number_of_a_round():
     with Moving(3, 2, sloppy=True) as moving:
         cluster, (collector, other) = moving.cluster, moving.old

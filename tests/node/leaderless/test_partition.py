@@ -398,6 +398,7 @@ def test_collected_writes_of_a_dropped_keyspace_are_not_applied() -> None:
 
 
 @pytest.mark.parametrize("peers_run", [True, False])
+@pytest.mark.detects("quorum-of-one-awaits-heartbeats")
 def test_a_quorum_of_one_waits_until_the_peers_have_confirmed_the_disk_or_are_down(peers_run: bool) -> None:
     carts = Carts()
     carts.run(2_000)

@@ -54,6 +54,7 @@ def test_a_clock_that_was_ahead_stays_replaced_when_the_node_is_cut_off():
     assert clocks.corrected(Instant(0, HOUR_MS)).wall == 0
 
 
+@pytest.mark.detects("late-heartbeats-keep-the-time")
 def test_late_heartbeats_do_not_set_the_time_back_but_a_lasting_change_does():
     clocks = clocks_with([HOUR_MS, HOUR_MS], 2)
     for now, expected in ((60_000, HOUR_MS + 60_000), (60_000 + SET_BACK_AFTER_MS, 0)):
@@ -65,6 +66,7 @@ def test_late_heartbeats_do_not_set_the_time_back_but_a_lasting_change_does():
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("when", ["running", "starting", "cut off"])
+@pytest.mark.detects("steps-use-the-peers-time", "clock-offsets-outlast-partitions")
 def test_one_clock_that_is_far_ahead_does_not_change_expiry(mode, when):
     with SimCluster(seed=1, mode=mode, partitions=2) as cluster:
         near = {name: cluster.client(near=name) for name in cluster.nodes}

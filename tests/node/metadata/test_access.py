@@ -21,6 +21,7 @@ def started(**options):
     return cluster, next(name for name, node in cluster.nodes.items() if node.leader_of(METADATA_GROUP) != name)
 
 
+@pytest.mark.detects("users-are-flushed-at-once")
 def test_a_change_reaches_all_nodes_and_their_disks_at_once():
     cluster, follower = started()
     epoch = int(cluster.answer(follower, LOCK).json)

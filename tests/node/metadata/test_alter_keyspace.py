@@ -106,6 +106,7 @@ def test_a_partition_with_a_group_of_its_own_is_altered_by_its_log():
     assert "came first" in cluster.answer("n1", request).message
 
 
+@pytest.mark.detects("repair-before-a-smaller-read-quorum")
 def test_a_smaller_read_quorum_finds_the_writes_of_the_smaller_write_quorum():
     settings = {"leaderless": {"hints_max": 1, "exchange_interval_ms": 3_600_000}}
     with SimCluster(seed=2, mode="leaderless", conflicts="lww", settings=settings) as cluster:
@@ -129,6 +130,7 @@ def test_a_smaller_read_quorum_finds_the_writes_of_the_smaller_write_quorum():
             db.put("k0", b"w", timeout=1)
 
 
+@pytest.mark.detects("larger-quorums-are-stored-first")
 def test_no_node_restarts_with_quorums_that_do_not_overlap_the_new_ones():
     with SimCluster(seed=3, mode="leaderless") as cluster:
         cluster.sleep(6)

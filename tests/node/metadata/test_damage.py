@@ -45,6 +45,7 @@ def test_the_node_keeps_its_replicas_and_serves_again(table: bytes, count: int) 
     assert all(each.groups.metadata == cluster.nodes[name].replicas.metadata for each in cluster.nodes.values())
 
 
+@pytest.mark.detects("metadata-never-goes-back")
 def test_the_copy_is_not_older_than_the_damaged_rows() -> None:
     """The node has deleted a dropped group, which the rows of the leader still list."""
     cluster = flushed_cluster()

@@ -8,6 +8,7 @@ from kvstore.testing import SimCluster
 from kvstore.v1 import admin_pb2
 
 
+@pytest.mark.detects("drops-name-the-id")
 def test_a_retry_spares_the_keyspace_that_another_client_has_created(monkeypatch):
     drop, requests = AdminApi.drop_keyspace, []
 

@@ -96,6 +96,7 @@ def test_the_first_node_of_another_zone_gets_a_replica_of_everything():
     assert [cluster.held(mode)["n5"] for mode in MODES] == [8, 8, 8]
 
 
+@pytest.mark.detects("moves-respect-machines")
 def test_replicas_and_voters_avoid_nodes_of_the_same_machine():
     cluster = cluster_with([NodeInfo(f"n{number}", machine=f"m{number % 3}") for number in range(1, 10)], MODES)
     cluster.join(zone="", machine="m1")
@@ -162,6 +163,7 @@ def test_groups_of_level_one_move_too():
 # ── leave and replace ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@pytest.mark.detects("gone-holds-nothing")
 def test_five_nodes_shrink_to_three_with_one_group_each():
     cluster = cluster_with(5, MODES)
     held = cluster.held()
@@ -192,6 +194,7 @@ def test_a_replacement_gets_the_replicas_of_the_dead_node_and_nothing_else_moves
     assert cluster.states()["n3"] == "gone"
 
 
+@pytest.mark.detects("only-lost-nodes-are-replaced")
 def test_a_node_that_is_up_cannot_be_declared_dead():
     cluster = cluster_with(4)
     with pytest.raises(InvalidRequest, match="n3 is up"):
@@ -203,6 +206,7 @@ def test_a_node_that_is_up_cannot_be_declared_dead():
         cluster.act(CommitPlan(force=True))
 
 
+@pytest.mark.detects("enough-nodes-stay")
 def test_fewer_nodes_than_replicas_are_refused_even_with_force():
     cluster = cluster_with()
     with pytest.raises(InvalidRequest, match="keyspace leader needs 3 nodes"):
@@ -257,6 +261,7 @@ def test_a_node_that_is_down_leaves_only_with_force():
         ({"mode": "leaderless", "write_quorum": 1}, "acknowledged writes may be lost"),
     ],
 )
+@pytest.mark.detects("losses-need-force")
 def test_a_loss_needs_force_and_names_the_partitions(settings, loss):
     cluster = ModelCluster(4)
     cluster.create("weak", **settings)
@@ -284,6 +289,7 @@ def test_moves_wait_while_they_would_risk_a_quorum():
     assert cluster.states()["n4"] == "gone"
 
 
+@pytest.mark.detects("moves-keep-quorums")
 def test_a_dead_replica_is_not_replaced_while_the_majority_is_down():
     cluster = cluster_with()
     cluster.down |= {"n2", "n3"}
@@ -304,6 +310,7 @@ def test_a_copy_to_a_node_that_dies_is_cancelled():
     assert (cluster.states()["n4"], cluster.held("leader")) == ("gone", {"n1": 8, "n2": 8, "n3": 8})
 
 
+@pytest.mark.detects("gone-keeps-no-hints")
 def test_a_node_stays_until_it_has_returned_its_hints():
     cluster = cluster_with(4)
     cluster.hint_stores = 1
@@ -390,6 +397,7 @@ def test_the_last_node_that_can_lead_is_not_drained():
 
 @pytest.mark.parametrize("mode", MODES)
 @pytest.mark.parametrize("count", [1, 5])
+@pytest.mark.detects("more-replicas-are-published-first", "fewer-replicas-are-published-last")
 def test_the_settings_have_the_larger_number_of_replicas_while_partitions_differ(mode, count):
     cluster = cluster_with(5, MODES)
     cluster.create("neighbour")
@@ -411,6 +419,7 @@ def test_missing_replicas_are_named_and_restored(monkeypatch):
     assert (cluster.held("leader").total(), cluster.show().warnings) == (24, ())
 
 
+@pytest.mark.detects("groups-keep-needed-replicas")
 def test_a_keyspace_that_is_created_in_a_shrinking_group_keeps_its_replicas():
     cluster = cluster_with()
     for name in "ab":
@@ -452,6 +461,7 @@ def run_a_day(cluster, before_step):
 
 
 @pytest.mark.parametrize("enabled", [True, False])
+@pytest.mark.detects("balancing-ignores-noise")
 def test_an_uneven_cluster_is_balanced_once_in_a_day_of_noise(enabled):
     cluster, rng = cluster_with(5), Random(1)
     pile_up(cluster, "leader", ("n1", "n2", "n3"))
@@ -499,6 +509,7 @@ def two_halves(mode, *, zones=1):
 
 @pytest.mark.parametrize("zones", [1, 3])
 @pytest.mark.parametrize("mode", MODES)
+@pytest.mark.detects("load-moves-keep-bytes-even")
 def test_a_busy_keyspace_spreads_over_all_nodes_and_stays_there_at_night(mode, zones):
     cluster, rng = two_halves(mode, zones=zones), Random(1)
 

@@ -29,6 +29,7 @@ def moving_with_damage(nodes, replicas, **keyspace):
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+@pytest.mark.detects("missing-keys-survive-restart")
 def test_a_key_that_a_copy_lacks_is_refused_also_after_a_restart_until_it_is_deleted(conflicts):
     with moving_with_damage(3, 1, conflicts=conflicts) as moving:
         new = moving.spare[0]
@@ -72,6 +73,7 @@ def test_a_damaged_row_does_not_block_the_other_keys_of_its_batch():
         assert moving.db.get("a") == b"x"
 
 
+@pytest.mark.detects("hashes-show-damaged-keys")
 def test_a_leader_that_compares_hashes_does_not_take_a_damaged_key_for_absent():
     settings = FAST | {"multileader": {"log_bytes_max": 1_024}}
     with Moving(3, 3, mode="multileader", storage={"flush_interval_ms": 100}, settings=settings) as moving:
@@ -115,6 +117,7 @@ def test_a_tombstone_from_a_repair_is_collected():
         moving.wait(lambda: not replica.table.record(b"b"))
 
 
+@pytest.mark.detects("repairs-advance-the-clock")
 def test_a_write_after_a_repair_wins_over_the_repaired_value_of_a_clock_that_is_ahead():
     with moving_with_damage(1, 1, conflicts="lww") as moving:
         replica = moving.host("n1").replica

@@ -55,6 +55,7 @@ def test_a_watch_gets_the_records_of_a_merge_that_takes_several_steps():
     assert len(keys) == 8_000
 
 
+@pytest.mark.detects("merges-keep-only-own-cursors")
 def test_a_cursor_of_another_leader_does_not_continue_within_a_merge(monkeypatch):
     on_time, merges = MultileaderPartition.on_time, []
 

@@ -53,6 +53,7 @@ def test_a_change_survives_a_power_cut_and_the_loss_of_the_new_disk(step):
         moving.wait(lambda: moving.host(spare) and moving.values_on(spare, "k") == [b"v"])
 
 
+@pytest.mark.detects("leader-waits-for-metadata")
 def test_a_node_that_lost_its_disk_serves_only_with_current_metadata():
     with moving_leaders(3, 2) as moving:
         (wiped, other), (spare,) = moving.old, moving.spare
@@ -91,6 +92,7 @@ def test_the_only_leader_moves_under_a_waiting_watch_and_outcomes_become_unknown
         assert isinstance(answer(moving, new, OutcomeRequest(moving.group, 7, 1)).error(), OperationExpired)
 
 
+@pytest.mark.detects("ledger-is-handed-over")
 def test_a_node_that_leaves_the_cluster_hands_its_conflict_ledger_over():
     with moving_leaders(4, 2, conflicts="lww") as moving:
         near = {name: moving.cluster.client(near=name).keyspace("moving") for name in moving.old}
@@ -125,6 +127,7 @@ def test_a_dead_leader_is_replaced():
         moving.wait(lambda: not any(moving.host(name).state.record(b"deleted") for name in moving.replicas))
 
 
+@pytest.mark.detects("new-leader-observes-clocks")
 def test_a_new_leader_writes_with_larger_stamps_than_the_old_one_has_used():
     with moving_leaders(2, 1) as moving:
         old = moving.node(moving.old[0]).clock
@@ -134,6 +137,7 @@ def test_a_new_leader_writes_with_larger_stamps_than_the_old_one_has_used():
         assert moving.node(moving.spare[0]).clock.latest >= old.latest
 
 
+@pytest.mark.detects("offline-leaders-follow-moves")
 def test_an_offline_leader_that_was_away_finds_the_new_replica():
     with moving_leaders(2, 1) as moving:
         laptop = OfflineMachine(moving.simulator, "laptop", NullObserver())
@@ -174,6 +178,7 @@ def test_a_closed_leader_serves_again_if_the_only_new_one_is_dead():
         assert moving.db.get("k") == b"v"
 
 
+@pytest.mark.detects("tombstones-wait-for-admissions")
 def test_a_leader_that_lacks_the_admission_of_an_offline_leader_keeps_its_tombstones():
     with moving_leaders(3, 2, conflicts="lww") as moving:
         leader = moving.leader().me

@@ -56,6 +56,7 @@ def values_on_nodes(cluster):
     return [dict(cluster.client(near=name).scan()) for name in NODES]
 
 
+@pytest.mark.detects("kept-logs-undo-no-deletes")
 def test_an_unsent_put_does_not_undo_a_delete_whose_tombstone_is_gone(cluster):
     unmount_with_unsent(cluster, {"deleted": b"unsent", "changed": b"unsent"})
     delete_and_collect(cluster, "deleted")
@@ -70,6 +71,7 @@ def test_an_unsent_put_does_not_undo_a_delete_whose_tombstone_is_gone(cluster):
     assert db.get("deleted") == b"unsent"
 
 
+@pytest.mark.detects("offline-leaders-need-a-checked-disk")
 def test_an_offline_leader_does_not_relay_an_unsent_put(cluster):
     laptop = OfflineMachine(cluster._cluster, "laptop", NullObserver())
     laptop.start()

@@ -105,6 +105,7 @@ def test_a_damaged_row_of_the_metadata_is_written_again_from_memory(cluster: Ste
     assert {len(node.ring.keyspaces) for node in cluster.nodes.values() if node.ring is not None} == {31}
 
 
+@pytest.mark.detects("snapshots-catch-up")
 def test_entries_that_are_committed_while_a_snapshot_is_written_are_applied(cluster: SteppedCluster) -> None:
     """A new leader's first entry follows the snapshot directly, so the follower takes it before its disk is done."""
     group, leader = GroupId(cluster.group_of(b"quiet")), cluster.leader_of(b"quiet")

@@ -35,6 +35,7 @@ def step_until(cluster: SteppedCluster, holds: Callable[[], bool], ms: int = 10_
             cluster.step(to, [event])
 
 
+@pytest.mark.detects("recovery-floor")
 def test_a_node_that_dies_right_after_a_metadata_snapshot_opens_its_groups_afterwards() -> None:
     parts = {
         "raft": RaftConfig(log_entries_max=16, snapshot_chunk_bytes=1024),

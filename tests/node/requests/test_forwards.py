@@ -1,5 +1,7 @@
 """Forwarded requests around the start of a node, whose first frames may come before its first heartbeat."""
 
+import pytest
+
 from kvstore.node.effects import NODE_LEVEL, Forward, ForwardReply, FrameArrived
 from kvstore.node.requests.cluster_requests import PlanRequest
 from kvstore.node.requests.forwards import HELD_MS_MAX
@@ -33,6 +35,7 @@ def heartbeat(cluster, sender, receiver):
     return frame(cluster, sender, cluster.nodes[sender].liveness.heartbeat_for(receiver, cluster.instant()))
 
 
+@pytest.mark.detects("forwards-wait-for-the-first-heartbeat")
 def test_a_request_is_answered_once_after_the_first_heartbeat_of_its_sender():
     cluster = restarted()
     assert answered(cluster, frame(cluster, "n2", Forward(8, 60_000, PlanRequest(ShowPlan())), boot=99)) == []

@@ -20,6 +20,7 @@ def leader(db):
     return db.write("key", VALUE).receipt.node
 
 
+@pytest.mark.detects("bad-disks-hand-over")
 def test_a_full_leader_hands_over_without_a_failed_write_and_leads_again_when_it_has_room(cluster):
     db = cluster.client()
     cluster.sleep(12)
@@ -35,6 +36,7 @@ def test_a_full_leader_hands_over_without_a_failed_write_and_leads_again_when_it
     assert leader(db) == preferred
 
 
+@pytest.mark.detects("stalls-are-noticed")
 def test_a_leader_hands_over_if_its_disk_stalls_in_a_write_of_another_keyspace(cluster):
     db = cluster.client(timeout="5s")
     db.create_keyspace("carts", mode="leaderless")
@@ -47,6 +49,7 @@ def test_a_leader_hands_over_if_its_disk_stalls_in_a_write_of_another_keyspace(c
     assert reporters == [stalled]
 
 
+@pytest.mark.detects("writes-need-a-quorum-with-room")
 def test_a_leader_with_room_refuses_puts_and_takes_deletes_if_the_other_disks_are_full(cluster):
     db = cluster.client()
     others = sorted(set(cluster.nodes) - {leader(db)})

@@ -212,6 +212,7 @@ def test_one_slice_is_in_flight_at_a_time(alone: SlowDisks) -> None:
 
 
 @pytest.mark.parametrize("mode", ["leader", "multileader", "leaderless"])
+@pytest.mark.detects("followers-wait-for-their-flush")
 def test_a_replica_with_a_slow_disk_takes_writes_only_as_fast_as_it_flushes_them(mode: str) -> None:
     nodes = SlowDisks(3, storage=StorageConfig(unflushed_bytes_max=2 << 20))
     nodes.run(FOUNDED_MS)
@@ -261,6 +262,7 @@ def test_a_leaderless_replica_that_lost_its_disk_copies_only_as_fast_as_it_flush
     assert sum(len(row) > 200_000 for _, row in slow.engine.scan(VALUE, bytes([VALUE[0] + 1]))) == 50
 
 
+@pytest.mark.detects("followers-that-redo-take-entries")
 def test_a_replica_that_cannot_flush_yet_takes_further_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     """It may need them to redo an interrupted flush."""
     nodes = SlowDisks(3, storage=StorageConfig(unflushed_bytes_max=64 << 10))

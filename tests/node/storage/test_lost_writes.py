@@ -67,6 +67,7 @@ def missing(cluster, written):
 
 @pytest.mark.parametrize("elections", [0, 1, 2], ids=["earlier term", "same term", "later term"])
 @pytest.mark.parametrize("end", ["killed", "flushed", "running"])
+@pytest.mark.detects("commits-are-recorded", "probes-compare-content")
 def test_each_acknowledged_write_stays_or_is_set_aside(elections, end):
     with SimCluster(seed=f"{elections} {end}", partitions=2) as cluster:
         begin_first_branch(cluster)
@@ -111,6 +112,7 @@ def test_two_of_five_replicas_set_their_writes_aside():
         assert missing(cluster, FIRST | SECOND) == saved(cluster) == FIRST
 
 
+@pytest.mark.detects("leaders-resume-their-commit")
 def test_a_leader_that_has_never_flushed_can_send_its_state():
     with SimCluster(partitions=2, settings={"storage": {"flush_interval_ms": 30_000}}) as cluster:
         begin_first_branch(cluster)
@@ -123,6 +125,7 @@ def test_a_leader_that_has_never_flushed_can_send_its_state():
         assert missing(cluster, FIRST | SECOND) == saved(cluster) == SECOND
 
 
+@pytest.mark.detects("contradicted-writes-are-set-aside")
 def test_the_results_of_writes_are_set_aside_and_reported_until_the_loss_is_acknowledged():
     with SimCluster(partitions=2) as cluster:
         db = cluster.client()
@@ -162,6 +165,7 @@ def test_a_crash_before_the_snapshot_reports_the_loss_once():
 
 
 @pytest.mark.parametrize("second", [0, 25, 150])
+@pytest.mark.detects("snapshots-are-compared")
 def test_all_keys_are_set_aside_if_the_logs_no_longer_show_where_they_part(second):
     with SimCluster(partitions=2, settings={"raft": {"log_entries_max": 16}}) as cluster:
         begin_first_branch(cluster)

@@ -53,6 +53,7 @@ def test_a_leaderless_actor_ends_with_a_crash():
 
 
 @both_modes
+@pytest.mark.detects("actors-need-witnesses")
 def test_a_snapshot_of_a_stopped_disk_uses_no_dot_again(mode):
     """Only n2 knows of the first start from the snapshot, and only n3 of the second."""
     with SimCluster(mode=mode, partitions=1) as cluster:

@@ -180,6 +180,7 @@ def unmount(cluster: SteppedCluster, name: NodeId) -> Callable[[], None]:
 
 
 @pytest.mark.parametrize("restarts_peer", [False, True])
+@pytest.mark.detects("replaced-disk-is-noticed")
 def test_a_disk_that_returns_after_an_empty_one_has_acknowledged_writes_is_older(restarts_peer: bool) -> None:
     cluster = SteppedCluster()
     cluster.run(3_000)
@@ -204,6 +205,7 @@ def test_a_disk_that_returns_after_an_empty_one_has_acknowledged_writes_is_older
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.detects("only-whole-disks-replace")
 def test_disks_return_unchanged_if_a_replica_could_not_recover_without_them(nodes: int) -> None:
     """Of five nodes, the other three are a majority of the metadata group."""
     cluster = SteppedCluster(nodes)
@@ -220,6 +222,7 @@ def test_disks_return_unchanged_if_a_replica_could_not_recover_without_them(node
     assert not cluster.behind and has_value(cluster, b"old")
 
 
+@pytest.mark.detects("second-founding-is-refused")
 def test_a_cluster_that_was_founded_without_the_volumes_does_not_mix_with_the_first_one() -> None:
     cluster = SteppedCluster()
     cluster.run(3_000)
@@ -242,6 +245,7 @@ def test_a_cluster_that_was_founded_without_the_volumes_does_not_mix_with_the_fi
 
 
 @pytest.mark.usefixtures("late_keyspace_flush")
+@pytest.mark.detects("timeline-is-flushed-at-once")
 def test_a_node_knows_its_cluster_after_a_restart_soon_after_the_founding() -> None:
     cluster = SteppedCluster()
     cluster.run(3_000)

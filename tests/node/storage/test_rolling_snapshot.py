@@ -127,6 +127,13 @@ class Receiver:
 
 
 @pytest.mark.parametrize("seed", range(40))
+@pytest.mark.detects(
+    "changed-rows-are-sent-again",
+    "unfinished-writes-are-changes",
+    "deleted-ranges-are-read-again",
+    "removed-partitions-leave-the-snapshot",
+    "staged-partitions-survive-a-restart",
+)
 def test_the_copy_equals_the_last_round_despite_writes_closed_readers_and_restarts(seed):
     rng, now = Random(seed), 0
     sender, receiver = Sender(rng), Receiver()

@@ -82,6 +82,7 @@ def test_it_keeps_the_rows_if_the_snapshot_fits():
     assert outdated.values() == {NEW}
 
 
+@pytest.mark.detects("only-outdated-rows-make-room")
 def test_it_keeps_the_rows_if_its_log_reaches_the_snapshot():
     """They may be the last copy: the sender of a late chunk may have lost its own since."""
     outdated = Outdated()
@@ -101,6 +102,7 @@ def test_it_keeps_the_rows_if_its_log_reaches_the_snapshot():
     assert chunks and not outdated.host.has_discarded_rows and outdated.values() == {NEW}
 
 
+@pytest.mark.detects("a-quorum-keeps-its-rows")
 def test_it_keeps_the_rows_until_a_quorum_of_others_is_up():
     outdated = Outdated()
     cluster, send, chunks = outdated.cluster, outdated.cluster._send, []

@@ -20,6 +20,7 @@ def write_to(cluster: LeaderlessCluster, names: tuple[NodeId, ...], key: bytes) 
 
 
 @pytest.mark.parametrize("other", [N2, N3, N4])
+@pytest.mark.detects("rebuilds-do-not-wait-for-each-other")
 def test_two_replicas_that_have_lost_their_disks_do_not_wait_for_each_other(other: NodeId) -> None:
     cluster = LeaderlessCluster(5, batch_records_max=1)
     for key in KEYS:
@@ -33,6 +34,7 @@ def test_two_replicas_that_have_lost_their_disks_do_not_wait_for_each_other(othe
         assert not cluster.replicas[name].is_recovering and sorted(cluster.tables[name].rows) == KEYS
 
 
+@pytest.mark.detects("rebuild-takes-complete-pages")
 def test_a_source_that_is_rebuilt_between_two_pages_is_copied_from_the_beginning() -> None:
     cluster = LeaderlessCluster(5, batch_records_max=1)
     write_to(cluster, (N2, N3, N5), b"a")

@@ -47,6 +47,7 @@ def test_the_steps_are_those_of_the_metadata():
 
 
 @pytest.mark.parametrize("step", [ChangeStep.JOINT, ChangeStep.COPYING])
+@pytest.mark.detects("moving-writes-need-both", "moving-quorums-count-apart")
 def test_a_write_needs_a_quorum_of_the_old_and_one_of_the_new_replicas(step):
     cluster = ChangingCluster("123", "345")
     cluster.reach(step)
@@ -56,6 +57,7 @@ def test_a_write_needs_a_quorum_of_the_old_and_one_of_the_new_replicas(step):
         assert (write in cluster.answers) == is_enough
 
 
+@pytest.mark.detects("open-writes-follow-the-step", "receipts-count-both")
 def test_a_write_that_is_open_when_the_joint_step_begins_goes_to_the_new_replicas():
     cluster = ChangingCluster("123", "145")
     cluster.reach(ChangeStep.PREPARING)
@@ -99,6 +101,7 @@ def test_the_receipt_counts_the_copies_that_remain_after_the_change():
     assert cluster.wrote(write).on_disk == 2
 
 
+@pytest.mark.detects("moving-reads-store-on-both")
 def test_what_a_read_of_the_old_replicas_returned_is_found_on_the_new_ones():
     cluster = ChangingCluster("123", "345")
     cluster.reach(ChangeStep.COPYING)
@@ -111,6 +114,7 @@ def test_what_a_read_of_the_old_replicas_returned_is_found_on_the_new_ones():
     assert sum(values(cluster, name) == [b"v"] for name in cluster.after) >= 2
 
 
+@pytest.mark.detects("open-reads-follow-the-step")
 def test_an_open_read_begins_again_with_the_next_replicas_or_is_refused_by_one_that_leaves():
     cluster = ChangingCluster("123", "345")
     cluster.reach(ChangeStep.COPYING)
@@ -127,6 +131,7 @@ def test_an_open_read_begins_again_with_the_next_replicas_or_is_refused_by_one_t
 
 
 @pytest.mark.parametrize(("before", "after"), [("123", "234"), ("123", "3"), ("123", "45")])
+@pytest.mark.detects("new-replicas-catch-up", "catch-up-compares-all", "staying-replicas-catch-up")
 def test_the_new_replicas_get_writes_that_one_old_replica_alone_has(before, after):
     cluster = ChangingCluster(before, after)
     for name in cluster.before:
@@ -137,6 +142,7 @@ def test_the_new_replicas_get_writes_that_one_old_replica_alone_has(before, afte
     assert sorted(cluster.tables[cluster.after[-1]].rows) == [b"n1", b"n2", b"n3"]
 
 
+@pytest.mark.detects("copy-after-all-are-joint")
 def test_the_copy_begins_when_no_coordinator_writes_to_the_old_replicas_alone():
     cluster = ChangingCluster("123", "234")
     cluster.reach(ChangeStep.PREPARING)
@@ -185,6 +191,7 @@ def test_the_remaining_replicas_compare_with_the_leaving_ones_if_one_of_them_is_
     assert values(cluster, "n1") == [b"v"]
 
 
+@pytest.mark.detects("catch-up-needs-whole-sources")
 def test_a_replica_that_is_being_rebuilt_is_compared_again():
     cluster = ChangingCluster("123", "234")
     cluster.reach(ChangeStep.JOINT)
@@ -228,6 +235,7 @@ def test_the_only_replica_is_rebuilt_from_the_old_one_until_the_change_ends():
     assert values(cluster, "n2") == [b"v"]
 
 
+@pytest.mark.detects("operations-are-copied")
 def test_a_new_replica_recognises_the_retry_of_a_write_that_was_replaced():
     cluster = ChangingCluster("1", "2", lww=True)
     cluster.write("n1", b"k", b"old", needed=1, sequence=1)
@@ -239,6 +247,7 @@ def test_a_new_replica_recognises_the_retry_of_a_write_that_was_replaced():
     assert values(cluster, "n2") == [b"new"]
 
 
+@pytest.mark.detects("operations-after-records")
 def test_a_new_replica_remembers_no_operation_whose_record_it_lacks():
     cluster = ChangingCluster("1", "2")
     cluster.write("n1", b"other", b"v", needed=1)
@@ -264,6 +273,7 @@ def delete(cluster, at):
     cluster.settle()
 
 
+@pytest.mark.detects("new-replicas-have-a-floor")
 def test_a_new_replica_rejects_a_value_whose_tombstone_was_collected():
     cluster = ChangingCluster("123", "423", collect_after_ms=0)
     cluster.write("n2", b"k", b"v")
@@ -277,6 +287,7 @@ def test_a_new_replica_rejects_a_value_whose_tombstone_was_collected():
     assert not cluster.tables["n4"].rows
 
 
+@pytest.mark.detects("no-collection-while-moving")
 def test_no_tombstone_is_collected_during_a_change_and_the_next_collector_goes_on():
     cluster = ChangingCluster("123", "423", collect_after_ms=0)
     cluster.reach(ChangeStep.JOINT)

@@ -196,6 +196,7 @@ def test_a_delete_without_a_context_deletes_what_is_there() -> None:
     assert all(table.known(KEY).is_deleted for table in cluster.tables.values())
 
 
+@pytest.mark.detects("read-repair")
 def test_a_delete_without_a_context_that_is_tried_again_deletes_what_replaced_its_first_try() -> None:
     """Its second coordinator has that write, but not what it replaced. Readers find nothing, at every replica."""
     cluster = LeaderlessCluster()
@@ -409,6 +410,7 @@ def test_not_found_needs_the_answers_of_a_quorum() -> None:
     assert cluster.found(read).is_deleted and cluster.answers[read].answered == 2  # type: ignore[union-attr]
 
 
+@pytest.mark.detects("scans-merge")
 def test_a_page_is_the_merge_of_a_quorum() -> None:
     cluster = LeaderlessCluster()
     cluster.handle_event(N1, PeerDown(N2))

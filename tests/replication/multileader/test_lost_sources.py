@@ -75,6 +75,7 @@ def all_serve(cluster: MultileaderCluster) -> bool:
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("source", [N1, N3])
 @pytest.mark.parametrize("policy", [SIBLINGS, LAST_WRITER_WINS, CRDT])
+@pytest.mark.detects("partners-merge-before-giving-up", "rows-ahead-cover-earlier-writes")
 def test_leaders_that_wait_for_the_same_lost_writes_merge_their_states(policy, source: NodeId, restarts: bool) -> None:
     cluster = cluster_with_keys(3, policy=policy)
     first, second = (name for name in cluster.names if name != source)
@@ -92,6 +93,7 @@ def test_leaders_that_wait_for_the_same_lost_writes_merge_their_states(policy, s
         assert values == [[b"old"], [b"lost"], [b"lost"]]
 
 
+@pytest.mark.detects("rollback-restores-replaced-values")
 def test_waiting_leaders_roll_back_to_a_leader_that_has_all_that_they_have_applied() -> None:
     cluster = cluster_with_keys(4)
     merge_ahead(cluster, N1, {N2: [b"b"], N3: [b"c"]})

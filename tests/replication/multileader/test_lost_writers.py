@@ -1,5 +1,7 @@
 """Tombstones when a leader ends with writes that not all others have."""
 
+import pytest
+
 from kvstore.core.causality import encode_context
 from kvstore.core.ids import NodeId
 from kvstore.replication.events import Received
@@ -10,6 +12,7 @@ from tests.support.multileader.cluster import MultileaderCluster
 N1, N2, N3, LAPTOP = map(NodeId, ("n1", "n2", "n3", "laptop"))
 
 
+@pytest.mark.detects("new-vectors-after-lost-writers")
 def test_a_write_that_outlives_the_disk_of_its_leader_does_not_undo_a_later_delete() -> None:
     cluster = MultileaderCluster(policy=LAST_WRITER_WINS)
     cluster.write(N1, b"k", b"first")

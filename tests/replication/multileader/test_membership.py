@@ -132,6 +132,7 @@ def random_event(cluster, rng, writes):
 
 
 @pytest.mark.parametrize("seed", range(24))
+@pytest.mark.detects("lacked-is-sent", "only-named-leaders-serve")
 def test_no_acknowledged_write_is_missing_on_a_leader_that_serves(seed):
     rng = Random(seed)
     names = [f"n{number}" for number in range(1, 6)]
@@ -180,6 +181,7 @@ def test_each_record_is_sent_once():
     assert not any(cluster.replicas[name].links["n4"].sent_commits for name in ("n1", "n2"))
 
 
+@pytest.mark.detects("copy-after-admission")
 def test_an_arriving_leader_fetches_nothing_before_all_have_admitted_it_and_serves_no_client():
     cluster = Changing()
     cluster.write("n1", b"k", b"v")
@@ -192,6 +194,7 @@ def test_an_arriving_leader_fetches_nothing_before_all_have_admitted_it_and_serv
     assert isinstance(cluster.answers[cluster.write("n4", b"k", b"early")], Refused)
 
 
+@pytest.mark.detects("all-means-old-and-new", "new-leader-has-earlier-writes")
 def test_an_old_leader_confirms_the_joint_step_when_the_new_one_has_its_earlier_writes():
     cluster = Changing(("n1",))
     cluster.begin(("n2",))
@@ -204,6 +207,7 @@ def test_an_old_leader_confirms_the_joint_step_when_the_new_one_has_its_earlier_
     assert isinstance(cluster.answers[cluster.write("n1", b"k", b"w")], Refused)
 
 
+@pytest.mark.detects("leaving-leader-drains")
 def test_a_leaving_leader_stays_until_the_others_have_its_last_write():
     cluster = Changing()
     cluster.begin(NEW)
@@ -220,6 +224,7 @@ def test_a_leaving_leader_stays_until_the_others_have_its_last_write():
     assert [cluster.values(name) for name in NEW] == [[b"last"]] * 3
 
 
+@pytest.mark.detects("closed-applies-nothing")
 def test_a_closed_leader_acknowledges_no_write_of_an_offline_leader():
     cluster = Changing(offline_leaders={"laptop": b""})
     cluster.begin(NEW)
@@ -229,6 +234,7 @@ def test_a_closed_leader_acknowledges_no_write_of_an_offline_leader():
     assert cluster.replicas["laptop"].links["n3"].vector == {} and cluster.values("n1") == [b"v"]
 
 
+@pytest.mark.detects("tombstones-wait-for-changes", "new-vectors-after-changes")
 def test_a_tombstone_outlasts_the_last_write_of_a_dead_leader():
     """Only n2 gets that write, which is older than the delete, and after n1 has n2's confirmation of the delete."""
     cluster = Changing(policy=LAST_WRITER_WINS)

@@ -46,6 +46,7 @@ def record_sent_commits(cluster, monkeypatch):
 
 
 @with_and_without_prefix
+@pytest.mark.detects("former-actors-are-sent", "former-actors-survive-restart")
 def test_copies_of_copies_send_each_unsent_write_once_with_its_proof(prefix, monkeypatch):
     cluster = with_unsent_write(prefix)
     for key in (b"a2", b"a3"):
@@ -118,6 +119,7 @@ def test_a_copy_sends_unsent_writes_after_a_state_transfer(prefix, monkeypatch):
 
 
 @with_and_without_prefix
+@pytest.mark.detects("sync-waits-for-former-actors")
 def test_sync_of_a_copy_waits_for_the_writes_of_former_actors(prefix):
     cluster = with_unsent_write(prefix)
     restart(cluster, is_copy=True)

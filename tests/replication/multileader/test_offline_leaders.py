@@ -33,6 +33,7 @@ class OfflineLeaderRun(RandomRun):
 
 
 @pytest.mark.parametrize("seed", heavy_after(20, range(40)))
+@pytest.mark.detects("own-writes-stay", "offline-log-keeps-unsent-writes")
 def test_offline_leaders_converge_with_the_replicas(seed: int) -> None:
     few = {"log_bytes_max": 500, "batch_bytes": 100, "page_records": 1, "kept_bytes_max": Random(seed).choice((0, 300))}
     run = OfflineLeaderRun(seed, **(few if seed % 2 else {}))
@@ -275,6 +276,7 @@ def test_an_actor_without_a_proof_is_replaced_once_two_nodes_have_its_writes(has
 
 
 @pytest.mark.parametrize("at_n2", [[(1, 1)], [(1, 1), (2, 3)]])
+@pytest.mark.detects("overlapping-commits-apply")
 def test_overlapping_commits_of_an_offline_leader_do_not_stop_replication(at_n2, monkeypatch) -> None:
     cluster = MultileaderCluster(3, 1, {"some": b"a"})
     monkeypatch.setattr(cluster, "check", lambda name: None)  # the model lacks these writes

@@ -73,6 +73,7 @@ def cluster(monkeypatch):
 
 
 @pytest.mark.parametrize("loses_disk", [False, True])
+@pytest.mark.detects("records-ahead-are-not-copied")
 def test_another_leader_does_not_serve_it_before_its_causes(cluster, monkeypatch, loses_disk):
     cluster.cut_off_pair(N1, N3)
     cluster.heal_between(N1, N2)

@@ -377,6 +377,7 @@ def test_of_two_leaders_one_recovers_although_the_other_has_a_damaged_row() -> N
     assert isinstance(refusal(cluster, cluster.read(N2, b"b")), Corruption), "no leader has it, but it was written"
 
 
+@pytest.mark.detects("transfer-rejects-damaged-pages")
 def test_a_row_that_is_damaged_at_the_source_comes_from_another_leader_also_after_a_restart() -> None:
     cluster = MultileaderCluster(3)
     for key in (b"a", b"b"):
@@ -427,6 +428,7 @@ def test_leaders_that_all_may_lack_writes_to_a_key_merge_their_readable_rows() -
     assert [sorted(values(cluster, name, b"k")) for name in (N1, N2, N3)] == [[b"n2", b"n3"]] * 3
 
 
+@pytest.mark.detects("damage-reports-expire")
 def test_a_key_is_not_lost_any_more_after_another_leader_has_written_it() -> None:
     cluster = MultileaderCluster(3)
     cluster.write(N1, b"k", b"old")

@@ -11,6 +11,7 @@ from tests.support.multileader.cluster import MultileaderCluster
 
 
 @pytest.mark.parametrize(("leader", "values"), [("n1", [b"retried"]), ("n2", [])])
+@pytest.mark.detects("retries-follow-removed-tombstones", "deleted-retries-have-no-value")
 def test_leaders_agree_on_a_retry_beside_a_partly_removed_tombstone(leader, values):
     cluster = MultileaderCluster(policy=LAST_WRITER_WINS)
     cluster.check = lambda name: None  # its model expects the newest of two tombstones

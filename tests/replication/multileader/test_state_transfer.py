@@ -17,6 +17,7 @@ N1, N2, N3, N4 = map(NodeId, ("n1", "n2", "n3", "n4"))
 
 
 @pytest.mark.parametrize("topology", TOPOLOGIES)
+@pytest.mark.detects("fits-before-served", "merges-run-to-their-end")
 def test_a_leader_catches_up_while_others_write_more_than_their_logs_keep(topology: str) -> None:
     cluster = MultileaderCluster(log_bytes_max=100, page_records=1, inbox_bytes_max=100, topology=topology)
     keys = [b"%02d" % number for number in range(20)]
@@ -46,6 +47,7 @@ def test_a_leader_catches_up_while_others_write_more_than_their_logs_keep(topolo
     assert same_rows(cluster)
 
 
+@pytest.mark.detects("compared-at-rest")
 def test_a_transfer_from_a_leader_that_went_down_is_discarded_for_one_from_another(monkeypatch) -> None:
     monkeypatch.setattr(Link, "_copies_first_state", False)  # as nodes of the release, they send commits meanwhile
     cluster = MultileaderCluster(page_records=1)
@@ -114,6 +116,7 @@ def test_a_leader_does_not_wait_for_ever_for_writes_that_were_lost_with_a_disk()
 
 
 @pytest.mark.parametrize("loses_disk", [False, True])
+@pytest.mark.detects("goal-survives-restart")
 def test_a_restarted_transfer_waits_for_the_writes_that_the_first_source_had(loses_disk: bool) -> None:
     cluster = MultileaderCluster(page_records=1)
     for key in (b"a", b"b"):
@@ -143,6 +146,7 @@ def test_a_restarted_transfer_waits_for_the_writes_that_the_first_source_had(los
 
 
 @pytest.mark.parametrize("has_state", [True, False])
+@pytest.mark.detects("transfer-restarts-if-its-source-goes-back")
 def test_a_transfer_begins_again_if_its_source_loses_its_disk_and_recovers_less(has_state: bool, monkeypatch) -> None:
     monkeypatch.setattr(Link, "_copies_first_state", False)
     cluster = MultileaderCluster(4, log_bytes_max=1, page_records=1)
@@ -252,6 +256,7 @@ def test_a_merge_ends_after_a_restart_and_without_its_source(fault: str) -> None
     assert len(cluster.tables[N3].rows) == 11 and not cluster.replicas[N3].is_recovering
 
 
+@pytest.mark.detects("no-transfer-for-incomplete-leaders")
 def test_no_transfer_begins_for_writes_that_only_a_leader_has_that_is_catching_up() -> None:
     """n4 has the state of n1, which goes down before it has sent the writes that it took during that transfer."""
     cluster = MultileaderCluster(4, page_records=1)

@@ -175,6 +175,7 @@ def test_a_log_with_evicted_entries_behaves_like_one_in_memory(drawn, data) -> N
 @pytest.mark.parametrize(
     ("upto", "entries_kept", "bytes_kept", "evicted"), [(5, 2, 9, 3), (5, 9, 1, 4), (2, 0, 0, 2), (5, 9, 9, 0)]
 )
+@pytest.mark.detects("evict-only-what-is-flushed")
 def test_eviction_keeps_the_end_within_both_limits_and_all_that_is_not_flushed(upto, entries_kept, bytes_kept, evicted):
     five = stored_log(entries(1, 1, 1, 1, 1, 1), entries(1, 1, 1, 1, 1, 1))
     five.evict(upto, entries_kept, bytes_kept)

@@ -8,6 +8,7 @@ from tests.support import golden
 
 
 @pytest.mark.parametrize("path", golden.scripts("raft"), ids=lambda path: path.stem)
+@pytest.mark.detects("own-term-commits", "learner-wakes-its-group")
 def test_script(path: Path) -> None:
     assert golden.played(path) == path.read_text(encoding="utf-8"), "rewrite it and read the difference"
 

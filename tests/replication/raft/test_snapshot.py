@@ -180,6 +180,7 @@ def test_a_snapshot_that_no_follower_needs_any_more_is_closed() -> None:
     assert effects.snapshots_done == [N3] and not effects.send
 
 
+@pytest.mark.detects("chunks-roll-on-in-order")
 def test_a_newer_snapshot_is_sent_from_its_beginning() -> None:
     """The one the transfer began with is gone; the node opened a later one."""
     cluster = behind()
@@ -240,6 +241,7 @@ def test_the_next_chunk_of_a_rolling_snapshot_may_raise_the_mark() -> None:
     assert cluster["n1"].step(cluster.clock(cluster.nodes[N1]), rolling_chunk(15, 1, 2, done=True)).install == end(15)
 
 
+@pytest.mark.detects("new-snapshots-replace-staged-ones")
 def test_a_new_rolling_snapshot_replaces_one_with_the_same_mark() -> None:
     cluster = alone()
     replied(cluster, rolling_chunk(9, 1, 0))

@@ -127,6 +127,7 @@ async def test_a_backup_of_one_keyspace_contains_nothing_of_another_in_its_group
     assert b'"leader"' in stored and SECRET.encode() not in stored
 
 
+@pytest.mark.detects("rings-hide-keyspaces")
 async def test_the_ring_the_status_and_the_metrics_name_only_keyspaces_with_rights(cluster):
     user = await add_user(cluster, *may("w", prefix=b"mine:"))
     session = await user.session()
@@ -178,6 +179,7 @@ def commit(key, proof=99, left_out=0, stamp=1, origin=None, **fields):
     }
 
 
+@pytest.mark.detects("offline-commits-need-rights")
 async def test_an_offline_leader_exchanges_only_the_keys_of_its_prefix(cluster):
     user, root = await add_user(cluster, *may("rw", "multileader", b"mine:")), cluster.root.keyspace("multileader")
     fetch = {"fetch_state": peer_pb2.FetchState(id=1, limit=100, bytes_max=1 << 20)}
@@ -226,6 +228,7 @@ async def test_the_writes_of_an_offline_leader_with_a_fast_clock_wait_for_their_
     stream.cancel()
 
 
+@pytest.mark.detects("offline-ids-have-a-user")
 async def test_an_offline_leader_cannot_use_up_the_operation_ids_of_another_user(cluster):
     user = await add_user(cluster, *may("rw", "multileader", b"mine:"))
     other, group = await add_user(cluster, *may("rw", "multileader")), cluster.group_of(b"theirs:new", "multileader")

@@ -190,6 +190,7 @@ async def test_a_watch_group_is_open_to_users_who_may_read_its_name(cluster):
     ],
     ids=lambda body: next(iter(body)),
 )
+@pytest.mark.detects("ranges-are-allowed-whole", "watches-are-allowed-whole")
 async def test_a_read_or_a_range_beyond_the_prefix_is_refused(cluster, body):
     user = await add_user(cluster, *may("rw", prefix=b"mine:"), *may("r", prefix=b"z:"))
     assert is_denied(await user.call(cluster.group_of(THEIRS, "leader"), **body))
@@ -209,6 +210,7 @@ async def test_the_keyspace_is_that_of_the_partition_and_a_shared_log_shows_noth
     assert b"salary" not in (await user.call(own, feed=pb.Feed(after=position))).feed.feed
 
 
+@pytest.mark.detects("every-share-needs-rights")
 async def test_every_share_of_a_transaction_is_checked(cluster):
     user = await add_user(cluster, *may("rw"))
     own, foreign = cluster.group_of(MINE, "leader"), cluster.group_of(THEIRS, SECRET)
@@ -225,6 +227,7 @@ async def test_every_share_of_a_transaction_is_checked(cluster):
     assert await is_untouched(cluster) and await cluster.root.keyspace("leader").get(MINE) is None
 
 
+@pytest.mark.detects("conditions-need-read")
 async def test_a_write_whose_answer_depends_on_the_stored_value_needs_read(cluster):
     user, group = await add_user(cluster, *may("w", prefix=b"theirs:")), cluster.group_of(THEIRS, "leader")
     update = updates.encode(updates.Update(updates.Type.COUNTER, updates.Verb.ADD, [1]))
@@ -242,6 +245,7 @@ async def test_a_write_whose_answer_depends_on_the_stored_value_needs_read(clust
     assert (await user.kv.Transact(pb.TransactRequest(puts=puts))).committed
 
 
+@pytest.mark.detects("locks-need-write")
 async def test_a_reader_can_neither_write_nor_lock(cluster):
     user, group = await add_user(cluster, *may("r")), cluster.group_of(THEIRS, "leader")
     assert error_of(await user.call(group, read=pb.Read(keys=[THEIRS]))) is None
@@ -255,6 +259,7 @@ async def test_a_reader_can_neither_write_nor_lock(cluster):
 
 
 @pytest.mark.parametrize("client", [CLIENT, 5])
+@pytest.mark.detects("operation-ids-have-a-user")
 async def test_the_operation_ids_of_another_user_can_be_neither_used_nor_queried(cluster, client):
     ann, bob = await add_user(cluster, *may("rw")), await add_user(cluster, *may("rw"))
     key, stored = b"ids:%d" % client, client_id_of(ann.name, client)
@@ -345,6 +350,7 @@ async def test_the_cursor_of_a_wider_watch_gives_no_further_keys(cluster):
 
 
 @pytest.mark.parametrize(("prefix", "is_key"), [(b"mine:", False), (b"mine:1", True)])
+@pytest.mark.detects("positions-hide-keys")
 async def test_the_position_of_a_watch_of_expirations_contains_no_foreign_key(cluster, monkeypatch, prefix, is_key):
     name = f"expiring-{is_key}".lower()
     await cluster.root.create_keyspace(name, partitions=1)

@@ -17,6 +17,7 @@ ADMIN, READ = may("a", ""), may("r", "default")
 
 
 @pytest.mark.parametrize("call", [pb.DropKeyspaceRequest(name="default"), pb.HoldLevelRequest()], ids=["drop", "hold"])
+@pytest.mark.detects("admin-calls-use-latest-rights")
 def test_a_node_that_lags_executes_no_admin_call_with_a_revoked_right(call):
     with GatedCluster(partitions=1) as cluster:
         cluster.lock(*ADMIN)
@@ -40,6 +41,7 @@ def test_a_node_that_is_cut_off_keeps_its_rights_and_can_recover_the_cluster():
             cluster.run(cluster["n1"].call("root", pb.DropKeyspaceRequest(name="default")))
 
 
+@pytest.mark.detects("stale-rights-have-a-bound")
 def test_with_a_bound_a_node_that_is_cut_off_ends_its_watches_and_admits_clients_again_later():
     with GatedCluster(mode="multileader", partitions=1, auth=AuthConfig(stale_rights_ms_max=2_000)) as cluster:
         cluster.lock(*READ)
@@ -59,6 +61,7 @@ def test_with_a_bound_a_node_that_is_cut_off_ends_its_watches_and_admits_clients
 
 
 @pytest.mark.parametrize("is_locked", [False, True])
+@pytest.mark.detects("recovery-waits-for-peers-epoch")
 def test_a_node_that_recovers_admits_clients_once_it_has_the_metadata_of_its_peers(is_locked):
     slow_catch_up = {"raft": {"append_bytes_max": 1024, "inflight_appends_max": 1}}
     with GatedCluster(5, partitions=1, settings=slow_catch_up) as cluster:

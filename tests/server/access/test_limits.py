@@ -104,6 +104,7 @@ async def test_a_keyspace_at_its_quota_refuses_puts_and_names_the_quota(cluster,
 # ── fairness ──
 
 
+@pytest.mark.detects("connections-take-turns")
 async def test_a_quiet_client_overtakes_a_flood_without_users(tmp_path):
     async with running_cluster(tmp_path, 1) as cluster:
         flood, quiet = [await User(cluster, "").session(RawFramedSession) for _ in range(2)]

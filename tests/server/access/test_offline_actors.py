@@ -47,6 +47,7 @@ async def refusal_of_write(cluster, origin, number, dot=None, seen=None):
     return await refusal_of(await lead(user, b"eve:", {"commits": commits}))
 
 
+@pytest.mark.detects("offline-actors-need-proofs")
 async def test_the_unsent_write_of_another_offline_leader_is_not_suppressed(cluster, tmp_path):
     ada = await add_user(cluster, *may("rw", KEYSPACE, b"ada:"))
     async with await open_as(cluster, ada.name, tmp_path, "ada:") as db:

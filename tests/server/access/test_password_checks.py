@@ -37,6 +37,7 @@ async def test_an_unknown_user_costs_a_hash_like_a_wrong_password(hashed):
 
 
 @pytest.mark.parametrize(("name", "host"), [("ada", "other host"), ("root", "a")])
+@pytest.mark.detects("valid-logins-go-before-a-flood")
 async def test_a_valid_client_goes_before_a_flood(hashed, name, host):
     checks = PasswordChecks()
     flood = [checks.check(name, f"guess {number}", STORED, host) for number in range(100)]

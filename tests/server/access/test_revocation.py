@@ -51,6 +51,7 @@ def unauthenticated():
     return refused(Unauthenticated, grpc.StatusCode.UNAUTHENTICATED)
 
 
+@pytest.mark.detects("waiting-reads-are-revoked")
 async def test_a_revoked_right_ends_watches_and_polls_and_leaves_the_others(cluster):
     lost, kept = may("r", prefix=b"mine:"), may("r", prefix=b"kept:")
     user, group = await add_user(cluster, *lost, *kept, node="n2"), cluster.group_of(b"kept:key", "leader")
@@ -113,6 +114,7 @@ async def test_the_end_of_a_login_ends_its_sessions_and_streams(cluster, kind, a
             await call
 
 
+@pytest.mark.detects("expired-tokens-end-streams")
 async def test_a_token_that_expires_ends_its_watch(cluster):
     user, token, now = await add_user(cluster, *may("r")), format_token(bytes(RANDOM_BYTES)), cluster.one.now
     await change(

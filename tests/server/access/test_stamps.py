@@ -33,6 +33,7 @@ def read_at(cluster, node, stamp):
     return cluster.run(cluster[node].submit("app", ReadRequest(group, [b"k"], SNAPSHOT, as_of=stamp)))
 
 
+@pytest.mark.detects("users-do-not-advance-clocks")
 def test_no_request_with_a_future_stamp_shortens_a_ttl(cluster):
     node, db = cluster["n1"], cluster.client()
     db.create_keyspace("causal", mode="multileader", partitions=1)

@@ -85,6 +85,7 @@ async def test_an_open_cluster_is_locked_on_all_nodes_and_stays_locked_after_a_r
         await until(lambda: "ada" not in restarted.gate.authenticator.access.users, "n3 never caught up")
 
 
+@pytest.mark.detects("founded-locked-is-never-open")
 async def test_a_node_admits_no_client_until_it_has_locked_a_new_cluster(tmp_path):
     cluster = InProcessCluster(tmp_path, 1, auth=AuthConfig(root_password_file=str(tmp_path / "password")), raft=QUICK)
     try:

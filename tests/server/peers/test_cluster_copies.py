@@ -74,6 +74,7 @@ async def copy(original, tmp_path, request):
 
 
 @pytest.mark.parametrize("copy", ["as founded", "with a member list"], indirect=True)
+@pytest.mark.detects("copies-avoid-stored-addresses")
 async def test_a_copy_that_starts_node_by_node_never_reaches_the_original(original, copy):
     await original.stop("n1")  # the others would take the copy of n1 for a node that has moved
     (copy.folder / "n2" / ADDRESS_FILE).unlink()  # as in a directory of an older version
@@ -101,6 +102,7 @@ async def test_a_member_without_a_line_is_found_when_it_connects(copy):
     await until_stored(copy, [line.peer for line in copy.members])
 
 
+@pytest.mark.detects("duplicates-are-refused")
 async def test_a_copy_of_a_running_member_is_refused_and_ends(original, copy):
     peers = [original.runtimes[name].node.liveness for name in ("n2", "n3")]
     await until(lambda: all(each.is_up("n1") for each in peers), "n1 is not connected")

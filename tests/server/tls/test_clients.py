@@ -91,6 +91,7 @@ async def refusal_of(url):
     return str(caught.value)
 
 
+@pytest.mark.detects("plain-calls-are-refused")
 async def test_errors_name_the_cause(library, authority, address, tmp_path):
     other = Authority(tmp_path)
     by_name = address.replace("127.0.0.1", "localhost")
@@ -131,6 +132,7 @@ async def test_the_origin_has_the_address_and_the_verified_name(cluster, authori
         assert origin.address.startswith("127.0.0.1:") and origin[1:] == expected
 
 
+@pytest.mark.detects("joining-needs-a-node-certificate")
 async def test_only_a_node_may_ask_to_join(authority, address):
     async def join(cert):
         async with open_channel(address, TlsFiles(authority.ca, cert).load(), grpc_transport.OPTIONS) as channel:

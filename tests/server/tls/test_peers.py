@@ -49,6 +49,7 @@ async def is_admitted(cluster, context):
     return bool(greetings)
 
 
+@pytest.mark.detects("peers-have-node-certificates", "plain-connections-are-refused")
 async def test_only_the_certificate_of_a_node_opens_the_peer_port(cluster, authority, tmp_path, caplog):
     def context(cert):
         return TlsFiles(authority.ca, cert).load().client_context()
@@ -66,6 +67,7 @@ async def test_only_the_certificate_of_a_node_opens_the_peer_port(cluster, autho
 
 
 @pytest.mark.parametrize("fault", ["another host", "no node", "plain"])
+@pytest.mark.detects("host-names-are-verified")
 async def test_a_node_sends_nothing_to_an_impostor(cluster, authority, fault, monkeypatch, caplog):
     if fault == "no node":
         monkeypatch.setattr(making, "NODE_UNIT", "web servers")

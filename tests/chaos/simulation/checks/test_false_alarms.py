@@ -20,6 +20,7 @@ from kvstore.sim.scheduler import SECOND
 from tests.support.chaos.checked_cluster import Checked
 
 
+@pytest.mark.detects("dropped-groups-may-answer")
 def test_a_response_may_come_from_a_group_that_the_same_step_has_dropped():
     run = Checked("leader")
     machine = run.machines[0]
@@ -31,6 +32,7 @@ def test_a_response_may_come_from_a_group_that_the_same_step_has_dropped():
     run.invariants.replied(machine, unobserved, answer, run.cluster.now)
 
 
+@pytest.mark.detects("damaged-places-are-not-read")
 def test_damaged_group_metadata_is_not_decoded_while_all_nodes_are_down():
     cluster = Checked("leader").cluster
     cluster.inject(Crash(tuple(cluster.names)))
@@ -38,6 +40,7 @@ def test_damaged_group_metadata_is_not_decoded_while_all_nodes_are_down():
     assert not FaultLimits(cluster).may_flip_bits(cluster.names[0])
 
 
+@pytest.mark.detects("founders-may-recover")
 def test_a_node_that_counts_as_wiped_may_recover_on_an_intact_disk():
     """That happens to a founder whose heartbeats were lost. Here the simulator's record of a real loss is erased."""
     run = Checked("leader")
@@ -57,6 +60,7 @@ def test_a_node_that_counts_as_wiped_may_recover_on_an_intact_disk():
     assert is_recovering()
 
 
+@pytest.mark.detects("checks-pass-damaged-rows")
 def test_a_coordinator_with_a_damaged_row_may_return_that_of_other_replicas():
     run = Checked("leaderless")
     machine, read = run.machines[0], ReadRequest(run.group, [b"k"])
@@ -72,6 +76,7 @@ def test_a_coordinator_with_a_damaged_row_may_return_that_of_other_replicas():
     run.invariants.replied(machine, read, answer, run.cluster.now)
 
 
+@pytest.mark.detects("collected-tombstones-were-on-disk")
 def test_a_delete_was_on_the_disks_that_have_collected_its_tombstone():
     run = Checked("leaderless")
     run.call(run.machines[0], run.write(1))

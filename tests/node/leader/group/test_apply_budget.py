@@ -11,6 +11,7 @@ from kvstore.node.leader.state.mvcc_store import PartitionRows
 from kvstore.testing import SimCluster
 
 
+@pytest.mark.detects("budget-counts-open-entries")
 def test_clients_take_turns():
     unapplied = set()
     budget = ApplyBudget(unapplied)
@@ -32,6 +33,7 @@ def test_clients_take_turns():
 
 
 @pytest.mark.parametrize("partitions", [1, 8])
+@pytest.mark.detects("writes-keep-their-turn")
 def test_a_delete_does_not_overtake_updates_of_its_key_but_other_writes_do(monkeypatch, partitions):
     monkeypatch.setattr("kvstore.node.leader.group.apply_budget.ROWS_MAX", 1)
 
@@ -70,6 +72,7 @@ def test_updates_of_a_large_set_are_spread_over_entries_and_keep_their_order(mon
     assert sum(sizes) == 150 and max(sizes) < 2 * 32
 
 
+@pytest.mark.detects("cached-stamps-follow-writes", "cached-stamps-end-with-flushes")
 def test_conditions_read_a_large_value_once_and_see_later_writes(monkeypatch):
     reads, read = [], PartitionRows.read
 

@@ -74,6 +74,7 @@ def cluster():
     return Cluster()
 
 
+@pytest.mark.detects("archives-stay-with-later-group")
 def test_the_source_opens_the_partition_again_after_a_lost_disk(cluster):
     run_until_stage(cluster, Stage.ADOPTING)
     cluster.crash("n4")  # so the source does not drop the partition

@@ -100,6 +100,7 @@ def test_evicted_writes_of_a_quiet_keyspace_reach_its_archive(trial):
     assert trial.watched(20) == keys
 
 
+@pytest.mark.detects("damaged-entries-are-cut")
 def test_a_follower_gets_a_snapshot_if_an_evicted_entry_is_damaged(trial):
     trial.cluster.kill(trial.follower)
     trial.write(trial.quiet, 150)

@@ -87,6 +87,7 @@ def assert_no_leftovers(cluster):
             assert {int.from_bytes(key[1:5], "big") for key in keys} <= known
 
 
+@pytest.mark.detects("adopted-rows-leave-the-source")
 def test_the_rows_stay_where_they_are(cluster):
     partition = cluster.group_of(KEY)
     data = [node.replicas.partition(partition).data for node in cluster.nodes.values()]
@@ -122,6 +123,7 @@ def test_a_cursor_continues_across_hand_overs_and_restarts(cluster):
     assert changes(cluster, cursor)[0] == [b"1", b"2", b"3"]
 
 
+@pytest.mark.detects("no-reads-after-the-seal")
 def test_a_sealed_partition_serves_nothing_and_a_cancelled_hand_over_opens_it_again(cluster):
     before, leader = carriers(cluster), cluster.leader_of(KEY)
     begin(cluster)
@@ -143,6 +145,7 @@ def test_a_sealed_partition_serves_nothing_and_a_cancelled_hand_over_opens_it_ag
     assert isinstance(cluster.answer(leader, cluster.put(KEY, b"open")), Written)
 
 
+@pytest.mark.detects("unseal-only-what-is-cancelled")
 def test_a_new_leader_of_the_source_keeps_the_seal(cluster):
     """Replicas may have reported it already."""
     leader, partition = cluster.leader_of(KEY), cluster.group_of(KEY)
@@ -161,6 +164,7 @@ def test_a_new_leader_of_the_source_keeps_the_seal(cluster):
 
 @pytest.mark.parametrize("crashed", [("n1",), ("n1", "n2", "n3")], ids=" ".join)
 @pytest.mark.parametrize("after_steps", range(0, 90, 15))
+@pytest.mark.detects("adoption-rewrites-the-index")
 def test_restarts_at_any_step_lose_nothing(cluster, crashed, after_steps):
     begin(cluster)
     run_until_stage(cluster, Stage.SEALING)

@@ -68,6 +68,7 @@ def test_the_log_of_a_group_that_has_adopted_a_partition_is_not_sent_beside_its_
     assert read(cluster, new) == b"first"
 
 
+@pytest.mark.detects("history-reaches-running-watches")
 def test_the_history_reaches_back_to_the_cursor_of_a_running_watch():
     cluster = founded(6, values=0)
     _, cursor = changes(cluster, b"")

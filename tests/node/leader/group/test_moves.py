@@ -93,6 +93,7 @@ def test_a_dead_replica_is_replaced():
     assert raft_of(cluster, new).recovery is None and read(cluster, new) == b"first"
 
 
+@pytest.mark.detects("promotion-after-catch-up")
 def test_a_change_waits_for_its_learner_and_can_be_cancelled():
     cluster = founded()
     before, (new,) = replicas(cluster), others(cluster)
@@ -111,6 +112,7 @@ def test_a_change_waits_for_its_learner_and_can_be_cancelled():
 
 @pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
 @pytest.mark.parametrize("step", [0, 1])
+@pytest.mark.detects("copies-to-dead-nodes-are-cancelled")
 def test_a_change_is_cancelled_when_its_new_node_is_declared_dead(mode, step):
     cluster = founded(values=0, mode=mode)
     before, (new,) = replicas(cluster), others(cluster)
@@ -185,6 +187,7 @@ def test_the_leader_follows_the_order_of_the_replicas_and_avoids_drained_nodes()
     assert cluster.nodes[after[0]].leads_nothing
 
 
+@pytest.mark.detects("configuration-is-stored")
 def test_the_voters_of_group_0_change_and_the_other_nodes_are_learners():
     cluster = founded(5, values=0)
     begin(cluster, ["n4", "n5", "n1"], METADATA_GROUP)
@@ -214,6 +217,7 @@ def test_a_cursor_continues_on_new_replicas(single_groups):
         assert changes(cluster, cursor)[0] == values
 
 
+@pytest.mark.detects("moved-history-has-no-gap")
 def test_the_history_that_moves_is_limited_and_has_no_gap(monkeypatch):
     monkeypatch.setattr(snapshot_parts, "GROUP_BYTES_MAX", 3_500)
     monkeypatch.setattr(snapshot_parts, "WORK_PER_PART", 2)
@@ -238,6 +242,7 @@ def test_a_long_log_is_not_replayed(monkeypatch):
     assert raft_of(cluster, new).log_start.index > 3 and read(cluster, new) == b"first"
 
 
+@pytest.mark.detects("new-replicas-recover")
 def test_a_new_replica_neither_votes_nor_serves_reads_before_it_has_recovered():
     cluster = founded()
     (new,) = others(cluster)
@@ -249,6 +254,7 @@ def test_a_new_replica_neither_votes_nor_serves_reads_before_it_has_recovered():
     assert found.receipt.node != new
 
 
+@pytest.mark.detects("learners-are-new-replicas")
 def test_a_replica_from_an_earlier_time_is_not_promoted(monkeypatch):
     """Its node deletes it as soon as it gets the metadata, and here it would be the only voter."""
     cluster = founded(3)

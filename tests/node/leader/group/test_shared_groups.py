@@ -137,6 +137,7 @@ def test_a_dropped_keyspace_leaves_no_rows_and_no_entry_for_it(cluster: SteppedC
     assert not cluster.failures
 
 
+@pytest.mark.detects("snapshots-have-all-partitions")
 def test_a_replica_that_was_down_gets_all_partitions_in_a_snapshot(cluster: SteppedCluster) -> None:
     put_all(cluster, b"old")
     away = next(name for name in cluster.names if name != cluster.leader_of(KEYS[0]))

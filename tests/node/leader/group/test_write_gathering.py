@@ -36,6 +36,7 @@ def time_of_a_write(cluster, mode, timeout):
 
 
 @pytest.mark.parametrize("mode", ["leader", "multileader", "leaderless"])
+@pytest.mark.detects("busy-disks-take-own-writes")
 def test_a_write_waits_only_for_the_disk_writes_before_it(mode):
     with SimCluster(seed=1) as cluster:
         assert time_of_a_write(cluster, mode, timeout=1) < 0.11

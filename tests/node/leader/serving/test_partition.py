@@ -161,6 +161,7 @@ def test_no_early_answer_if_a_transaction_of_an_earlier_leader_may_delay_the_wri
     assert isinstance(found, Found) and b"500" in found.versions
 
 
+@pytest.mark.detects("late-reads-tell-their-age")
 def test_a_read_that_waited_for_its_confirmation_states_its_age() -> None:
     cluster = SteppedCluster(raft=RaftConfig(lease_reads=False))
     cluster.run(FOUNDED_MS)

@@ -154,6 +154,7 @@ def test_one_step_archives_a_limited_number_of_runs(cluster, monkeypatch):
     assert keys == 3 * [key for key in KEYS if cluster.group_of(key) == group]
 
 
+@pytest.mark.detects("spanning-writes-are-checked")
 def test_a_partition_in_another_group_refuses_the_whole_request(cluster):
     other = next(name for name in cluster.names if name != cluster.leader)
     cluster.request("n1", HandOverRequest(cluster.group_of(cluster.other_key), other))
@@ -184,6 +185,7 @@ def test_a_lock_refuses_only_writes_of_its_key(cluster):
     assert isinstance(cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v", free))), Written)
 
 
+@pytest.mark.detects("spanning-reads-await-decisions")
 def test_a_prepared_transaction_refuses_writes_and_reads(cluster):
     prepare(cluster, cluster.other_key)
     cluster.run(20)
@@ -224,6 +226,7 @@ def test_only_a_new_snapshot_covers_the_keyspace(cluster, spans):
     assert not covers_keyspace(cluster, spans=spans, as_of=cluster.nodes[cluster.leader].clock.latest)
 
 
+@pytest.mark.detects("covering-snapshots-await-preparations")
 def test_a_snapshot_does_not_cover_a_keyspace_with_a_two_phase_commit(cluster):
     prepare(cluster, cluster.other_key)
     cluster.step(cluster.leader, [])
@@ -297,6 +300,7 @@ def test_a_few_writes_in_each_of_many_partitions_wait_longer_for_their_flush(par
     assert (state.dirty_rows, state.dirty_bytes, state.flushing_bytes, state.flushed) == (0, 0, 0, state.applied)
 
 
+@pytest.mark.detects("no-writes-after-the-seal")
 def test_a_partition_that_is_being_sealed_refuses_writes(cluster):
     other = next(name for name in cluster.names if name != cluster.leader)
     cluster.request("n1", HandOverRequest(cluster.group_of(cluster.other_key), other))
@@ -360,6 +364,7 @@ def shares_for(cluster, sequence, *keys, snapshot=0, **fields):
     }
 
 
+@pytest.mark.detects("batched-commits-are-admitted")
 def test_a_batch_of_commits_leaves_those_undecided_that_cannot_be_logged_at_once(cluster):
     prepare(cluster, KEYS[0])
     cluster.run(50)

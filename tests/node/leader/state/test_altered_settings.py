@@ -53,6 +53,7 @@ def decisions(replica, past):
 
 
 @pytest.mark.parametrize("seed", range(12))
+@pytest.mark.detects("longer-history-begins-at-the-change", "shorter-history-waits-for-the-flush")
 def test_replicas_agree_and_never_misread_the_past(seed):
     rng = Random(seed)
     log, steady, replica = History(rng), Replica(), Replica()

@@ -66,6 +66,7 @@ def draw_log(rng, length):
 
 
 @pytest.mark.parametrize("history", [(0, 0), (3, 60)])
+@pytest.mark.detects("replies-wait-for-their-client", "replies-are-flushed")
 def test_each_edit_applies_once_and_retries_get_its_reply_whatever_crashes(history):
     for seed in range(25):
         rng, replica, reached = Random(seed), Replica(history), 0
@@ -85,6 +86,7 @@ def test_each_edit_applies_once_and_retries_get_its_reply_whatever_crashes(histo
                 replica.crash(survives=rng.random() < 0.5)
 
 
+@pytest.mark.detects("redone-deletions-are-unconditional")
 def test_a_deletion_is_redone_after_its_row_is_gone():
     steps = [(b"a", edits.Append(b"1")), (b"a", edits.Expire(expires=1, if_expiring=True)), (b"z", edits.Append(b"1"))]
     replica = Replica((0, 0))
@@ -100,6 +102,7 @@ def test_a_deletion_is_redone_after_its_row_is_gone():
         assert not replica.state.is_consistent
 
 
+@pytest.mark.detects("replies-belong-to-their-key")
 def test_a_reply_is_for_its_key_only_and_is_removed_with_its_operation():
     replica = Replica((0, 0))
     for number in range(1, 50):

@@ -181,6 +181,7 @@ class Log:
 
 
 @pytest.mark.parametrize("seed", range(12))
+@pytest.mark.detects("partitions-ahead-skip", "opened-by-the-log", "joint-outcome-is-recorded", "all-shares-or-none")
 def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None:
     rng = Random(seed)
     log, replica = Log(rng), Replica()
@@ -217,6 +218,7 @@ def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None
 
 
 @pytest.mark.parametrize("seed", range(40))
+@pytest.mark.detects("outcomes-outlast-the-group-flush", "replay-finds-earlier-outcomes")
 def test_a_crash_changes_nothing_if_the_log_has_retries_of_forgotten_operations(seed: int) -> None:
     """No leader admits them. They are executed again, so an operation has two answers, and a replay needs both."""
     rng = Random(seed)
@@ -248,6 +250,7 @@ def _check_rows(replica: Replica) -> None:
     assert {int.from_bytes(key[1:5], "big") for key in rows} <= known
 
 
+@pytest.mark.detects("stamp-of-the-flushed-index")
 def test_the_row_of_a_group_has_the_time_of_its_index() -> None:
     """Entries that are applied again must find the time as it was, although the flush ended later than it began."""
     first, later = 1000 * SECOND, 5000 * SECOND
@@ -476,6 +479,7 @@ def test_an_entry_is_refused_by_releases_that_do_not_know_it(monkeypatch: pytest
 
 @pytest.mark.parametrize("is_opened", [False, True])
 @pytest.mark.parametrize("joint", [0, 1])
+@pytest.mark.detects("stamp-moves-between-entries")
 def test_validation_does_not_depend_on_how_a_replica_applied_earlier_puts_of_the_entry(is_opened, joint):
     """Without history, a missing key counts as unchanged only for snapshots that include the previous entry."""
     replica, opening = Replica(), OpenPartitions(1, 1, PartitionSettings(1, 0, 0, 1 << 20))
@@ -512,6 +516,7 @@ def _random_writes(rng: Random, state: SharedState, sequence: int, stamp: int) -
     return shares, stamp + 4
 
 
+@pytest.mark.detects("checks-at-the-entrys-time")
 def test_the_short_paths_for_conditions_and_checks_have_the_results_of_the_general_ones(monkeypatch):
     rng, short, general, stamp = Random(1), Replica(), Replica(), SECOND
     opening = GroupEntry(stamp, stamp, 0, [], [OpenPartitions(1, 2, PartitionSettings(1, 3, 600, 1 << 20))])

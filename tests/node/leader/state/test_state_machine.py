@@ -426,6 +426,7 @@ def test_a_short_page_does_not_examine_every_write_in_memory() -> None:
     assert 0 < Bound.comparisons < 100
 
 
+@pytest.mark.detects("expired-rows-wait")
 def test_an_expired_row_stays_for_entries_that_a_restart_applies_again() -> None:
     def entry(index, seconds, *commands):
         batches = [encode(batch_of(1, 0, list(commands)))] if commands else []

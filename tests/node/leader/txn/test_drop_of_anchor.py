@@ -73,6 +73,7 @@ def test_a_drop_is_refused_while_a_participant_is_down(tmp_path):
         assert db.keyspace("b").get("key") == b"value"
 
 
+@pytest.mark.detects("drops-need-every-partition")
 def test_a_keyspace_without_a_majority_is_dropped_only_by_force():
     with SimCluster(3) as cluster:
         db = cluster.client()
@@ -107,6 +108,7 @@ def test_partitions_that_are_asked_late_do_not_count_as_lost(monkeypatch, undeli
 
 
 @pytest.mark.parametrize("is_abandoned", [False, True])
+@pytest.mark.detects("drops-fence-commits", "drops-name-the-revision")
 def test_a_commit_during_a_drop_is_refused_or_stays(monkeypatch, is_abandoned):
     prepare = drop_keyspace.DropPreparation.run
     committed = []

@@ -22,6 +22,7 @@ async def get_with_lock(space):
 
 
 @pytest.mark.parametrize(("check", "observe"), [(get, get), (get, scan), (scan, get), (get, get_with_lock)])
+@pytest.mark.detects("expired-reads-wait")
 def test_a_reader_that_finds_the_value_expired_also_finds_the_commit(check, observe):
     async def write_under_lease():
         async with writer.transaction() as tx:

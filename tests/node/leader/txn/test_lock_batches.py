@@ -40,6 +40,7 @@ def alone(cluster, key, request):
     return ReadRequest(cluster.group_of(key), [key], lock=encode(request))
 
 
+@pytest.mark.detects("batched-locks-are-free")
 def test_each_key_gets_its_value_and_the_age_of_its_transaction(cluster):
     cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v", KEYS[:1])))
     follower = next(name for name in cluster.names if name != cluster.leader)
@@ -64,6 +65,7 @@ def test_a_transaction_that_was_wounded_or_has_ended_gets_no_lock(cluster):
     assert grants(cluster, [(key, lock(1, started=9)), (key, lock(2, started=1))]) == [None, None]
 
 
+@pytest.mark.detects("transactions-have-one-age")
 def test_a_repeated_request_keeps_the_age_of_its_transaction(cluster):
     (first,) = grants(cluster, [(KEYS[0], lock(1))])
     cluster.run(50)
@@ -71,6 +73,7 @@ def test_a_repeated_request_keeps_the_age_of_its_transaction(cluster):
     assert cluster.answer(cluster.leader, alone(cluster, KEYS[0], lock(1))).receipt.stamp == first.started
 
 
+@pytest.mark.detects("batched-locks-await-writes")
 def test_a_key_of_a_prepared_transaction_gets_no_result(cluster):
     prepare(cluster, cluster.other_key)
     cluster.run(20)

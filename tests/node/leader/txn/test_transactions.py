@@ -183,6 +183,7 @@ def test_a_transaction_begun_after_a_commit_sees_it_although_its_stamp_is_ahead_
     assert isinstance(found, Found) and bank.read(bank.b, found.receipt.stamp)[1] == b"2"
 
 
+@pytest.mark.detects("decided-after-prepared")
 def test_a_transaction_is_later_than_the_writes_of_a_participant_whose_clock_is_ahead(bank: Bank) -> None:
     ahead = bank.read(bank.b)[2] + (8_000 << COUNTER_BITS)
     earlier = bank.commit(bank.share({}, {bank.b: b"1"}, snapshot=ahead))

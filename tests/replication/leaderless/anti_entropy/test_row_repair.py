@@ -28,6 +28,7 @@ def test_a_wiped_replica_is_a_new_actor_so_that_its_lost_writes_do_not_look_repl
     assert sorted(cluster.tables[N2].known(KEY).values) == [b"later", b"sent and not on our disk"]
 
 
+@pytest.mark.detects("recovering-is-no-answer")
 def test_a_wiped_replica_counts_for_nothing_until_it_is_whole_again() -> None:
     cluster = LeaderlessCluster(batch_records_max=2)
     cluster.crash(N3)

@@ -1,5 +1,7 @@
 """Rounds: votes are cast once and count when they are on disk; records older than a completed round are dropped."""
 
+import pytest
+
 from kvstore.core.ids import Index
 from kvstore.replication.leaderless.tombstone_gc import GcEpochs
 
@@ -28,6 +30,7 @@ def test_records_pass_as_read_after_a_vote_once_that_is_on_disk() -> None:
     assert rounds.tag == 6
 
 
+@pytest.mark.detects("old-records-are-dropped")
 def test_records_older_than_a_completed_round_are_dropped() -> None:
     rounds = GcEpochs(2, 0, needs_floor=False)
     assert rounds.accepts(0)
@@ -40,6 +43,7 @@ def test_records_older_than_a_completed_round_are_dropped() -> None:
     assert (rounds.voted, rounds.collected) == (7, 7)
 
 
+@pytest.mark.detects("lost-disk-needs-floor")
 def test_a_replica_without_its_floor_accepts_nothing() -> None:
     rounds = GcEpochs(0, 0, needs_floor=True)
     assert not rounds.accepts(0) and not rounds.accepts(9)

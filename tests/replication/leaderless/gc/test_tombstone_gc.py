@@ -279,6 +279,7 @@ def test_a_write_after_the_vote_stays() -> None:
     assert cluster.found(read).values == [b"new"]
 
 
+@pytest.mark.detects("sent-again-is-read-again")
 def test_a_waiting_write_is_resent_with_the_current_record() -> None:
     """Its first message is lost; when the next one is sent, its value is deleted and collected."""
     cluster = LeaderlessCluster(3, collect_after_ms=0)
@@ -339,6 +340,7 @@ def test_a_read_beside_a_damaged_row_ignores_records_older_than_the_own_vote() -
     assert cluster.found(read).values == []
 
 
+@pytest.mark.detects("answers-do-not-outlast-rounds")
 def test_a_read_drops_responses_from_before_a_round() -> None:
     """A read that began before the delete, and ends after the collection, must not find the old value."""
     cluster = LeaderlessCluster(3, collect_after_ms=0)
