@@ -18,15 +18,16 @@ kvstore_venv() {
         return 0
     fi
     if command -v flock >/dev/null 2>&1; then
-        exec {lock}>"$kvstore_root/.venv.lock"
-        flock "$lock"
+        lock=held
+        exec 9>"$kvstore_root/.venv.lock"  # bash 3.2, which macOS has, cannot choose the number
+        flock 9
     fi
     local status=0
     if ! _kvstore_is_fresh "$kind"; then  # again: another script may have done it while we waited
         _kvstore_install "$kind" || status=$?
     fi
     if [ -n "$lock" ]; then
-        exec {lock}>&-
+        exec 9>&-
     fi
     return "$status"
 }
@@ -95,6 +96,7 @@ _kvstore_find_python() {
     {
         echo "kvstore needs Python 3.11 or later with its venv module, and found none."
         echo "Tried:${seen:- nothing called python}. On Debian or Ubuntu: apt install python3.11 python3.11-venv"
+        echo "On macOS: brew install python"
     } >&2
     return 1
 }

@@ -14,6 +14,7 @@ Layers of the codebase. A package imports only itself and packages of lower laye
 layer, never a higher layer. Layers 0 to 3 and `kvstore.sim` do no I/O: they import no asyncio, sockets, threads,
 clocks, random numbers, grpc or lmdb. I/O is done behind four interfaces: `kvstore/storage/lmdb_engine/`,
 `kvstore/tls/`, `kvstore/server/` and `kvstore/client/`. Within layer 5, `kvstore.gateway` is above `kvstore.local`.
+Those that do I/O find the differences between operating systems in `kvstore.system`, which imports only layer 0.
 
     7  chaos · bench · cluster                          fault-injection tests · benchmarks · scripts, example clusters
     6  kvstore.cli · kvstore.testing                    command line and shell · test support for applications

@@ -21,7 +21,7 @@
     terminal.py            standard streams, colours, line folding, the progress bar
     file_formats/          the files that import reads and export writes
     node_process.py        runs a node in this process
-    programs.py            runs programs of the user; supervisor.py is their parent process and ends them with kvstore
+    programs.py            runs programs of the user, which end with kvstore
 
 Start-up time matters: `kvstore get` imports neither rich nor prompt_toolkit, and imports the client only when it
 connects.

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from kvstore.cli.global_options import GlobalOptions
 from kvstore.cli.passwords import login_for
 from kvstore.core.errors import ConfigError, KvError, NotConnected
+from kvstore.system import IS_POSIX
 
 if TYPE_CHECKING:
     from kvstore.client.sync.client import Client
@@ -107,6 +108,8 @@ class Connection:
 
 def local_cluster_at(endpoints: tuple[str, ...]) -> str | None:
     """Return the name of the local cluster that has one of these addresses, or None."""
+    if not IS_POSIX:
+        return None
     from kvstore.client.config import parse_url
     from kvstore.local.clusters import list_clusters
 

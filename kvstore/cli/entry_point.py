@@ -27,6 +27,7 @@ from kvstore.cli.help import ALIASES
 from kvstore.cli.registry import Availability, CliCommand, Parsed, Registry
 from kvstore.cli.terminal import Terminal
 from kvstore.core.errors import KvError
+from kvstore.system import IS_POSIX
 
 T = TypeVar("T")
 TAB_TIMEOUT_S = 0.3
@@ -104,6 +105,8 @@ def names_for_tab(given: Mapping[str, Any]) -> NameSources:
 
 
 def _nodes(given: Mapping[str, Any]) -> Iterable[str]:
+    if not IS_POSIX:
+        return ()
     from kvstore.local.clusters import attach
 
     try:
@@ -113,6 +116,8 @@ def _nodes(given: Mapping[str, Any]) -> Iterable[str]:
 
 
 def _clusters() -> Iterable[str]:
+    if not IS_POSIX:
+        return ()
     from kvstore.local.clusters import list_clusters
 
     return [cluster.name for cluster in list_clusters()]

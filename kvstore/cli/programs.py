@@ -6,11 +6,11 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from subprocess import PIPE, Popen, TimeoutExpired
+from subprocess import PIPE, Popen, TimeoutExpired, run
 from types import TracebackType
 from typing import Any, Self
 
-from kvstore.cli import supervisor
+from kvstore.system import IS_POSIX, supervisor
 
 _COMMAND = (sys.executable, "-I", "-S", str(Path(supervisor.__file__)))
 
@@ -21,7 +21,7 @@ class Program:
     def __init__(
         self,
         words: Sequence[str],
-        environment: Mapping[bytes, bytes] | None = None,
+        environment: Mapping[str, str] | None = None,
         until: float | None = None,
         **streams: Any,
     ) -> None:
@@ -65,9 +65,12 @@ class Program:
         self.process.wait()
 
 
-def run_line(line: str, stdin: bytes | None = None, environment: Mapping[bytes, bytes] | None = None,
+def run_line(line: str, stdin: bytes | None = None, environment: Mapping[str, str] | None = None,
              *, captured: bool = False) -> tuple[int, bytes]:  # fmt: skip
     """Run a command line with the system shell. Return its exit status, and its output if `captured` is set."""
+    if not IS_POSIX:  # without a supervisor
+        done = run(line, shell=True, input=stdin, env=environment, stdout=PIPE if captured else None, check=False)
+        return done.returncode, done.stdout or b""
     streams = {"stdin": None if stdin is None else PIPE, "stdout": PIPE if captured else None}
     with Program(["/bin/sh", "-c", line], environment, **streams) as running:
         output, _ = running.process.communicate(stdin)

@@ -10,6 +10,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import BinaryIO
 
+from kvstore.system import terminal_shows_colors
+
 STYLES = {
     "good": "32",
     "bad": "31;1",
@@ -53,7 +55,7 @@ class Terminal:
             sys.stdin.isatty(),
             sys.stdout.isatty(),
             sys.stderr.isatty(),
-            color=sys.stdout.isatty() and os.environ.get("TERM") != "dumb" and not os.environ.get("NO_COLOR"),
+            color=sys.stdout.isatty() and terminal_shows_colors() and not os.environ.get("NO_COLOR"),
         )
 
     @property

@@ -7,12 +7,12 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import partial
 from math import inf
 from typing import NamedTuple
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.text_format import seconds_from
+from kvstore.system.clock import seconds_since_boot
 
 SECONDS_MAX = 4e9
 """Longer durations count as this one, 126 years: gRPC takes no longer timeout."""
@@ -26,11 +26,7 @@ class Clocks(NamedTuple):
     """Seconds since 1970."""
 
 
-_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
-"""A clock that continues while the machine is suspended, because locks expire meanwhile. On Windows `monotonic` does
-so.
-"""
-MACHINE = Clocks(time.monotonic if _BOOTTIME is None else partial(time.clock_gettime, _BOOTTIME), time.time)
+MACHINE = Clocks(seconds_since_boot, time.time)
 clocks: ContextVar[Clocks] = ContextVar("kvstore_clocks", default=MACHINE)
 
 

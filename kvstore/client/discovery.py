@@ -7,7 +7,6 @@ folder to which no other user can write, because they decide where the client co
 """
 
 import os
-import stat
 import tempfile
 from pathlib import Path
 
@@ -15,6 +14,8 @@ import msgspec
 
 from kvstore.core.errors import WrongCluster
 from kvstore.core.ids import has_same_origin
+from kvstore.system import IS_POSIX
+from kvstore.system.files import is_private_folder
 
 
 class RunningCluster(msgspec.Struct, frozen=True):
@@ -64,20 +65,14 @@ def registered(folder: Path | None = None) -> list[RunningCluster]:
 
     Clusters without a data folder are left out: a registration may outlive a machine's temporary files.
     """
+    if not IS_POSIX:
+        return []
     place = registration_folder() if folder is None else folder
-    if not _is_private(place):
+    if not is_private_folder(place):
         return []
     found = (_registration(file) for file in sorted(place.glob("*.json")))
     there = [each for each in found if each is not None and (is_alive(each.pid) or Path(each.dir).is_dir())]
     return sorted(there, key=lambda cluster: (-cluster.created, cluster.name))
-
-
-def _is_private(folder: Path) -> bool:
-    try:
-        facts = folder.lstat()
-    except FileNotFoundError:
-        return False
-    return stat.S_ISDIR(facts.st_mode) and facts.st_uid == os.getuid() and not facts.st_mode & 0o022
 
 
 def _registration(file: Path) -> RunningCluster | None:
@@ -89,7 +84,7 @@ def _registration(file: Path) -> RunningCluster | None:
 
 
 def is_alive(pid: int) -> bool:
-    """Return whether a process with this id exists, of any user."""
+    """Return whether a process with this id exists, of any user. Not for Windows, where signal 0 is Ctrl-C."""
     if pid <= 0:
         return False
     try:

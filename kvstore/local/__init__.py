@@ -19,3 +19,7 @@ Start reading at `cluster.py`.
 Signals are only sent to processes that were started and recorded here. A process is identified by its id together with
 its start time.
 """
+
+from kvstore.system import require_posix
+
+require_posix("an embedded database, a local cluster or a simulated one")

@@ -1,7 +1,6 @@
 """One process on this machine: starts it without ever losing track of it, identifies it, sends signals, waits for it.
 
 A process is identified by its id *and* its start time as counted by the kernel, because the id may have been reused.
-Linux only (reads /proc).
 
 The health checks query a node's HTTP port for readiness and status. They need no gRPC, which takes long to load.
 """
@@ -18,6 +17,7 @@ from typing import Any
 
 import msgspec
 
+from kvstore.system.processes import facts_of
 from kvstore.tls.certificates import TlsFiles
 from kvstore.tls.credentials import CallMetadata
 from kvstore.tls.https import http_connection
@@ -25,8 +25,6 @@ from kvstore.tls.https import http_connection
 POLL_S = 0.005
 SUSPENDED_S_MIN = 30.0
 """Two checks are less than this many seconds apart, unless this process or the machine was stopped or suspended."""
-# fields of /proc/PID/stat after the name, which may contain anything
-_NAME_END, _STATE, _THREADS, _START_TIME = ")", 0, 17, 19
 
 # The child waits for one line before it runs its program. If this process dies before the child is recorded, the line
 # never comes, `read` fails, and the child exits.
@@ -38,7 +36,7 @@ class Process(msgspec.Struct, frozen=True):
 
     pid: int
     began: int
-    """Start time in clock ticks since boot."""
+    """See `ProcessFacts.began`."""
 
     @property
     def state(self) -> str | None:
@@ -48,10 +46,10 @@ class Process(msgspec.Struct, frozen=True):
         A process is gone when its last thread has ended. Until then its ports are in use, even if it is a zombie
         already.
         """
-        fields = _stat(self.pid)
-        if fields is None or int(fields[_START_TIME]) != self.began:
+        facts = facts_of(self.pid)
+        if facts is None or facts.began not in (None, self.began):
             return None
-        return None if fields[_STATE] in "ZX" and _has_ended(self.pid) else fields[_STATE]
+        return None if facts.state in "ZX" and _has_ended(self.pid) else facts.state
 
     @property
     def is_alive(self) -> bool:
@@ -121,9 +119,9 @@ def _spawn(command: Sequence[str], stdin: int, log: Path, environment: Mapping[s
         )
     # suppresses Popen's warning about a running child; `Process` waits for it, possibly in another process
     child.returncode = 0
-    fields = _stat(child.pid)
-    assert fields is not None, "a child exists until it is reaped, even if it has ended"
-    return Process(pid=child.pid, began=int(fields[_START_TIME]))
+    facts = facts_of(child.pid)
+    assert facts is not None, "a child exists until it is reaped, even if it has ended"
+    return Process(pid=child.pid, began=facts.began or 0)
 
 
 def _has_ended(zombie: int) -> bool:
@@ -131,16 +129,8 @@ def _has_ended(zombie: int) -> bool:
     try:
         return os.waitpid(zombie, os.WNOHANG) != (0, 0)
     except ChildProcessError:  # not a child of this process; its parent may reap it later
-        fields = _stat(zombie)
-        return fields is None or int(fields[_THREADS]) <= 1
-
-
-def _stat(pid: int) -> list[str] | None:
-    try:
-        text = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
-    except (FileNotFoundError, ProcessLookupError):
-        return None
-    return text.rpartition(_NAME_END)[2].split()
+        facts = facts_of(zombie)
+        return facts is None or facts.threads <= 1
 
 
 def wait_until(holds: Callable[[], bool], seconds: float) -> bool:

@@ -33,7 +33,9 @@ Start reading at `main.py`, which opens a node's data directory and listeners, a
 
 import signal
 
-NODE_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1)
+from kvstore.system import IS_POSIX
+
+NODE_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1) if IS_POSIX else ()
 """The signals that the event loop of a node handles."""
 REMOVED = 9
 """The exit status of a node that was removed from its cluster. A restart ends in the same way."""

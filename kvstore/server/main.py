@@ -9,7 +9,6 @@ import resource
 import signal
 import sys
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
@@ -41,6 +40,7 @@ from kvstore.server.sessions.framed_endpoint import FramedEndpoint
 from kvstore.server.sessions.session import ServerSession, SessionStream
 from kvstore.server.storage.data_directory import is_unused, make_unused
 from kvstore.server.tls.grpc_relay import GrpcRelay
+from kvstore.system.processes import raise_file_limit
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, kv_pb2_grpc, sync_pb2, sync_pb2_grpc
 from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
 
@@ -93,7 +93,7 @@ def run(config: NodeConfig, frontend: FrontendFactory | None = None) -> int:
     if not __debug__:
         raise SystemExit("kvstore refuses to run with python -O: its assertions are safety checks")
     set_up_logs(config.log, config.node.id)
-    _raise_file_limit()
+    raise_file_limit()
     config = _within_file_limit(config)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     tune_collector()
@@ -102,13 +102,6 @@ def run(config: NodeConfig, frontend: FrontendFactory | None = None) -> int:
     except KvError as error:
         log.critical("%s", error)
         return 1
-
-
-def _raise_file_limit() -> None:
-    """Allow as many open files as the system does. With the usual 1,024, idle clients could take all of them."""
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with suppress(ValueError, OSError):  # the hard limit may exceed that of the kernel
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def _within_file_limit(config: NodeConfig) -> NodeConfig:

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.core.errors import ConfigError
+from kvstore.system.files import fsync
 from kvstore.tls.authority import KeyPair, make_authority, make_client_certificate, make_node_certificate
 
 AUTHORITY: Final = "ca"
@@ -61,7 +62,7 @@ def _files(folder: Path, name: str) -> tuple[Path, Path]:
 
 def _write(file: Path, content: bytes, mode: int) -> None:
     with file.open("wb") as opened:
-        os.fchmod(opened.fileno(), mode)
+        file.chmod(mode)
         opened.write(content)
         opened.flush()
-        os.fsync(opened.fileno())
+        fsync(opened.fileno())

@@ -3,13 +3,13 @@
 import logging
 import os
 import ssl
-import tempfile
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
 from kvstore.core.errors import ConfigError
+from kvstore.system.files import secret_file
 from kvstore.tls.pem import blocks_of, read_file
 
 NODE_UNIT: Final = "kvstore-node"
@@ -150,15 +150,6 @@ def is_node_certificate(certificate: Description | None) -> bool:
 
 
 def _load_chain(context: ssl.SSLContext, chain: str, key: str) -> None:
-    with _as_file(chain) as chain_path, _as_file(key) as key_path:
+    """The module `ssl` reads keys only from files."""
+    with secret_file(chain.encode()) as chain_path, secret_file(key.encode()) as key_path:
         context.load_cert_chain(chain_path, key_path)
-
-
-@contextmanager
-def _as_file(text: str) -> Iterator[str]:
-    """Yield the path of a file without a name in any folder. The module `ssl` reads keys only from files."""
-    in_memory = hasattr(os, "memfd_create")
-    with open(os.memfd_create("pem"), "w+b") if in_memory else tempfile.TemporaryFile() as file:
-        file.write(text.encode())
-        file.seek(0)
-        yield f"/dev/fd/{file.fileno()}"

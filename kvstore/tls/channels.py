@@ -10,6 +10,7 @@ from typing import Any, Final
 import grpc
 
 from kvstore.core.errors import TlsError
+from kvstore.system.sockets import REFUSED
 from kvstore.tls.certificates import HTTP2, Certificates
 from kvstore.tls.failures import explain, is_plain_port
 from kvstore.tls.fork_handlers import without_fork_handlers
@@ -17,7 +18,7 @@ from kvstore.tls.fork_handlers import without_fork_handlers
 PROBE_S_MAX: Final = 2.0
 _NOT_ABOUT_TLS: Final = (
     "Connection refused",
-    "[Errno 111]",
+    REFUSED,
     "DNS resolution failed",
     "Domain name not found",
     "timed out",

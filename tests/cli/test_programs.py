@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli.programs import Program, run_line
-from kvstore.cli.supervisor import now
+from kvstore.system.supervisor import now
 
 TIMEOUT_S = 30
 SCRIPT = """\
@@ -98,7 +98,9 @@ def test_background_programs_of_a_command_keep_running(tmp_path: Path) -> None:
 
 
 def test_a_line_has_its_input_and_output() -> None:
-    assert run_line("wc -c; echo $NAME", b"x" * 200_000, os.environb | {b"NAME": b"caf\xe9"}, captured=True) == (
+    assert run_line(
+        "wc -c; echo $NAME", b"x" * 200_000, os.environ | {"NAME": os.fsdecode(b"caf\xe9")}, captured=True
+    ) == (
         0,
         b"200000\ncaf\xe9\n",
     )

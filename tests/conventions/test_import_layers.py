@@ -17,6 +17,7 @@ ROOT = Path(__file__).parents[2]
 
 LAYERS = (  # lowest layer first; packages of one layer do not import each other
     ("kvstore.core",),
+    ("kvstore.system",),
     ("kvstore.storage", "kvstore.placement", "kvstore.replication"),
     ("kvstore.replication.raft", "kvstore.replication.multileader", "kvstore.replication.leaderless", "kvstore.txn"),
     ("kvstore.node",),
@@ -32,7 +33,7 @@ LAYERS = (  # lowest layer first; packages of one layer do not import each other
 )
 LAYER_OF = {package: layer for layer, packages in enumerate(LAYERS) for package in packages}
 
-IO_INTERFACES = ("kvstore.storage.lmdb_engine", "kvstore.tls", "kvstore.server", "kvstore.client")
+IO_INTERFACES = ("kvstore.system", "kvstore.storage.lmdb_engine", "kvstore.tls", "kvstore.server", "kvstore.client")
 PURE_SIMULATOR = ("kvstore.sim",)  # free of I/O although it is in a higher layer
 PURE = (*(package for package in LAYER_OF if LAYER_OF[package] <= LAYER_OF["kvstore.wire"]), *PURE_SIMULATOR)
 IO_MODULES = frozenset(
@@ -102,7 +103,7 @@ def violations_of(here: str, there: str) -> Iterator[str]:
         yield f"{here} imports generated code: {there}"
     if not is_pure(here):
         return
-    if top in IO_MODULES and there not in ALLOWED_TYPES:
+    if (top in IO_MODULES or package == "kvstore.system") and there not in ALLOWED_TYPES:
         yield f"{here} imports an I/O module: {there}"
     elif top not in sys.stdlib_module_names and top != "kvstore" and not is_in(here, PURE_DEPENDENCIES.get(top, ())):
         yield f"{here} imports an undeclared dependency: {there}"
@@ -146,6 +147,7 @@ VIOLATIONS = [
     ("kvstore/core/x.py", "import kvstore.storage", "which is not in a lower layer"),
     ("kvstore/core/x.py", "from kvstore import storage", "which is not in a lower layer"),
     ("kvstore/core/x.py", "from kvstore import Client", "which is not in a lower layer"),
+    ("kvstore/node/node.py", "import kvstore.system.clock", "imports an I/O module"),
     ("kvstore/storage/engine.py", "import lmdb", "imports an I/O module: lmdb"),
     ("kvstore/storage/lmdb_engine.py", "from kvstore.node.node import Node", "which is not in a lower layer"),
     ("kvstore/storage/engine.py", "from kvstore.placement.ring import Ring", "which is not in a lower layer"),

@@ -36,6 +36,7 @@ from kvstore.cli.spreadsheets import CsvWriter
 from kvstore.cli.verbs.data import UNRESOLVED
 from kvstore.cli.verbs.history import AS_OF, read_view
 from kvstore.core.errors import KvError
+from kvstore.system.files import fsync
 
 FORMATS = ("jsonl", "csv", "parquet")
 CHUNK_BYTES = 1 << 16
@@ -212,8 +213,8 @@ def _write_file(name: str, chunks: Iterator[bytes]) -> None:
             for chunk in chunks:
                 target.write(chunk)
         if is_replaced:
-            with written.open("rb") as complete:
-                os.fsync(complete.fileno())  # or a power failure may leave neither this export nor the earlier one
+            with written.open("r+b") as complete:
+                fsync(complete.fileno())  # or a power failure may leave neither this export nor the earlier one
             written.replace(path)
     except CommandRefused as error:
         raise CommandRefused(f"{error}; {name} was not written", error.remedy, error.exit_code) from error

@@ -11,8 +11,9 @@ from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.programs import Program
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult
-from kvstore.cli.supervisor import FORWARDED_SIGNALS, now
 from kvstore.core.errors import KvError, LockLost
+from kvstore.system import require_posix
+from kvstore.system.supervisor import forwarded_signals, now
 
 if TYPE_CHECKING:
     from kvstore.client.sync.lock import Lock
@@ -24,6 +25,7 @@ NOT_FOUND = 127
 
 
 def lock(context: Context, parsed: Parsed) -> CliResult:
+    require_posix("running a command under a lock")
     ttl_s = parsed.seconds("ttl")
     if ttl_s is None:
         ttl_s = TTL_S
@@ -43,7 +45,7 @@ def _run(held: "Lock", words: Sequence[str], ttl_s: float, until: float) -> int:
 
     `until` is the time to which the lock is certainly held, by a clock shared with the supervisor.
     """
-    environment = os.environb | {b"KVSTORE_FENCE": str(held.fence).encode()}
+    environment = os.environ | {"KVSTORE_FENCE": str(held.fence)}
     why: KvError | None = None
     with Program(words, environment, until) as running, _signals_for(running):
         while True:
@@ -78,7 +80,7 @@ def _lock_lost(error: KvError) -> LockLost:
 @contextmanager
 def _signals_for(running: Program) -> Iterator[None]:
     """Forward signals that would end this process to the command. The lock is held until the command has ended."""
-    handled = [number for number in FORWARDED_SIGNALS if getsignal(number) is not SIG_IGN]
+    handled = [number for number in forwarded_signals() if getsignal(number) is not SIG_IGN]
     before = {number: signal(number, lambda sent, _: running.process.send_signal(sent)) for number in handled}
     try:
         yield

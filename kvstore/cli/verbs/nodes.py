@@ -14,6 +14,7 @@ from kvstore.cli.node_process import read_node_config, run_nodes
 from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, StyledLine, TableResult
+from kvstore.system import require_posix
 
 if TYPE_CHECKING:
     pass
@@ -25,6 +26,7 @@ ADVICE = {"ConfigError": "correct the file, then: kvstore node check-config FILE
 
 
 def run(context: Context, parsed: Parsed) -> CliResult:
+    require_posix("a node")
     if not __debug__:
         raise CommandRefused("a node cannot run with python -O: its assertions protect the data", "run it without -O")
     file = parsed.text("config")

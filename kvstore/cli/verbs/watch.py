@@ -83,7 +83,7 @@ def _run_for_each(command: str, events: Iterator[Any], cursor: str) -> Iterator[
 
     for event in events:
         words = {"EVENT": event.kind.encode(), "KEY": event.key, "CURSOR": event.cursor.encode()}
-        environment = os.environb | {b"KVSTORE_" + name.encode(): word for name, word in words.items()}
+        environment = os.environ | {f"KVSTORE_{name}": os.fsdecode(word) for name, word in words.items()}
         code, _ = run_line(command, event.value or b"", environment)
         if code:
             raise CommandRefused(

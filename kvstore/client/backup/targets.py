@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from kvstore.client.backup.results import Location
 from kvstore.core.errors import BackupError, InvalidRequest, MissingFile
+from kvstore.system.files import fsync, fsync_folder
 
 _SECRETS: Final = re.compile(r"(?<=://)(?:[^/:]*:[^?]*@|[^/]*@)|\?.*")
 """The user and the password of a URL, and its query. A password may contain slashes."""
@@ -112,17 +113,13 @@ class FolderTarget(Target):
             with partial.open("wb") as file:
                 file.write(data)
                 file.flush()
-                os.fsync(file.fileno())
+                fsync(file.fileno())
             partial.replace(final)
         finally:
             with suppress(OSError):
                 partial.unlink()
         for folder in (final.parent, *(each.parent for each in created)):
-            descriptor = os.open(folder, os.O_RDONLY)
-            try:
-                os.fsync(descriptor)
-            finally:
-                os.close(descriptor)
+            fsync_folder(folder)
 
 
 class FsspecTarget(Target):

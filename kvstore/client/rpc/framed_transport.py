@@ -6,12 +6,8 @@ kv.proto has the protocol.
 """
 
 import asyncio
-import fcntl
 import logging
 import socket
-import sys
-import termios
-from contextlib import suppress
 from functools import partial
 from ssl import SSLContext
 from typing import Final, cast
@@ -19,6 +15,7 @@ from typing import Final, cast
 from kvstore.client.rpc.grpc_transport import GrpcTransport
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import KvError, NotConnected
+from kvstore.system.sockets import set_tcp_options, unacknowledged_bytes
 from kvstore.tls.certificates import Certificates
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
@@ -29,6 +26,7 @@ LAST_REPLIES_S: Final = 0.25
 """Seconds for which replies may still arrive on the framed connection after the gRPC stream has ended."""
 TCP_OPTIONS: Final = {
     "TCP_NODELAY": 1,
+    "SO_KEEPALIVE": 1,
     "TCP_KEEPIDLE": 7,
     "TCP_KEEPINTVL": 1,
     "TCP_KEEPCNT": 5,
@@ -206,11 +204,7 @@ class _FramedConnection(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
         self.transport.set_write_buffer_limits(1)  # batches wait where they can be withdrawn; TLS would stall at 0
-        connection = transport.get_extra_info("socket")
-        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for name, value in TCP_OPTIONS.items():
-            if hasattr(socket, name):
-                connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        set_tcp_options(transport.get_extra_info("socket"), TCP_OPTIONS)
 
     def data_received(self, data: bytes) -> None:
         reader, owner = self._reader, self._owner
@@ -232,9 +226,7 @@ class _FramedConnection(asyncio.Protocol):
     def is_transferring(self) -> bool:
         """Return whether a message is partly received or partly sent, and has not stalled."""
         received, unsent = len(self._reader.buffer), self.transport.get_write_buffer_size()
-        with suppress(OSError, ValueError, AttributeError):  # it is closed, or the platform does not tell
-            descriptor = self.transport.get_extra_info("socket").fileno()
-            unsent += int.from_bytes(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+        unsent += unacknowledged_bytes(self.transport.get_extra_info("socket"))
         now, (was_received, was_unsent) = asyncio.get_running_loop().time(), self._unfinished
         if received != was_received or unsent < was_unsent or was_unsent < TRANSFER_BYTES_MIN <= unsent:
             self._advanced_at = now

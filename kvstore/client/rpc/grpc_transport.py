@@ -21,6 +21,7 @@ from kvstore.core.errors import (
     OutcomeUnknown,
     RequestTooLarge,
 )
+from kvstore.system.sockets import REFUSED
 from kvstore.tls.certificates import HTTP2, Certificates
 from kvstore.tls.channels import find_tls_error, open_channel
 from kvstore.tls.credentials import CallMetadata
@@ -61,7 +62,7 @@ FAILURE_KEY: Final = "kvstore-failure-bin"
 
 REASONS: Final = {
     "Connection refused": "connection refused",
-    "[Errno 111]": "connection refused",  # of the pure Python channel
+    REFUSED: "connection refused",  # of the pure Python channel
     "HTTP/2": "this is not the client port of a node",
     "Socket closed": "the connection was closed",
     "reset by peer": "the connection was closed",

@@ -48,6 +48,7 @@ from kvstore.core.errors import (
     InvalidRequest,
 )
 from kvstore.core.ids import ClientId
+from kvstore.system.processes import call_in_forked_child
 from kvstore.tls.fork_handlers import SETTING
 
 
@@ -88,7 +89,7 @@ def _in_child() -> None:
         listener.on_fork()
 
 
-os.register_at_fork(after_in_child=_in_child)
+call_in_forked_child(_in_child)
 
 
 CLEANUP_TIMEOUT_S: Final = 1.0

@@ -4,7 +4,6 @@
 """
 
 import asyncio
-import os
 import sys
 import threading
 from collections.abc import Callable, Coroutine
@@ -16,6 +15,7 @@ from weakref import WeakSet, finalize
 from kvstore.client.green_threads import GreenLoopThread, green_library
 from kvstore.client.rpc.runtime import never_finalize, register_fork_aware
 from kvstore.core.errors import ClientClosed, KvError, OutcomeUnknown
+from kvstore.system.processes import call_in_forked_child
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -267,7 +267,7 @@ def _abandon_loops() -> None:
     _running.clear()
 
 
-os.register_at_fork(after_in_child=_abandon_loops)
+call_in_forked_child(_abandon_loops)
 
 
 def stop_all() -> None:

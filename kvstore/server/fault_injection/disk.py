@@ -29,6 +29,7 @@ from kvstore.node.requests.messages import Answer
 from kvstore.server.storage.journal import Journal
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.lmdb_engine import LmdbEngine
+from kvstore.system.files import fdatasync
 from kvstore.v1 import testing_pb2 as pb
 
 log = logging.getLogger("kvstore.server.testing")
@@ -166,5 +167,5 @@ class FaultyDisk:
         self._points.visit(BEFORE_JOURNAL_SYNC)
         if self._delay_and_draw_failure():
             raise OSError(EIO, f"testing: {os.strerror(EIO)}")
-        os.fdatasync(descriptor)
+        fdatasync(descriptor)
         self._points.visit(AFTER_JOURNAL_SYNC)

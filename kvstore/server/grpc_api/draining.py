@@ -20,6 +20,7 @@ import grpc
 
 from kvstore.core.errors import NotReady, OutcomeUnknown
 from kvstore.server.grpc_api.errors import Context, Handler, MaybeApplied, begin_call, handle_errors
+from kvstore.system.sockets import is_listener
 
 _ENDLESS_METHODS: Final = frozenset({"/kvstore.v1.Kv/Watch"})
 _HEALTH_PREFIX: Final = "/grpc.health.v1.Health/"
@@ -114,7 +115,7 @@ class RunningCalls(grpc.aio.ServerInterceptor):
 def close_connections(port: int) -> None:
     """Refuse new TCP connections to this port of this process, and close all that exist."""
     for number, sock in _sockets_of(port):
-        if _is_listener(sock):  # first, because clients reconnect at once
+        if is_listener(sock):  # first, because clients reconnect at once
             sock.close()
             with socket.socket() as unused:
                 os.dup2(unused.fileno(), number, inheritable=False)  # gRPC closes this number later
@@ -133,7 +134,3 @@ def _sockets_of(port: int) -> Iterator[tuple[int, socket.socket]]:
                 is_tcp = sock.family in (socket.AF_INET, socket.AF_INET6) and sock.type == socket.SOCK_STREAM
                 if is_tcp and sock.getsockname()[1] == port:
                     yield number, sock
-
-
-def _is_listener(sock: socket.socket) -> bool:
-    return bool(sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN))

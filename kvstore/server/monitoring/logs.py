@@ -16,6 +16,7 @@ from typing import TextIO
 import msgspec
 
 from kvstore.node.config import LogConfig
+from kvstore.system.files import path_of
 
 BYTES_MAX = "KVSTORE_LOG_BYTES_MAX"
 """Environment variable that `kvstore local` sets for its nodes: the size at which a log file is rotated."""
@@ -116,7 +117,7 @@ class StderrHandler(logging.StreamHandler[TextIO]):
 def _path_of(descriptor: int) -> str | None:
     """Return the path of an open file, or None for a terminal, a pipe or a file that was removed."""
     try:
-        path = os.readlink(f"/proc/self/fd/{descriptor}")
+        path = path_of(descriptor)
         info = os.fstat(descriptor)
         return path if stat.S_ISREG(info.st_mode) and os.path.samestat(info, os.stat(path)) else None
     except OSError:

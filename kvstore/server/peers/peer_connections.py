@@ -36,6 +36,7 @@ from kvstore.server.peers.duplicate_nodes import DuplicateDetector, Refusal
 from kvstore.server.peers.name_resolver import NameResolver
 from kvstore.server.tls.listener import TlsListener
 from kvstore.server.tls.node_tls import NodeTls
+from kvstore.system.sockets import set_tcp_options
 from kvstore.tls.failures import explain
 from kvstore.v1 import peer_pb2 as pb
 from kvstore.wire.frames import (
@@ -61,12 +62,7 @@ UNACKNOWLEDGED_MS_MAX = 3_000
 The kernel would keep it for a quarter of an hour and retransmit at growing intervals. After a partition that drops
 packets, peers would stay disconnected for as long again as it had lasted.
 """
-KEEP_ALIVE = (
-    (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 10),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 5),
-    (socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3),
-)
+KEEP_ALIVE = {"SO_KEEPALIVE": 1, "TCP_KEEPIDLE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
 """Keepalive in seconds and probes: a silent connection is closed after 25 s at most."""
 
 EventHandler = Callable[..., None]  # accepts any number of events
@@ -221,9 +217,7 @@ class OutgoingPeerConnection(asyncio.Protocol):
         if self._tls is not None and not self._tls.admits_peer(transport):
             return
         self._transport = cast(asyncio.WriteTransport, transport)  # uvloop's transports are not subclasses
-        transport.get_extra_info("socket").setsockopt(
-            socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS_MAX
-        )
+        set_tcp_options(transport.get_extra_info("socket"), {"TCP_USER_TIMEOUT": UNACKNOWLEDGED_MS_MAX})
         self._reader = FrameReader()
         self._transport.write(self.greeting)
 
@@ -339,9 +333,7 @@ class IncomingPeerConnection(asyncio.Protocol):
 
 def _enable_keepalive(transport: asyncio.BaseTransport) -> None:
     """Enable keepalive. This node only receives on the connection and would never notice that the peer is gone."""
-    connection = transport.get_extra_info("socket")
-    for level, option, value in KEEP_ALIVE:
-        connection.setsockopt(level, option, value)
+    set_tcp_options(transport.get_extra_info("socket"), KEEP_ALIVE)
 
 
 class PeerConnections:

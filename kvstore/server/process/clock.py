@@ -14,17 +14,14 @@ migrate them live or resume them from snapshots, set `raft.lease_reads = false`.
 """
 
 import time
-from typing import Final
 
 from kvstore.core.ids import Instant, Millis
-
-_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""CLOCK_MONOTONIC where the platform has no CLOCK_BOOTTIME. On macOS it counts sleep, too."""
+from kvstore.system.clock import CLOCK_ID
 
 
 def seconds() -> float:
     """Return the monotonic time, for deadlines outside a node's steps."""
-    return time.clock_gettime(_CLOCK)
+    return time.clock_gettime(CLOCK_ID)
 
 
 class Clock:
@@ -33,7 +30,7 @@ class Clock:
     """
 
     def monotonic(self) -> Millis:
-        return Millis(time.clock_gettime_ns(_CLOCK) // 1_000_000)
+        return Millis(time.clock_gettime_ns(CLOCK_ID) // 1_000_000)
 
     def wall(self) -> Millis:
         return Millis(time.time_ns() // 1_000_000)

@@ -11,3 +11,7 @@ Start reading at `disk_writer.py`, which decides the order of writes.
     lost_write_files.py  writes the keys that a replica sets aside
     verify.py          checks a data directory that no node uses
 """
+
+from kvstore.system import require_posix
+
+require_posix("the data directory of a node")

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 
 from kvstore.node.members.address_book import AddressRecord
-from kvstore.server.storage.data_directory import fsync_folder
+from kvstore.system.files import fsync, fsync_folder
 
 log = logging.getLogger("kvstore.server.peers")
 
@@ -47,6 +47,6 @@ class AddressFile:
         with open(new, "wb", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:
             file.write(msgspec.json.encode(self.record))
             file.flush()
-            os.fsync(file.fileno())
+            fsync(file.fileno())
         new.replace(self._path)
         fsync_folder(self._path.parent)

@@ -51,6 +51,7 @@ from kvstore.placement.member_list import MemberList
 from kvstore.server.storage.journal import Journal
 from kvstore.storage.journal import load_position
 from kvstore.storage.lmdb_engine import DATA_FILE, MAP_BYTES_MAX_DEFAULT, MAP_BYTES_START, SNAPSHOT_MS_MAX, LmdbEngine
+from kvstore.system.files import fsync, fsync_folder
 
 FORMAT = format_levels.FIRST_LEVEL
 """The format of a new manifest."""
@@ -399,7 +400,7 @@ def _write_manifest(path: Path, manifest: Manifest) -> None:
     with _open_next_manifest(path) as file:
         file.write(encode_manifest(manifest))
         file.truncate()
-        os.fsync(file.fileno())
+        fsync(file.fileno())
     with suppress(OSError):  # there is none yet, or the file system has no hard links
         old.hardlink_to(path / MANIFEST_FILE)
     new.replace(path / MANIFEST_FILE)
@@ -426,14 +427,6 @@ def _allocate_next_manifest(path: Path) -> None:
     """Fill the file for the next manifest with spaces, as far as the disk has room."""
     with suppress(OSError), _open_next_manifest(path) as file:
         file.write(b" " * ((path / MANIFEST_FILE).stat().st_size + GROWTH_BYTES))
-
-
-def fsync_folder(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 @contextmanager

@@ -8,7 +8,7 @@ does: the journal's thread for a record, the data file's thread when it takes ov
 import os
 import secrets
 from collections.abc import Callable, Sequence
-from errno import EINVAL, ENOSPC, EOPNOTSUPP
+from errno import ENOSPC
 from pathlib import Path
 from typing import Self
 
@@ -24,9 +24,8 @@ from kvstore.storage.journal import (
 )
 from kvstore.storage.keys import JOURNAL_POSITION
 from kvstore.storage.lmdb_engine import LmdbEngine
-from kvstore.storage.lmdb_engine.environment import fsync_folder
+from kvstore.system.files import allocate, fdatasync, fsync, fsync_folder
 
-_NOT_RESERVABLE = (EOPNOTSUPP, EINVAL)  # by POSIX the second also means that the file system cannot
 _STAT_BLOCK_BYTES = 512
 
 
@@ -204,8 +203,9 @@ def _create_file(file: Path, size_bytes: int) -> int:
     try:
         os.ftruncate(descriptor, size_bytes)
         _reserve(descriptor, size_bytes)
-        os.fsync(descriptor)
+        fsync(descriptor)
         fsync_folder(file.parent)
+        fsync_folder(file.parent.parent)
     except BaseException as error:
         if size_before < size_bytes:
             os.ftruncate(descriptor, size_before)  # free the space again on a full disk
@@ -220,17 +220,12 @@ def _create_file(file: Path, size_bytes: int) -> int:
 
 def _reserve(descriptor: int, size_bytes: int) -> None:
     """Allocate the file's blocks, unless it has them: XFS would need as much free space again."""
-    if os.fstat(descriptor).st_blocks * _STAT_BLOCK_BYTES >= size_bytes:
-        return
-    try:
-        os.posix_fallocate(descriptor, 0, size_bytes)
-    except OSError as error:
-        if error.errno not in _NOT_RESERVABLE:
-            raise
+    if os.fstat(descriptor).st_blocks * _STAT_BLOCK_BYTES < size_bytes:
+        allocate(descriptor, 0, size_bytes)
 
 
 def _sync(descriptor: int) -> None:
-    os.fdatasync(descriptor)
+    fdatasync(descriptor)
 
 
 def _write(descriptor: int, record: bytes, position: int) -> None:

@@ -1,13 +1,13 @@
 """Writes the keys that a node sets aside (`node/storage/lost_writes.py`) as the JSON lines of `kvstore import`."""
 
-import os
 from base64 import b64encode
 from pathlib import Path
 
 import msgspec
 
 from kvstore.node.effects import LostKey, SetAside
-from kvstore.server.storage.data_directory import fsync_folder, translate_errors
+from kvstore.server.storage.data_directory import translate_errors
+from kvstore.system.files import fsync, fsync_folder
 
 
 def write_set_aside(directory: Path, keys: SetAside) -> None:
@@ -29,7 +29,7 @@ def _write(path: Path, keys: SetAside) -> None:
         with partial.open("wb") as file:
             file.writelines(_line(keys.keyspace, each) for each in keys.keys)
             file.flush()
-            os.fsync(file.fileno())
+            fsync(file.fileno())
         partial.replace(path)
     finally:
         partial.unlink(missing_ok=True)

@@ -20,6 +20,7 @@ from kvstore.server.access.limits import Strangers
 from kvstore.server.grpc_api.errors import Context, Handler, handle_refusals
 from kvstore.server.tls.listener import LINGER_S, TlsListener, bind_all
 from kvstore.server.tls.origin import Origin, origin_of
+from kvstore.system.sockets import UnixSocketNames
 from kvstore.tls.certificates import HTTP2
 
 if TYPE_CHECKING:
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
 
 NODE_METHODS: Final = frozenset({"/kvstore.v1.Admin/Join"})
 """Calls that need the certificate of a node."""
-_SCHEME: Final = "unix-abstract:"
 
 
 class GrpcRelay(grpc.aio.ServerInterceptor):
@@ -35,6 +35,7 @@ class GrpcRelay(grpc.aio.ServerInterceptor):
 
     def __init__(self, tls: "NodeTls", strangers: Strangers) -> None:
         self._tls, self.strangers = tls, strangers
+        self.names = UnixSocketNames()
         self.socket_name = _random_name()
         self.origins = tls.relayed
         self.connections: set[_ClientSide] = set()
@@ -44,7 +45,7 @@ class GrpcRelay(grpc.aio.ServerInterceptor):
         """Open the port. Raises OSError."""
         if host == "0.0.0.0" and socket.has_dualstack_ipv6():  # as gRPC does
             host = "::"
-        server.add_insecure_port(_SCHEME + self.socket_name)
+        server.add_insecure_port(self.names.grpc_address(self.socket_name))
         sockets = await bind_all(host, port)
         self._listener = self._tls.accept(sockets, lambda: _ClientSide(self), refusal=None, protocol=HTTP2)
 
@@ -54,6 +55,7 @@ class GrpcRelay(grpc.aio.ServerInterceptor):
             self._listener.close()
         for connection in list(self.connections):
             connection.transport.abort()
+        self.names.close()
 
     async def intercept_service(
         self,
@@ -146,6 +148,7 @@ class _ClientSide(_Side):
 
     def __init__(self, relay: GrpcRelay) -> None:
         self._relay, self._name = relay, _random_name()
+        self._grpc_peer = relay.names.grpc_address(self._name)
         self._early: list[bytes] = []
         """What arrived before the connection to gRPC was open."""
 
@@ -158,15 +161,14 @@ class _ClientSide(_Side):
             self.transport.abort()
             return
         self._relay.connections.add(self)
-        self._relay.origins[_SCHEME + self._name] = self._origin
+        self._relay.origins[self._grpc_peer] = self._origin
         self._connecting = asyncio.get_running_loop().create_task(self._connect())
 
     async def _connect(self) -> None:
         try:
             with socket.socket(socket.AF_UNIX) as local:
                 local.setblocking(False)
-                local.bind(f"\0{self._name}")
-                local.connect(f"\0{self._relay.socket_name}")  # a local connection is made at once, or fails
+                self._relay.names.connect(local, self._name, self._relay.socket_name)
                 await asyncio.get_running_loop().create_unix_connection(lambda: _GrpcSide(self), sock=local.dup())
         except OSError:
             self.transport.abort()
@@ -191,12 +193,12 @@ class _ClientSide(_Side):
     def connection_lost(self, exc: Exception | None) -> None:
         self._relay.connections.discard(self)
         self._relay.strangers.remove("grpc", self._origin.address)
-        self._relay.origins.pop(_SCHEME + self._name, None)
+        self._relay.origins.pop(self._grpc_peer, None)
         super().connection_lost(exc)
 
     def finish(self) -> None:
         """The local socket is closed: any process can take its name now, and must not get this origin."""
-        self._relay.origins.pop(_SCHEME + self._name, None)
+        self._relay.origins.pop(self._grpc_peer, None)
         super().finish()
 
 

@@ -13,18 +13,12 @@ import lmdb
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown, StorageFull, Unavailable
 from kvstore.core.ids import Millis
 from kvstore.storage.engine import DiskBatch, Row, check_row_key
-from kvstore.storage.lmdb_engine.environment import (
-    DATA_FILE,
-    file_bytes,
-    free_pages,
-    fsync_folder,
-    make_folder,
-    open_environment,
-)
+from kvstore.storage.lmdb_engine.environment import DATA_FILE, file_bytes, free_pages, make_folder, open_environment
 from kvstore.storage.lmdb_engine.file_space import FileSpace
 from kvstore.storage.lmdb_engine.readahead import Readahead
 from kvstore.storage.lmdb_engine.split_rows import has_dead_pieces, has_split_rows, needs_consecutive_pages
 from kvstore.storage.lmdb_engine.transactions import LmdbSnapshot, View, WriteTransaction, translated, translating
+from kvstore.system.files import NEEDS_FULL_FSYNC, fsync_folder
 
 MAP_BYTES_START = 1 << 30  # address space, not disk space, so a large start is cheap and postpones growing
 MAP_BYTES_MAX_DEFAULT = 64 << 30
@@ -121,6 +115,7 @@ class LmdbEngine:
                     engine.reserve_disk(disk_reserve_bytes)
                     environment.reader_check()  # slots of dead processes would pin their pages forever
                     fsync_folder(path)
+                    fsync_folder(path.parent)
             except BaseException:
                 environment.close()
                 if disk is not None:
@@ -305,6 +300,14 @@ class LmdbEngine:
         self._writing_thread = get_ident()
         return transaction
 
+    def flush_drive_cache(self) -> None:
+        """Complete a commit on macOS, where LMDB leaves the meta page in the drive's cache. Raises OutcomeUnknown."""
+        if NEEDS_FULL_FSYNC and self._disk is not None:
+            try:
+                self._disk.fsync()
+            except OSError as error:
+                raise self._outcome_unknown(error) from error
+
     def commit_failed(self, error: lmdb.Error) -> KvError:
         """Return the error for a failed commit. StorageFull is definite, all others are not.
 
@@ -319,6 +322,9 @@ class LmdbEngine:
                 if isinstance(kv_error, StorageFull)
                 else StorageFull(f"{kv_error}: the disk of {self.path} is full")
             )
+        return self._outcome_unknown(error)
+
+    def _outcome_unknown(self, error: Exception) -> OutcomeUnknown:
         self.refuse_writes(f"a commit failed ({error})")
         return OutcomeUnknown(f"a commit failed, and the batch may or may not be on disk: {error}")
 

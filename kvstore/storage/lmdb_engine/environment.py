@@ -12,32 +12,29 @@ pages, so `free_pages` reads it, in the format of LMDB 0.9 on 64-bit machines:
     data    the number of pages u64, and their numbers; if the flag BIG is set, the number of the page where that begins
 """
 
-import ctypes
-import fcntl
 import mmap
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext
 from errno import ENOSPC
 from pathlib import Path
-from struct import Struct, iter_unpack, unpack_from
+from struct import iter_unpack, unpack_from
 from tempfile import TemporaryDirectory
 from typing import Final
 
 import lmdb
 
+from kvstore.system.files import disable_copy_on_write, file_in_memory, has_files_in_memory
+
 DATA_FILE = "data.mdb"
 LOCK_FILE = "lock.mdb"
 _MEMORY_FOLDER = "/dev/shm"
-_FLAGS = Struct("l")
-_MFD_CLOEXEC = 1  # linux/memfd.h
 _READERS_MAX = 510  # largest number of open read transactions: snapshots and scans
-_GET_FLAGS, _SET_FLAGS, _NO_COPY_ON_WRITE = 0x8008_6601, 0x4008_6602, 0x0080_0000  # linux/fs.h
 
 
 def open_environment(path: Path, map_bytes: int, readonly: bool) -> lmdb.Environment:
     is_new = not readonly and file_bytes(path) == 0
-    with nullcontext(path) if readonly else _lock_file_in_memory(path) as folder:
+    with nullcontext(path) if readonly or not has_files_in_memory() else _lock_file_in_memory(path) as folder:
         try:
             return _open(folder, map_bytes, readonly)
         except lmdb.Error:
@@ -79,9 +76,8 @@ def _lock_file_in_memory(path: Path) -> Iterator[Path]:
     folder in memory, with a link to the data file.
     """
     with ExitStack() as cleanup:
-        descriptor = _file_in_memory(LOCK_FILE)
-        cleanup.callback(os.close, descriptor)
-        folder, lock = path, f"/proc/self/fd/{descriptor}"
+        folder = path
+        lock = cleanup.enter_context(file_in_memory(LOCK_FILE))
         (path / LOCK_FILE).unlink(missing_ok=True)
         cleanup.callback((path / LOCK_FILE).unlink, missing_ok=True)
         try:
@@ -95,21 +91,6 @@ def _lock_file_in_memory(path: Path) -> Iterator[Path]:
         yield folder
 
 
-def _file_in_memory(name: str) -> int:
-    """Create a file without a path, and return its descriptor.
-
-    `os.memfd_create` is missing if Python was built for a glibc before 2.27, as that of conda-forge is. The libc that
-    runs is usually newer, and has the function.
-    """
-    if hasattr(os, "memfd_create"):
-        return os.memfd_create(name, _MFD_CLOEXEC)
-    descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(os.fsencode(name), _MFD_CLOEXEC)
-    if descriptor < 0:
-        error = ctypes.get_errno()
-        raise OSError(error, os.strerror(error))
-    return descriptor
-
-
 def make_folder(path: Path) -> None:
     """Create the environment's folder if it is absent.
 
@@ -119,13 +100,7 @@ def make_folder(path: Path) -> None:
     if path.exists():
         return
     path.mkdir(mode=0o700)
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        with suppress(OSError):  # other file systems write in place, and do not know the flag
-            (flags,) = _FLAGS.unpack(fcntl.ioctl(descriptor, _GET_FLAGS, bytes(_FLAGS.size)))
-            fcntl.ioctl(descriptor, _SET_FLAGS, _FLAGS.pack(flags | _NO_COPY_ON_WRITE))
-    finally:
-        os.close(descriptor)
+    disable_copy_on_write(path)
 
 
 def file_bytes(path: Path) -> int:
@@ -133,16 +108,6 @@ def file_bytes(path: Path) -> int:
         return os.stat(path / DATA_FILE).st_size
     except FileNotFoundError:
         return 0
-
-
-def fsync_folder(path: Path) -> None:
-    """Make the names in a folder, and the folder's own name, durable."""
-    for folder in (path, path.parent):
-        descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
 
 
 # ── free pages ────────────────────────────────────────────────────────────────────────────────────────────────────────

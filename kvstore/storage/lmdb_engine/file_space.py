@@ -5,12 +5,13 @@ before old ones are free. So the file is always longer than its last used page b
 neither this process nor another one can use them for anything else. Ordinary writes stop before the reserve is touched.
 """
 
-import errno
 import fcntl
 import os
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
+
+from kvstore.system import files
 
 _SHARE_OF_DISK: Final = 16
 """The reserve is at most this part of the disk …"""
@@ -22,7 +23,6 @@ _SURPLUS_BYTES_MAX: Final = _STEP_BYTES_MAX + (1 << 20)
 """Unused space behind the reserve that the file may keep. It exceeds a step, or each one would be undone."""
 _UNKNOWN_DISK_BYTES: Final = 1 << 50
 """Assumed for a file system that reports no size, as some of FUSE do. Only a failed write shows that it is full."""
-_NO_FALLOCATE: Final = (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 
 
 class FileSpace:
@@ -93,22 +93,18 @@ class FileSpace:
             self.refresh()
             size_bytes = min(more_bytes, self.disk_free_bytes)
             if size_bytes > 0:
-                _allocate_at_end(self._descriptor, self.file_bytes, size_bytes)
+                if not files.allocate(self._descriptor, self.file_bytes, size_bytes):
+                    _append_zeros(self._descriptor, size_bytes)
                 self.refresh()
+
+    def fsync(self) -> None:
+        assert self._descriptor is not None, "closed"
+        files.fsync(self._descriptor)
 
     def close(self) -> None:
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None
-
-
-def _allocate_at_end(descriptor: int, file_bytes: int, more_bytes: int) -> None:
-    try:
-        os.posix_fallocate(descriptor, file_bytes, more_bytes)
-    except OSError as error:
-        if error.errno not in _NO_FALLOCATE:
-            raise
-        _append_zeros(descriptor, more_bytes)
 
 
 def _append_zeros(descriptor: int, size_bytes: int) -> None:

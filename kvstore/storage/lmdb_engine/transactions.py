@@ -143,7 +143,10 @@ class WriteTransaction:
         except lmdb.Error as error:
             self._engine.on_transaction_end(None)
             raise self._engine.commit_failed(error) from error
-        self._engine.on_transaction_end(self._live_bytes)
+        try:
+            self._engine.flush_drive_cache()
+        finally:
+            self._engine.on_transaction_end(self._live_bytes)
 
     def abort(self) -> None:
         """Discard the writes. After commit or abort this does nothing."""

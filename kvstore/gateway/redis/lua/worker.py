@@ -17,6 +17,7 @@ import os
 import resource
 import signal
 import sys
+from contextlib import suppress
 from typing import Any, Final
 
 from lupa.lua51 import LuaError, LuaRuntime, lua_type
@@ -202,12 +203,10 @@ def _with_message(function: Any) -> Any:
 def main() -> None:
     with open(os.path.join(os.path.dirname(__file__), "sandbox.lua"), "rb") as file:
         source = file.read()
-    for limit, value in (
-        (resource.RLIMIT_AS, PROCESS_BYTES_MAX),
-        (resource.RLIMIT_CORE, 0),
-        (resource.RLIMIT_NOFILE, 0),
-    ):
-        resource.setrlimit(limit, (value, value))
+    with suppress(ValueError):  # the limit is lower already, or this is macOS; LUA_BYTES_MAX still applies
+        resource.setrlimit(resource.RLIMIT_AS, (PROCESS_BYTES_MAX, PROCESS_BYTES_MAX))
+    for limit in (resource.RLIMIT_CORE, resource.RLIMIT_NOFILE):
+        resource.setrlimit(limit, (0, 0))
     signal.signal(signal.SIGPROF, signal.SIG_DFL)  # ends the process, also within a C function
     gc.freeze()
     while True:

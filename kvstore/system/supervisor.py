@@ -2,19 +2,21 @@
 
 It is a separate process, because kvstore itself may be stopped or killed: `python -I -S supervisor.py FD WORD...`. It
 imports only the standard library and starts in a few milliseconds. FD is a socket. kvstore sends the time until which
-the command may run (a line, in seconds of CLOCK_BOOTTIME), any number of times. The end of the stream ends the command.
+the command may run (a line, in seconds of `now`), any number of times. The end of the stream ends the command.
 The supervisor responds with the errno if the command cannot be run, or with `late` if its time was over. Its exit
 status is that of the command, or 128 plus the number of the signal that ended it.
 
 The command has its own process group, which is in the foreground of the terminal if kvstore was, as in a shell (glibc
 manual, "Implementing a Job Control Shell"). Signals sent to the supervisor are forwarded to all process groups of its
 programs. Orphans become its children (PR_SET_CHILD_SUBREAPER), so it also finds programs that have left the group.
+macOS has no such call: there it misses an orphan that has left the group.
 """
 
 import os
 import signal
 import sys
 import time
+from collections import namedtuple
 from contextlib import suppress
 from math import inf
 from select import select
@@ -26,16 +28,23 @@ PART_TO_END = 6
 POLL_INTERVAL_S = 0.02
 SELECT_TIMEOUT_S = 1.0
 """Maximum time in select, because it does not count the time for which the computer sleeps."""
-FORWARDED_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
-STOPS = (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 PR_SET_CHILD_SUBREAPER = 36
+HAS_PROC = os.path.exists("/proc/self/stat")
+
+ProcessEntry = namedtuple("ProcessEntry", ["state", "parent", "group"])
+GONE = ProcessEntry("X", 0, 0)
+
+
+def forwarded_signals() -> tuple[signal.Signals, ...]:
+    """This is a function because the module is also imported on Windows, which lacks two of them."""
+    return signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT
 
 
 def now() -> float:
     """Return the current time in seconds of a clock that all processes share and that includes sleep of the
     computer.
     """
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
 class Supervisor:
@@ -88,7 +97,7 @@ class Supervisor:
                     if number != signal.SIGCHLD:
                         self.forward(number)
             self.reap()
-            if self.is_stopped and _stat(self.kvstore)[0] != "T":  # `fg` or `bg` has continued kvstore
+            if self.is_stopped and _process(self.kvstore).state != "T":  # `fg` or `bg` has continued kvstore
                 self.resume()
         return True
 
@@ -113,7 +122,7 @@ class Supervisor:
                 continue
             if not os.WIFSTOPPED(status):
                 self.code, self.has_ended = os.waitstatus_to_exitcode(status), True
-            elif os.WSTOPSIG(status) in STOPS:
+            elif os.WSTOPSIG(status) in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
                 self.stop(os.WSTOPSIG(status))
 
     # ── job control ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -147,15 +156,11 @@ class Supervisor:
 
     def programs(self) -> dict[int, int]:
         """Return the running descendants, each with its process group."""
-        parents, groups = {}, {}
-        for name in os.listdir("/proc"):
-            if name.isdecimal() and (found := _stat(int(name)))[0] not in "ZX":
-                parents[int(name)], groups[int(name)] = found[1:]
-        ours, before = {os.getpid()}, 0
-        while len(ours) > before:
-            before = len(ours)
-            ours |= {pid for pid, parent in parents.items() if parent in ours}
-        return {pid: groups[pid] for pid in ours if pid != os.getpid()}
+        running = {pid: process for pid, process in _all_processes().items() if process.state not in "ZX"}
+        ours = {os.getpid(), *(pid for pid, process in running.items() if process.group == self.command)}
+        while children := {pid for pid, process in running.items() if process.parent in ours} - ours:
+            ours |= children
+        return {pid: running[pid].group for pid in ours if pid != os.getpid()}
 
     def forward(self, number: int) -> None:
         self.was_signalled, programs = True, self.programs()
@@ -188,7 +193,7 @@ def _signals() -> int:
     read, write = os.pipe()
     os.set_blocking(write, False)
     signal.set_wakeup_fd(write)
-    for number in (signal.SIGCHLD, *FORWARDED_SIGNALS):
+    for number in (signal.SIGCHLD, *forwarded_signals()):
         if signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
     return read
@@ -224,14 +229,35 @@ def _set_foreground(terminal: int, group: int) -> None:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTTOU])
 
 
-def _stat(pid: int) -> tuple[str, int, int]:
-    """Return the state, the parent and the process group of a process. State X: it does not exist."""
+def _all_processes() -> dict[int, ProcessEntry]:
+    if not HAS_PROC:
+        return _run_ps("-A")
+    return {int(name): _process(int(name)) for name in os.listdir("/proc") if name.isdecimal()}
+
+
+def _process(pid: int) -> ProcessEntry:
+    if not HAS_PROC:
+        return _run_ps("-p", str(pid)).get(pid, GONE)
     try:
         with open(f"/proc/{pid}/stat", "rb") as file:
             state, parent, group = file.read().rpartition(b") ")[2].split()[:3]
     except (OSError, ValueError):
-        return "X", 0, 0
-    return state.decode(), int(parent), int(group)
+        return GONE
+    return ProcessEntry(state.decode(), int(parent), int(group))
+
+
+def _run_ps(*selection: str) -> dict[int, ProcessEntry]:
+    """Return the processes that `ps` lists, without itself."""
+    from subprocess import PIPE, Popen
+
+    time.sleep(POLL_INTERVAL_S)  # the SIGCHLD of each `ps` wakes `watch`, which may call this again
+    ps = Popen(["/bin/ps", *selection, "-opid=", "-ostate=", "-oppid=", "-opgid="], stdout=PIPE, text=True)
+    output, _ = ps.communicate()
+    return {
+        int(pid): ProcessEntry(state[0], int(parent), int(group))
+        for pid, state, parent, group in map(str.split, output.splitlines())
+        if int(pid) != ps.pid
+    }
 
 
 def _kill(pid: int, number: int) -> None:
@@ -245,7 +271,8 @@ def _kill_group(group: int, number: int) -> None:
 
 
 if __name__ == "__main__":
-    import ctypes
+    if HAS_PROC:
+        import ctypes
 
-    ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+        ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     sys.exit(Supervisor(int(sys.argv[1]), sys.argv[2:]).run())

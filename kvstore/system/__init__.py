@@ -1,0 +1,34 @@
+"""What differs between Linux, macOS and Windows. The modules ask whether a call exists, not which system this is.
+
+    files.py        durable writes, allocation of blocks, files in memory, private folders
+    sockets.py      options of TCP, and names of Unix domain sockets
+    processes.py    state and identity of processes, forks, the limit of open files
+    clock.py        the monotonic clock that continues while the machine is suspended
+    supervisor.py   the parent process of a user's command, which ends the command with kvstore
+
+Nodes need POSIX, so their code uses its calls freely. Clients and the command line also run on Windows. Two
+optimizations read /proc themselves and are off without it: readahead in the data file, and the measurement of CPU load.
+"""
+
+import os
+from typing import Final
+
+from kvstore.core.errors import ConfigError
+
+IS_POSIX: Final = hasattr(os, "fork")
+
+
+def require_posix(feature: str) -> None:
+    """Raise ConfigError on Windows."""
+    if not IS_POSIX:
+        raise ConfigError(
+            f"{feature} needs Linux or macOS. On Windows, use WSL or a container for it; the client and the command "
+            "line can connect to a cluster from here"
+        )
+
+
+def terminal_shows_colors() -> bool:
+    """Return whether the terminal obeys ANSI codes. Windows Terminal does, but the classic console prints them."""
+    if "TERM" in os.environ:
+        return os.environ["TERM"] != "dumb"
+    return IS_POSIX or "WT_SESSION" in os.environ
