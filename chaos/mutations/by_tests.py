@@ -14,8 +14,12 @@ from chaos.mutations.results import PROCESS_DIED, Detection
 from chaos.mutations.rules import RULES
 from chaos.mutations.usage import MISFIT_ERRORS
 
-OPTIONS = ("-qq", "--no-summary", "--tb=no", "--capture=sys", "-p", "no:cacheprovider", "-m", "not cluster")
-"""Real nodes are other processes, in which the rule would be intact."""
+OPTIONS = (
+    *("-qq", "--no-summary", "--tb=no", "--capture=sys", "--hypothesis-profile=mutants"),
+    *("-p", "no:cacheprovider"),
+    *("-m", "not cluster"),  # real nodes are other processes, in which the rule would be intact
+    *("-W", "ignore::pytest.PytestAssertRewriteWarning"),  # kvstore has a plugin, and is imported already
+)
 
 
 class MutantSession:
@@ -37,7 +41,7 @@ class MutantSession:
     def run(self, paths: Iterable[Path | str]) -> None:
         """Collect these tests, and report the result of each rule."""
         with tempfile.TemporaryDirectory() as folder, mock.patch.dict(os.environ, PYTEST_DEBUG_TEMPROOT=folder):
-            status = pytest.main([*OPTIONS, "--hypothesis-profile=mutants", *map(str, paths)], plugins=[self])
+            status = pytest.main([*OPTIONS, *map(str, paths)], plugins=[self])
         if status == pytest.ExitCode.INTERRUPTED:
             raise KeyboardInterrupt
 

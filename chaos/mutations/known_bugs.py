@@ -43,7 +43,9 @@ async def _renew_unconditionally(self: AsyncLock, caller: object, timeout: float
 
 
 def _end_the_log_at_damage(load: Function) -> Function:
-    def broken(reader: Reader, group: GroupId, after: Index, count: int | None = None) -> list[Entry]:
+    def broken(
+        reader: Reader, group: GroupId, after: Index, count: int | None = None, bytes_max: float = 0
+    ) -> list[Entry]:
         entries: list[Entry] = []
         with suppress(Corruption):
             while len(entries) != count and (found := load(reader, group, after + len(entries), 1)):

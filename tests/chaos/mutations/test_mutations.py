@@ -83,6 +83,11 @@ def test_only_a_failure_that_the_patch_causes_is_a_detection(tmp_path):
     assert run("--missing", "wrong", "harmless").keys() == {"harmless", "invalid:"}
 
 
+def test_a_marked_test_of_this_suite_detects_its_rule(tmp_path):
+    command = [sys.executable, "-m", "chaos", "mutants", "learner-wakes-its-group", "--cache", tmp_path]
+    assert "detected by tests/" in subprocess.check_output(command, cwd=ROOT, text=True)
+
+
 def test_a_search_begins_with_the_cached_seed_and_can_demand_the_recorded_check(monkeypatch):
     tried = []
 
