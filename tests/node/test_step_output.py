@@ -3,8 +3,8 @@
 from kvstore.core.ids import NodeId
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.effects import Effects
-from kvstore.node.leader.state.flush import load_applied
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Found, ReadRequest
+from kvstore.node.storage.state_rows import load_applied
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch

@@ -8,7 +8,7 @@ from kvstore.core.ids import Millis, NodeId
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.leader.group.member_changes import MemberChanges
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
-from kvstore.node.storage.snapshot_parts import HistoryReader
+from kvstore.node.snapshots.history import HistoryReader
 from kvstore.placement.replica_change import RAFT_PREPARING, ReplicaChange
 from kvstore.replication.quorum import reached_by_majority
 from kvstore.replication.raft import election, membership, quiesce, recovery

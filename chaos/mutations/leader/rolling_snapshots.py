@@ -6,16 +6,16 @@ from typing import Any
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false, wrap_with
 from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.requests.forwards import Forwards
-from kvstore.node.storage import rolling_snapshot
-from kvstore.node.storage.rolling_snapshot import RollingSnapshot
-from kvstore.node.storage.snapshot_parts import Action, Item
-from kvstore.node.storage.snapshot_transfer import SnapshotStore
+from kvstore.node.snapshots import rolling as rolling_snapshot
+from kvstore.node.snapshots.parts import Action, Item
+from kvstore.node.snapshots.rolling import RollingSnapshot
+from kvstore.node.storage.state_store import StateStore
 from kvstore.replication.raft import snapshot
 
 
 def _without_unfinished(begin_round: Callable[..., None]) -> Callable[..., None]:
     def broken(self: RollingSnapshot, *args: Any) -> None:
-        self._store.unfinished_writes = tuple
+        self._unfinished_writes = tuple
         begin_round(self, *args)
 
     return broken
@@ -30,7 +30,7 @@ def _without_removals(encode_items: Callable[[list[Item]], bytes]) -> Callable[[
 
 
 def _delete_staged(load_deletions: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: SnapshotStore) -> None:
+    def broken(self: StateStore) -> None:
         load_deletions(self)
         self._to_delete.extend(data for staged in self._staged.values() for data, _ in staged.values())
 
@@ -61,7 +61,7 @@ RULES = (
     Rule(
         "staged-partitions-survive-a-restart",
         "A node keeps the partitions of a snapshot that it continues after a restart.",
-        wrap_with(SnapshotStore, "_load_deletions", _delete_staged),
+        wrap_with(StateStore, "_load_deletions", _delete_staged),
     ),
     Rule(
         "chunks-roll-on-in-order",

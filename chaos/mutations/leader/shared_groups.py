@@ -16,7 +16,7 @@ from kvstore.node.leader.txn import transactions
 from kvstore.node.leader.txn.transactions import JointShare
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.client_table import ClientTable
-from kvstore.node.storage.snapshot_transfer import SnapshotStore
+from kvstore.node.storage.state_store import StateStore
 from kvstore.replication.raft import snapshot
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage.engine import DiskBatch
@@ -107,7 +107,7 @@ RULES = (
     Rule(
         "snapshots-have-all-partitions",
         "A snapshot of a group has all its partitions.",
-        wrap_with(SnapshotStore, "keep_partitions", _forget_received),
+        wrap_with(StateStore, "keep_partitions", _forget_received),
     ),
     Rule(
         "only-outdated-rows-make-room",

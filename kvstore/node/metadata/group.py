@@ -33,8 +33,9 @@ from kvstore.node.metadata.state_machine import MetadataState, level_of_row
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.requests.handles import NO_HANDLE
 from kvstore.node.requests.messages import AdminResult, Answer, ChangeRequest, CreateKeyspaceRequest, Failure
+from kvstore.node.snapshots.parts import decode_part
+from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import SnapshotStore, decode_part
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.replication.raft.effects import Damaged, Effects, ProposalRequested, ReadRequested, Received

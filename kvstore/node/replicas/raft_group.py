@@ -12,8 +12,10 @@ from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.leader.group.log_retention import LogCompaction, LogLimits
 from kvstore.node.leader.group.member_changes import MemberChanges, preference_of
+from kvstore.node.snapshots.parts import Part
+from kvstore.node.snapshots.receiver import SnapshotReceiver
+from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import Part, SnapshotReceiver, SnapshotStore
 from kvstore.placement.replica_change import Progress, ReplicaChange, ReplicaSet
 from kvstore.replication.raft.effects import (
     ChunkRead,

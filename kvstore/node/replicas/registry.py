@@ -39,9 +39,9 @@ from kvstore.node.replicas.replica_factory import (
     RaftHost,
     ReplicaFactory,
 )
+from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.step_output import PendingBatch, StepOutput
 from kvstore.node.storage.commit_record import CommitRecord
-from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import HandOver
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace, Partition, majority_of

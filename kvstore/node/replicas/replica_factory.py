@@ -23,10 +23,10 @@ from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.snapshots.store import SnapshotStore
+from kvstore.node.snapshots.throttle import MoveThrottle
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.orderly_stops import OrderlyStops
-from kvstore.node.storage.snapshot_parts import MoveThrottle
-from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import partition_settings
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.nodes import NodeInfo
@@ -254,7 +254,7 @@ class ReplicaFactory:
         self, batch: DiskBatch, group: GroupId, voter_status: VoterStatus, joined: int = 0
     ) -> GroupMetadata:
         """Create the metadata of a group that was not on this node. `joined` is the change that brings the replica."""
-        group_metadata = GroupMetadata(self._snapshots.new_data_id(), LOG_START, voter_status, joined=joined)
+        group_metadata = GroupMetadata(self._snapshots.states.new_data_id(), LOG_START, voter_status, joined=joined)
         put_metadata(batch, group, group_metadata)
         return group_metadata
 

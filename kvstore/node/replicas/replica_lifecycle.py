@@ -98,7 +98,7 @@ class ReplicaLifecycle:
         self._floor = load_floor(self._engine)
         for group, group_metadata in found.items():
             if group_metadata.staging and not group_metadata.staging_cursor:  # this snapshot cannot continue
-                self._snapshots.schedule_deletion(batch, group_metadata.staging)
+                self._snapshots.states.schedule_deletion(batch, group_metadata.staging)
                 found[group] = group_metadata.with_staging(0)
                 put_metadata(batch, group, found[group])
         if METADATA_GROUP not in found:
@@ -443,11 +443,11 @@ class ReplicaLifecycle:
         self._inactive.clear()
 
     def _remove_rows(self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata) -> None:
-        self._snapshots.schedule_deletion(batch, group_metadata.data_id)
+        self._snapshots.states.schedule_deletion(batch, group_metadata.data_id)
         if group_metadata.staging:
-            self._snapshots.schedule_deletion(batch, group_metadata.staging)
+            self._snapshots.states.schedule_deletion(batch, group_metadata.staging)
         for partition, row in load_partitions(self._engine, group):
-            self._snapshots.delete_partition(batch, partition, row, self._factory.archive_of(group))
+            self._snapshots.states.delete_partition(batch, partition, row, self._factory.archive_of(group))
         entry_log.reset(batch, group)
         batch.delete(hard_state_key(group))
         self._factory.archive_of(group).discard(batch, group)
@@ -482,8 +482,8 @@ class ReplicaLifecycle:
             if is_clock_verified or each.proposals.is_clock_steady(out.now):
                 self._replicas.touch(each.group)
                 each.advance_time(out)
-        if self._snapshots.has_deletions:
-            self._snapshots.delete_some(out.rows)
+        if self._snapshots.states.has_deletions:
+            self._snapshots.states.delete_some(out.rows)
         for group in [group for group in self._kept if self._has_recovered(GroupId(group ^ KEPT_BIT))]:
             host = self._replicas.touch(GroupId(group ^ KEPT_BIT))
             begins_after = self._kept[group].log_start.index

@@ -174,8 +174,8 @@ class ClientTable:
     `alone`: no other replica can repair a damaged row. `has_run_table`: the format level allows table `q`.
     """
 
-    def __init__(self, engine: Engine, data: int, *, alone: bool = False, has_run_table: bool = False) -> None:
-        self._engine, self._data, self._is_single_replica = engine, data, alone
+    def __init__(self, engine: Engine, data_id: int, *, alone: bool = False, has_run_table: bool = False) -> None:
+        self._engine, self._data_id, self._is_single_replica = engine, data_id, alone
         self._has_run_table = has_run_table
         self._tables = (OUTCOME, OUTCOME_RUNS) if has_run_table else (OUTCOME,)
         self._windows: dict[int, Window] = {}
@@ -315,7 +315,7 @@ class ClientTable:
         count, first stamp), and the next `start` (b"": the end). About `limit` operations are examined.
         """
         runs: list[tuple[int, int, int, int]] = []
-        first_key, end = table_range(OUTCOME, self._data)
+        first_key, end = table_range(OUTCOME, self._data_id)
         for key, record in self._engine.scan(first_key + start, end):
             if limit <= 0:
                 return runs, key[len(first_key) :]
@@ -328,12 +328,12 @@ class ClientTable:
         return runs, b""
 
     def _range_of(self, table: bytes, client: int, start: int = 0) -> tuple[bytes, bytes]:
-        return outcome_key(self._data, client, start, table), outcome_key(
-            self._data, client, SEQUENCE_MAX, table
+        return outcome_key(self._data_id, client, start, table), outcome_key(
+            self._data_id, client, SEQUENCE_MAX, table
         ) + b"\0"
 
     def _row(self, client: int, start: int) -> RowAnswers:
-        key = outcome_key(self._data, client, start)
+        key = outcome_key(self._data_id, client, start)
         if key not in self._rows_read:
             answers = self._read_runs(client, start) if self._has_run_table else {}
             replaced: dict[int, list[Answer]] = {}
@@ -432,7 +432,7 @@ class ClientTable:
         taken = runs[start : start + min(runs_max, ROW_RUNS_MAX)]
         if start + len(taken) < len(runs):
             self._run_queue.append((client, start + len(taken)))
-        key = outcome_key(self._data, client, taken[-1][0], OUTCOME_RUNS)
+        key = outcome_key(self._data_id, client, taken[-1][0], OUTCOME_RUNS)
         batch.put(key, with_checksum(b"".join(starmap(_RUN.pack, taken))))
         self._rows_put += 1
         return len(taken)
@@ -442,7 +442,7 @@ class ClientTable:
         for first, more, status, stamp, decided in parts:
             offset = first % ROW_SEQUENCES
             rows[first - offset] = rows.get(first - offset, b"") + _PART.pack(offset, more, status, stamp, decided)
-        prefix = outcome_key(self._data, client, 0)[:-8]
+        prefix = outcome_key(self._data_id, client, 0)[:-8]
         keys, bodies = [prefix + start.to_bytes(8, "big") for start in rows], list(rows.values())
         for place, stored in enumerate(self._engine.get_many(keys)):
             before = self._slice_rows.get(keys[place], stored)
@@ -475,14 +475,14 @@ class ClientTable:
         if start is None:  # any client: a round can take days, and a node that restarts earlier would never end one
             client = key_hash(stamp.to_bytes(8))
             table = self._tables[client % len(self._tables)]
-            if not self._sweep_tables(batch, outcome_key(self._data, client, 0, table), stamp, rows_max):
+            if not self._sweep_tables(batch, outcome_key(self._data_id, client, 0, table), stamp, rows_max):
                 return
         if self._sweep_tables(batch, start or b"", stamp, rows_max):
             self._sweep_from, self._next_sweep_at = b"", stamp + SWEEP_STAMPS
 
     def _sweep_tables(self, batch: DiskBatch, start: bytes, stamp: int, rows_max: int) -> bool:
         """Return whether the end of the last table was reached."""
-        ranges = (table_range(table, self._data) for table in self._tables)
+        ranges = (table_range(table, self._data_id) for table in self._tables)
         return all(
             self._sweep_rows(batch, max(first, start), end, stamp, rows_max) for first, end in ranges if start < end
         )

@@ -190,8 +190,8 @@ class QuotaMeter:
     def _measure(self, size: KeyspaceSize) -> Pass:
         scans = {}
         for partition in size.keyspace.partitions:
-            if (data := data_of(self._replicas, partition.group)) is not None:
-                scans[value_prefix(data)] = TableScan(self._engine, VALUE, data)
+            if (data_id := data_of(self._replicas, partition.group)) is not None:
+                scans[value_prefix(data_id)] = TableScan(self._engine, VALUE, data_id)
             yield 1, 0
         self._stop_counting(size)
         size.begin_pass(scans, self._now.wall)

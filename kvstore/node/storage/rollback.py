@@ -162,7 +162,7 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
         ring = MetadataState(engine, zero.data_id).now.ring() if zero is not None else None
     except Corruption:  # the node will get the metadata from a peer
         ring = None
-    data = next_data_id(engine)
+    data_id = next_data_id(engine)
     for group, group_metadata in all_metadata.items():
         if group_metadata.voter_status in (VoterStatus.HINTS_ONLY, VoterStatus.KEPT, VoterStatus.EMPTIED):
             continue
@@ -175,8 +175,8 @@ def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
         else:
             _move_log(engine, batch, group, kept_number(group))
             put_metadata(batch, kept_number(group), group_metadata.with_voter_status(VoterStatus.KEPT))
-        put_metadata(batch, group, GroupMetadata(data, LOG_START, joined=group_metadata.joined).as_behind())
-        data += 1
+        put_metadata(batch, group, GroupMetadata(data_id, LOG_START, joined=group_metadata.joined).as_behind())
+        data_id += 1
     claim(engine, batch, incarnation)
     engine.commit(batch)
 

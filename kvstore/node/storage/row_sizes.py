@@ -20,9 +20,9 @@ class TableScan:
     The scan stops at the key that is last when it begins. It might never catch up with a writer of ascending keys.
     """
 
-    def __init__(self, engine: Engine, table: bytes, data: int) -> None:
+    def __init__(self, engine: Engine, table: bytes, data_id: int) -> None:
         self._engine = engine
-        self._start, self._end = table_range(table, data)
+        self._start, self._end = table_range(table, data_id)
 
     def will_read(self, key: bytes) -> bool:
         return self._start <= key < self._end
@@ -49,9 +49,9 @@ class TableScan:
         return rows, size
 
 
-def measure_rows(engine: Engine, table: bytes, data: int) -> Iterator[tuple[int, int]]:
+def measure_rows(engine: Engine, table: bytes, data_id: int) -> Iterator[tuple[int, int]]:
     """Yield the number and the bytes of the rows in each slice of a table."""
-    return ((len(rows), size) for rows, size in TableScan(engine, table, data))
+    return ((len(rows), size) for rows, size in TableScan(engine, table, data_id))
 
 
 def continue_pass(slices: Iterator[tuple[int, int]]) -> bool:

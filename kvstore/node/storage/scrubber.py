@@ -21,7 +21,7 @@ from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.messages import AdminResult, Scrubbed
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_transfer import DATA_ID_BYTES, check_row
+from kvstore.node.storage.state_rows import DATA_ID_BYTES, check_row
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import STATE_TABLES, table_range
 
@@ -61,7 +61,7 @@ class _Position(NamedTuple):
     """The next row to read: of a group, in a table of its state, from this row key on."""
 
     group: GroupId
-    data: int
+    data_id: int
     table: int
     start: bytes
 
@@ -113,7 +113,7 @@ class Scrubber:
         while rows_left > 0 and run.bytes - bytes_before < SLICE_BYTES and not run.is_complete:
             if run.at is None:
                 self._next_group(groups, run)
-            elif data_of(groups, run.at.group) != run.at.data:
+            elif data_of(groups, run.at.group) != run.at.data_id:
                 run.at = None  # dropped, or its state was replaced, or is being replaced
             else:
                 rows_left -= self._read(out, groups, run, run.at, rows_left)
@@ -122,7 +122,7 @@ class Scrubber:
 
     def _read(self, out: StepOutput, groups: Replicas, run: _ScrubPass, at: _Position, rows_max: int) -> int:
         """Read the next rows of a table. Return their number."""
-        _, end = table_range(STATE_TABLES[at.table], at.data)
+        _, end = table_range(STATE_TABLES[at.table], at.data_id)
         rows = size = 0
         for key, row in self._engine.scan(at.start, end):
             if rows >= rows_max or size >= SLICE_BYTES:
@@ -148,14 +148,14 @@ class Scrubber:
     def _next_group(groups: Replicas, run: _ScrubPass) -> None:
         group = next(run.todo, None)
         run.is_complete = group is None
-        if group is not None and (data := data_of(groups, group)) is not None:
-            run.at = _Position(group, data, 0, table_range(STATE_TABLES[0], data)[0])
+        if group is not None and (data_id := data_of(groups, group)) is not None:
+            run.at = _Position(group, data_id, 0, table_range(STATE_TABLES[0], data_id)[0])
 
     @staticmethod
     def _next_table(at: _Position) -> _Position | None:
         if at.table + 1 == len(STATE_TABLES):
             return None
-        start, _ = table_range(STATE_TABLES[at.table + 1], at.data)
+        start, _ = table_range(STATE_TABLES[at.table + 1], at.data_id)
         return at._replace(table=at.table + 1, start=start)
 
     def _end(self, out: StepOutput, run: _ScrubPass) -> None:

@@ -30,7 +30,7 @@ from kvstore.core.errors import ConfigError, Corruption, KvError, Unavailable
 from kvstore.core.ids import GroupId
 from kvstore.core.text_format import quoted
 from kvstore.node.leader.state.row_format import unpack_superseded
-from kvstore.node.storage.snapshot_transfer import check_row
+from kvstore.node.storage.state_rows import check_row
 from kvstore.server.storage.data_directory import (
     ENGINE_FOLDER,
     JOURNAL_FILE,

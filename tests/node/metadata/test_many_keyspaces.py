@@ -16,7 +16,7 @@ from kvstore.node.requests.messages import (
     ScrubRequest,
     TransferRequest,
 )
-from kvstore.node.storage import rolling_snapshot
+from kvstore.node.snapshots import rolling as rolling_snapshot
 from kvstore.placement.hand_over import Stage
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.group_metadata import load_partitions

@@ -358,7 +358,7 @@ def test_half_a_slice_of_a_state_that_is_gone_does_not_outlive_it() -> None:
     nodes.run(FOUNDED_MS)
     host = half_a_slice(nodes)
     doomed, batch = host.group_metadata.data_id, DiskBatch()
-    nodes.nodes[N1].replicas.snapshots.schedule_deletion(batch, doomed)  # as when a snapshot replaces it
+    nodes.nodes[N1].replicas.snapshots.states.schedule_deletion(batch, doomed)  # as when a snapshot replaces it
     nodes.engines[N1].commit(batch)
     host.carrier._drop_state()
     nodes.now += 1_000  # a heartbeat, with which doomed states are removed

@@ -9,7 +9,7 @@ from kvstore.core.transaction_messages import decode_logged
 from kvstore.node.leader.state.mvcc_store import History
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.leader.state.state_machine import PartitionState
-from kvstore.node.storage.snapshot_transfer import SnapshotStore
+from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import PartitionRow
 from kvstore.storage.memory_engine import MemoryEngine

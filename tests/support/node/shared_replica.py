@@ -8,7 +8,7 @@ from kvstore.core.log_entries import (
     Entry,
 )
 from kvstore.node.leader.state.shared_state import SharedState
-from kvstore.node.storage.snapshot_transfer import SnapshotStore
+from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import (
     GroupMetadata,
@@ -68,7 +68,7 @@ class Replica:
         batch = DiskBatch()
         for partition, row in self.state.partitions.pop_removable().items():
             delete_partition(batch, partition, row)
-            self.snapshots.schedule_deletion(batch, row.data_id)
+            self.snapshots.states.schedule_deletion(batch, row.data_id)
         self.engine.commit(batch)
 
     def reclaim(self) -> None:

@@ -19,9 +19,9 @@ from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.state.carried_partitions import rows_missing
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.requests.messages import HandOverReport
+from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.pacer import SlicePacer
-from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.placement.hand_over import HandOver, Stage
 from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
@@ -198,7 +198,7 @@ class SealedRows:
         """Handle that a group has lost its only partition. Without `is_complete` its rows are deleted, too."""
         for data in (group_metadata.staging, NO_DATA if is_complete else group_metadata.data_id):
             if data:
-                self._snapshots.schedule_deletion(batch, data)
+                self._snapshots.states.schedule_deletion(batch, data)
         entry_log.reset(batch, group)
         batch.delete(hard_state_key(group))
         self._put(batch, group, group_metadata.data_id if is_complete else NO_DATA)
@@ -207,7 +207,7 @@ class SealedRows:
         """Delete what is left of an emptied group. The metadata on disk must not name it any more."""
         data = self.emptied.pop(group)
         if data:
-            self._snapshots.schedule_deletion(batch, data)
+            self._snapshots.states.schedule_deletion(batch, data)
         delete_metadata(batch, group)
 
     def _put(self, batch: DiskBatch, group: GroupId, data: int) -> None:

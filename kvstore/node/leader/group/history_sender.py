@@ -1,11 +1,11 @@
-"""Sends the recent writes of each partition after the state of a snapshot (`storage/snapshot_parts.py`)."""
+"""Sends the recent writes of each partition after the state of a snapshot (`snapshots/history.py`)."""
 
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvstore.core.ids import NodeId
 from kvstore.core.log_entries import LogPosition
-from kvstore.node.storage.snapshot_parts import GROUP_BYTES_MAX, HISTORY_CURSOR, STATE_PER_HISTORY, HistoryReader
-from kvstore.node.storage.snapshot_transfer import Part
+from kvstore.node.snapshots.history import GROUP_BYTES_MAX, HISTORY_CURSOR, STATE_PER_HISTORY, HistoryReader
+from kvstore.node.snapshots.parts import Part
 from kvstore.replication.raft.effects import SnapshotChunkRequest
 
 if TYPE_CHECKING:

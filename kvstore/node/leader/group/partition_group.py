@@ -10,7 +10,7 @@ The group has the state and decides the order of the work in a step. Its compone
     compaction   where the log is cut                       `log_retention.py`
     rolling      rolling snapshots                          `rolling_sender.py`
     history      recent writes that follow a snapshot       `history_sender.py`
-    receiver     snapshots from the leader                  `storage/snapshot_transfer.py`
+    receiver     snapshots from the leader                  `snapshots/receiver.py`
 """
 
 from collections.abc import Callable
@@ -38,9 +38,12 @@ from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.leader.txn.joint_commit import JointCommitQueue
 from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.node.snapshots.history import LogSpan
+from kvstore.node.snapshots.parts import Part
+from kvstore.node.snapshots.receiver import SnapshotReceiver
+from kvstore.node.snapshots.store import SnapshotStore
+from kvstore.node.snapshots.throttle import MoveThrottle
 from kvstore.node.step_output import LostBranch, StepOutput
-from kvstore.node.storage.snapshot_parts import LogSpan, MoveThrottle
-from kvstore.node.storage.snapshot_transfer import Part, SnapshotReceiver, SnapshotStore
 from kvstore.placement.replica_change import Progress, ReplicaChange
 from kvstore.replication.raft.effects import Damaged, Effects, Persisted, Received, SnapshotChunkRequest
 from kvstore.replication.raft.messages import Message

@@ -1,11 +1,11 @@
-"""The rolling snapshots that the leader of a group sends (`storage/snapshot_parts.py`), and the progress of moves."""
+"""The rolling snapshots that the leader of a group sends (`snapshots/rolling.py`), and the progress of moves."""
 
 from typing import TYPE_CHECKING, Final
 
 from kvstore.core.ids import Index, Millis, NodeId
+from kvstore.node.snapshots.parts import Part
+from kvstore.node.snapshots.rolling import DUE_ROWS_MAX, RollingSnapshot
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.rolling_snapshot import DUE_ROWS_MAX, RollingSnapshot
-from kvstore.node.storage.snapshot_transfer import Part
 from kvstore.placement.replica_change import ReplicaChange
 from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.replication.raft.messages import ROLLING_CURSOR
@@ -114,7 +114,8 @@ class RollingSender:
         self._store.close(group.group, peer)
         self._readers += 1
         rolling = self._store.rolling[group.group, peer] = RollingSnapshot(
-            self._store,
+            self._store.engine,
+            self._store.unfinished_writes,
             group.group,
             group.group_metadata.data_id,
             prefix=b"%b%d.%d" % (ROLLING_CURSOR, self._raft.term, self._readers),

@@ -22,9 +22,9 @@ from kvstore.node.leader.group.partition_group import GroupContext, PartitionGro
 from kvstore.node.leader.state.partition_changes import SharedPartitionChanges
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.snapshots.history import LogSpan
+from kvstore.node.snapshots.receiver import SharedSnapshotReceiver
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.snapshot_parts import LogSpan
-from kvstore.node.storage.snapshot_transfer import SharedSnapshotReceiver
 from kvstore.replication.raft.effects import Damaged
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
@@ -157,7 +157,7 @@ class SharedGroup(PartitionGroup):
     def on_slice_done(self, out: StepOutput) -> None:
         super().on_slice_done(out)
         for partition, row in (self._state.partitions.pop_removable() if self._state is not None else {}).items():
-            self._snapshots.delete_partition(out.batch, partition, row, self.archive)
+            self._snapshots.states.delete_partition(out.batch, partition, row, self.archive)
             self.archive.drop_cached(partition)
 
     # ── lack of room for a snapshot ──────────────────────────────────────────────────────────────────────────────
@@ -170,13 +170,13 @@ class SharedGroup(PartitionGroup):
         """Discard the rows, unless they may be needed, or pending deletions make room. Return whether it did."""
         if not chunk.is_on_quorum or chunk.mark.index <= self.raft.last.index or chunk.term < self.raft.term:
             return False
-        if not self.rows or self._snapshots.has_deletions:
+        if not self.rows or self._snapshots.states.has_deletions:
             return False
         self._snapshots.close_all(self.group)
         for partition, row in self.rows.items():
-            self._snapshots.delete_partition(out.batch, partition, row, self.archive)
+            self._snapshots.states.delete_partition(out.batch, partition, row, self.archive)
         self.rows.clear()
-        self._snapshots.schedule_deletion(out.batch, self.group_metadata.data_id)
+        self._snapshots.states.schedule_deletion(out.batch, self.group_metadata.data_id)
         self.group_metadata = self.group_metadata.without_data()
         put_metadata(out.batch, self.group, self.group_metadata)
         self._drop_state()

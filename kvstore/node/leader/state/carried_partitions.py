@@ -14,8 +14,8 @@ from kvstore.node.leader.state.flush import GroupMeta, load_meta
 from kvstore.node.leader.state.memtable import NEVER, PutBuffer
 from kvstore.node.leader.state.mvcc_store import History
 from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.storage.amortized import DeferredFree
-from kvstore.node.storage.snapshot_transfer import SnapshotStore
 from kvstore.storage.engine import Engine
 from kvstore.storage.group_metadata import NO_DATA, PartitionRow, has_retained_feed, load_seal
 from kvstore.storage.keys import EXPIRY, TRANSACTION, table_range
@@ -197,7 +197,7 @@ class CarriedPartitions:
     def add(self, change: OpenPartitions) -> None:
         for partition in map(GroupId, range(max(change.first, self.opened + 1), change.first + change.count)):
             if partition not in self.rows:
-                row = PartitionRow(self._group, self._snapshots.new_data_id(), change.settings)
+                row = PartitionRow(self._group, self._snapshots.states.new_data_id(), change.settings)
                 self.rows[partition] = self.changed_rows[partition] = row
         self.opened = max(self.opened, change.first + change.count - 1)
 

@@ -91,7 +91,6 @@ LOW_SPACE_BYTES = 8 << 20
 NEW_KEYS_MIN = 256
 """A smaller flush does not begin with its values: the attempt would cost more than it can save."""
 
-_APPLIED = Struct(">QQ")
 _META = Struct(">QQQQQQ")
 _ALTERED = Struct(">QQQQQ")
 
@@ -135,19 +134,6 @@ def load_meta(reader: Reader, data: int) -> PartitionMeta:
     term, index, stamp, redo_until, closed_timestamp, past_from = _META.unpack_from(body)
     altered = AlteredSettings(*_ALTERED.unpack(body[_META.size :])) if len(body) > _META.size else None
     return PartitionMeta(LogPosition(term, index), stamp, redo_until, closed_timestamp, past_from, altered)
-
-
-def load_applied(reader: Reader, data: int) -> LogPosition:
-    """Return the log position up to which a state's rows are complete. It is first in the meta row of every kind of
-    state.
-
-    Raises Corruption.
-    """
-    record = reader.get(meta_key(data))
-    if record is None:
-        return LOG_START
-    term, index = _APPLIED.unpack_from(verified_body(record, "state meta"))
-    return LogPosition(term, index)
 
 
 class Flush:

@@ -3,8 +3,8 @@
 import pytest
 
 from kvstore.core.errors import Corruption, FeedCompacted
+from kvstore.node.snapshots import history as snapshot_history
 from kvstore.node.status import problems_of
-from kvstore.node.storage import snapshot_parts
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import log_key
 from kvstore.testing import SimCluster
@@ -142,15 +142,15 @@ def test_a_watch_misses_no_damaged_entry_silently(trial, reader):
 
 @pytest.mark.parametrize("meanwhile", ["nothing", "cut", "damage"])
 def test_the_history_for_a_snapshot_has_no_gap(trial, monkeypatch, meanwhile):
-    monkeypatch.setattr(snapshot_parts, "WORK_PER_PART", 1)
+    monkeypatch.setattr(snapshot_history, "WORK_PER_PART", 1)
     group = trial.group(trial.leader)
     before = group.raft.last.index
     trial.write(trial.quiet, 100)
     spans, upto = {trial.partition: group.log_spans()[trial.partition]}, group.raft.last.index
-    reader = snapshot_parts.HistoryReader(
+    reader = snapshot_history.HistoryReader(
         group.group, group.raft.log, upto, spans, group.archive, 1 << 20, state_bytes=1 << 30, cursors={}
     )
-    received, (part, is_last) = snapshot_parts.ReceivedHistory(), reader.part(0)
+    received, (part, is_last) = snapshot_history.ReceivedHistory(), reader.part(0)
     received.add(part)
     if meanwhile == "cut":
         trial.cut_log()

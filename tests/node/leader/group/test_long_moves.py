@@ -6,7 +6,7 @@ from kvstore.core.commands import decode_results
 from kvstore.node.leader.group import rolling_sender
 from kvstore.node.metadata.hand_over import HandOverCoordinator
 from kvstore.node.requests.messages import FeedRequest
-from kvstore.node.storage import rolling_snapshot
+from kvstore.node.snapshots import rolling as rolling_snapshot
 from kvstore.storage.keys import VALUE
 from kvstore.testing import SimCluster
 from tests.support.node.hand_overs import KEY, changes, metadata, read, write

@@ -10,8 +10,8 @@ from kvstore.node.leader.group import rolling_sender
 from kvstore.node.metadata.commands.cluster import SetNode
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest
 from kvstore.node.requests.messages import Acks, Failure, FeedRequest, ReadLevel, ReadRequest
+from kvstore.node.snapshots import history as snapshot_history
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage import snapshot_parts
 from kvstore.placement.nodes import MembershipState
 from kvstore.replication.raft import election
 from kvstore.replication.raft.messages import VoteRequest
@@ -219,8 +219,8 @@ def test_a_cursor_continues_on_new_replicas(single_groups):
 
 @pytest.mark.detects("moved-history-has-no-gap")
 def test_the_history_that_moves_is_limited_and_has_no_gap(monkeypatch):
-    monkeypatch.setattr(snapshot_parts, "GROUP_BYTES_MAX", 3_500)
-    monkeypatch.setattr(snapshot_parts, "WORK_PER_PART", 2)
+    monkeypatch.setattr(snapshot_history, "GROUP_BYTES_MAX", 3_500)
+    monkeypatch.setattr(snapshot_history, "WORK_PER_PART", 2)
     cluster = founded(6)
     cursors = []
     for number in range(5):

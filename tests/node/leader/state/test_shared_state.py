@@ -241,9 +241,9 @@ def test_a_crash_changes_nothing_if_the_log_has_retries_of_forgotten_operations(
 
 def _check_rows(replica: Replica) -> None:
     """Once dropped states are deleted, each row belongs to a partition or to the group."""
-    while replica.snapshots.has_deletions:
+    while replica.snapshots.states.has_deletions:
         batch = DiskBatch()
-        replica.snapshots.delete_some(batch)
+        replica.snapshots.states.delete_some(batch)
         replica.engine.commit(batch)
     rows = (key for table in STATE_TABLES for key, _ in replica.engine.scan(table, bytes((table[0] + 1,))))
     known = {DATA, *(row.data_id for _, row in load_partitions(replica.engine))}

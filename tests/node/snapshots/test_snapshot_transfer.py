@@ -13,8 +13,11 @@ from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.node.leader.state.memtable import NEVER
 from kvstore.node.leader.state.mvcc_store import History
 from kvstore.node.leader.state.state_machine import PartitionState
-from kvstore.node.storage import snapshot_transfer
-from kvstore.node.storage.snapshot_transfer import Part, SnapshotStore, decode_part
+from kvstore.node.snapshots.parts import Part, decode_part
+from kvstore.node.snapshots.store import SnapshotStore
+from kvstore.node.storage import state_store
+from kvstore.node.storage.state_rows import put_rows
+from kvstore.node.storage.state_store import StateStore
 from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import EXPIRY, HISTORY, META, OUTCOME, STATE_TABLES, VALUE, table_range
@@ -87,10 +90,9 @@ def parts_of(sender: SnapshotStore, peer: NodeId = PEER) -> Iterator[Part]:
 def copied(parts: list[Part]) -> MemoryEngine:
     """Return a disk that has received the parts, under another data id."""
     engine = MemoryEngine()
-    receiver = SnapshotStore(engine, 1024, 1)
     for part in parts:
         batch = DiskBatch()
-        receiver.store(batch, COPY, decode_part(part.data))
+        put_rows(batch, COPY, decode_part(part.data))
         engine.commit(batch)
     return engine
 
@@ -235,7 +237,7 @@ def test_closing_releases_the_views(source: Source) -> None:
 def test_any_bytes_are_rows_or_malformed(data: bytes) -> None:
     batch = DiskBatch()
     try:
-        SnapshotStore(MemoryEngine(), 300, 100).store(batch, COPY, decode_part(data))
+        put_rows(batch, COPY, decode_part(data))
     except MalformedFrame as error:
         assert "not a part of a snapshot" in str(error)
     for key, _, _ in batch.operations:
@@ -243,13 +245,13 @@ def test_any_bytes_are_rows_or_malformed(data: bytes) -> None:
 
 
 def test_data_ids_are_never_reused() -> None:
-    sender = SnapshotStore(MemoryEngine(), 300, 100)
+    sender = StateStore(MemoryEngine(), 100)
     assert [sender.new_data_id() for _ in range(3)] == [100, 101, 102]
 
 
 def test_a_state_is_deleted_in_slices_and_others_stay(source: Source, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(snapshot_transfer, "DELETED_ROWS_PER_BATCH", 7)
-    replica = SnapshotStore(source.engine, 300, 100)
+    monkeypatch.setattr(state_store, "DELETED_ROWS_PER_BATCH", 7)
+    replica = StateStore(source.engine, 100)
     left = bare(source.engine, DATA)
     batch = DiskBatch()
     batch.put(table_range(VALUE, COPY)[0] + b"kept", b"row")
@@ -259,7 +261,7 @@ def test_a_state_is_deleted_in_slices_and_others_stay(source: Source, monkeypatc
     for _ in range(100):
         if not replica.has_deletions:
             break
-        replica = SnapshotStore(source.engine, 300, 100)  # a restart in the middle changes nothing
+        replica = StateStore(source.engine, 100)  # a restart in the middle changes nothing
         batch = DiskBatch()
         replica.delete_some(batch)
         source.engine.commit(batch)
@@ -267,7 +269,7 @@ def test_a_state_is_deleted_in_slices_and_others_stay(source: Source, monkeypatc
         assert len(left) - len(now) <= 7 + 1 + len(STATE_TABLES) * 7
         left = now
     assert left == [] and not replica.has_deletions
-    assert not SnapshotStore(source.engine, 300, 100).has_deletions
+    assert not StateStore(source.engine, 100).has_deletions
     assert [key for key, _ in source.rows(VALUE, COPY)] == [table_range(VALUE, COPY)[0] + b"kept"]
 
 

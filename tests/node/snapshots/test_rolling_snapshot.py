@@ -4,14 +4,15 @@ from collections import deque
 from random import Random
 
 import pytest
-from msgspec import msgpack
 
 from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.log_entries import LogPosition, PartitionSettings
-from kvstore.node.storage import rolling_snapshot
-from kvstore.node.storage.rolling_snapshot import ROUND_MS, RollingSnapshot
-from kvstore.node.storage.snapshot_transfer import Part, SharedSnapshotReceiver, SnapshotStore, row_key, row_range
+from kvstore.node.snapshots import rolling as rolling_snapshot
+from kvstore.node.snapshots.receiver import SharedSnapshotReceiver
+from kvstore.node.snapshots.rolling import ROUND_MS, RollingSnapshot
+from kvstore.node.snapshots.store import SnapshotStore
+from kvstore.node.storage.state_rows import row_key, row_range
 from kvstore.replication.raft.messages import ROLLING_CURSOR, SnapshotChunk
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive, NodeArchives
@@ -20,14 +21,13 @@ from kvstore.storage.group_metadata import (
     GroupMetadata,
     PartitionRow,
     delete_partition,
-    encode_partition,
     load_metadata,
     load_partitions,
     next_data_id,
     put_metadata,
     put_partition,
 )
-from kvstore.storage.keys import DELETING, META, OUTCOME, PARTITION, STATE_TABLES, VALUE, table_range
+from kvstore.storage.keys import DELETING, META, OUTCOME, STATE_TABLES, VALUE, table_range
 from kvstore.storage.memory_engine import MemoryEngine
 from tests.support.node.disks import bare
 
@@ -61,7 +61,13 @@ class Sender:
         while self.issued or self.visible:
             self.advance()
         self.rolling = self.store.rolling[GROUP, "n2"] = RollingSnapshot(
-            self.store, GROUP, OWN, prefix=ROLLING_CURSOR, with_partitions=True, part_bytes=rng.choice([30, 100])
+            self.store.engine,
+            self.store.unfinished_writes,
+            GROUP,
+            OWN,
+            prefix=ROLLING_CURSOR,
+            with_partitions=True,
+            part_bytes=rng.choice([30, 100]),
         )
 
     def name(self, table):
@@ -76,7 +82,7 @@ class Sender:
             if number in self.rows and rng.random() < 0.5:
                 delete_partition(batch, number, self.rows.pop(number))
             else:
-                data = NO_DATA if rng.random() < 0.1 else self.store.new_data_id()
+                data = NO_DATA if rng.random() < 0.1 else self.store.states.new_data_id()
                 self.rows[number] = PartitionRow(GROUP, data, SETTINGS, offset=self.index)
                 put_partition(batch, number, self.rows[number])
         for _ in range(count):
@@ -120,9 +126,9 @@ class Receiver:
         metadata = self.receiver.store(batch, self.metadata, SnapshotChunk(1, *part, 0))
         if part.done:
             self.receiver.install(batch, metadata, part.mark)
-        while self.store.has_deletions:
+        while self.store.states.has_deletions:
             self.engine.commit(batch)
-            self.store.delete_some(batch := DiskBatch())
+            self.store.states.delete_some(batch := DiskBatch())
         self.engine.commit(batch)
 
 
@@ -161,16 +167,6 @@ def test_the_copy_equals_the_last_round_despite_writes_closed_readers_and_restar
         assert stored <= (set() if table == DELETING else used)
     sender.store.close_all(GROUP)
     assert not sender.engine._rows.views
-
-
-def test_a_shared_snapshot_of_an_earlier_version_is_received():
-    receiver, partition, value = Receiver(), PARTITION + (7).to_bytes(4), with_checksum(b"value")
-    rows = [(META, with_checksum(b"1")), (partition, encode_partition(PartitionRow(GROUP, 9, SETTINGS)))]
-    receiver.receive(Part(LogPosition(1, 1), b"", msgpack.encode(rows), partition, False))
-    receiver.receive(Part(LogPosition(1, 1), partition, msgpack.encode([(partition + VALUE + b"k", value)]), b"", True))
-    ((number, row),) = load_partitions(receiver.engine, GROUP)
-    assert number == 7 and receiver.engine.get(row_key(row.data_id, VALUE + b"k")) == value
-    assert receiver.engine.get(row_key(receiver.metadata.data_id, META)) == with_checksum(b"1")
 
 
 @pytest.mark.parametrize("is_copied", [False, True])

@@ -6,23 +6,25 @@ continues the copy. So neither a reader of the engine nor the log is kept for lo
 
     every row before `_State.uncopied` is equal at the receiver and in the round's snapshot, or it is due
 
-When nothing is left, the receiver has exactly the rows of the last round, whose applied entry is the mark.
+A row is *due* if it has to be sent again. When nothing is left, the receiver has exactly the rows of the last round.
+The last log entry that these include is the snapshot's *mark*.
 
-Parts are numbered, and only the last one can be repeated. Their format is in `snapshot_parts.py`.
+The leader calls `read` for each *part* that the receiver requests with a *cursor*. Parts are numbered, and only the
+last one can be repeated. A part has *items*, each of which puts or deletes rows, or adds or removes a partition.
 """
 
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
 from kvstore.core.errors import Unavailable
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import LOG_START
-from kvstore.node.leader.state.flush import load_applied
-from kvstore.node.storage.snapshot_parts import OWN_ROWS, Action, Item, PartSize, encode_items
-from kvstore.node.storage.snapshot_transfer import DATA_ID_BYTES, Part, SnapshotStore, check_row, checked_rows, row_key
-from kvstore.storage.engine import Operation, Snapshot
+from kvstore.node.snapshots.parts import OWN_ROWS, Action, Item, Part, encode_items
+from kvstore.node.snapshots.throttle import PartSize
+from kvstore.node.storage.state_rows import DATA_ID_BYTES, check_row, checked_rows, load_applied, row_key
+from kvstore.storage.engine import Engine, Operation, Snapshot
 from kvstore.storage.group_metadata import NO_DATA, PartitionRow, encode_partition, load_partitions
 from kvstore.storage.keys import STATE_TABLES
 
@@ -49,7 +51,7 @@ class _State:
     """The rows of one data id. The name of a row is its key without that id."""
 
     partition: GroupId
-    data: int
+    data_id: int
     row: PartitionRow | None = None
     uncopied: bytes = b""
     """The name from which rows were not sent yet."""
@@ -61,15 +63,25 @@ class RollingSnapshot:
     """One transfer. The `SnapshotStore` passes it the node's writes, and closes it."""
 
     def __init__(
-        self, store: SnapshotStore, group: GroupId, data: int, *, prefix: bytes, with_partitions: bool, part_bytes: int
+        self,
+        engine: Engine,
+        unfinished_writes: Callable[[], Iterable[list[Operation]]],
+        group: GroupId,
+        data_id: int,
+        *,
+        prefix: bytes,
+        with_partitions: bool,
+        part_bytes: int,
     ) -> None:
-        """`prefix` begins all cursors, and must differ from that of every other transfer of the group."""
-        self._store, self._group, self._prefix = store, group, prefix
+        """`prefix` begins all cursors, and must differ from that of every other transfer of the group.
+        `unfinished_writes` returns the batches on their way to the disk, which `on_written` has not had yet.
+        """
+        self._engine, self._unfinished_writes, self._group, self._prefix = engine, unfinished_writes, group, prefix
         self._with_partitions = with_partitions
         self._new_bytes_max, self._size = part_bytes, PartSize(CHANGES_SPEED * part_bytes, 0)
-        self._own = _State(OWN_ROWS, data)
+        self._own = _State(OWN_ROWS, data_id)
         self._states = {OWN_ROWS: self._own}
-        self._by_data: dict[bytes, _State] = {}
+        self._by_data_id: dict[bytes, _State] = {}
         self._removed: deque[GroupId] = deque()
         self._changed: dict[GroupId, _State] = {}
         self._incomplete: deque[_State] = deque()
@@ -128,7 +140,7 @@ class RollingSnapshot:
     def on_written(self, operations: list[Operation]) -> None:
         """Record writes that later snapshots of the engine may have."""
         for key, value, end in operations:
-            if key[1:_NAME_AT] in self._by_data and key[:1] in STATE_TABLES:
+            if key[1:_NAME_AT] in self._by_data_id and key[:1] in STATE_TABLES:
                 self._written[key, end] = None
                 self._written_bytes += len(key) + len(value or b"")
 
@@ -140,11 +152,11 @@ class RollingSnapshot:
 
     def _begin_round(self, now: Millis) -> None:
         self.close()
-        self._snapshot = snapshot = self._store.engine.snapshot()
-        mark = load_applied(snapshot, self._own.data)
+        self._snapshot = snapshot = self._engine.snapshot()
+        mark = load_applied(snapshot, self._own.data_id)
         found = load_partitions(snapshot, self._group) if self._with_partitions else ()
         self._follow_partitions({number: row for number, row in found if not 0 < row.dropped_at <= mark.index})
-        for operations in self._store.unfinished_writes():  # the snapshot may have them already
+        for operations in self._unfinished_writes():  # the snapshot may have them already
             self.on_written(operations)
         for key, end in self._written:
             self._make_due(key, end)
@@ -162,18 +174,23 @@ class RollingSnapshot:
             number: _State(number, row.data_id, row) for number, row in rows.items() if number not in self._states
         }
         states = self._states.values()
-        self._by_data = {each.data.to_bytes(DATA_ID_BYTES, "big"): each for each in states if each.data != NO_DATA}
+        self._by_data_id = {
+            each.data_id.to_bytes(DATA_ID_BYTES, "big"): each for each in states if each.data_id != NO_DATA
+        }
         self._incomplete = deque(each for each in states if each.uncopied != _COMPLETE)
 
     def _make_due(self, key: bytes, end: bytes | None) -> None:
-        state, name = self._by_data.get(key[1:_NAME_AT]), key[:1] + key[_NAME_AT:]
+        state, name = self._by_data_id.get(key[1:_NAME_AT]), key[:1] + key[_NAME_AT:]
         if state is None or name >= state.uncopied:
             return
         self._changed[state.partition] = state
         if end is None:
             state.due_rows[name] = None
         else:
-            state.due_ranges.append((name, end[:1] + end[_NAME_AT:] if end.startswith(key[:_NAME_AT]) else b""))
+            end_name = b""  # the end of the table
+            if end.startswith(key[:_NAME_AT]):
+                end_name = end[:1] + end[_NAME_AT:]
+            state.due_ranges.append((name, end_name))
 
     # ── parts ────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -193,7 +210,8 @@ class RollingSnapshot:
         for item in self._new_rows(self._snapshot):
             items.append(item)
             self.copied_bytes += _size_of(item)
-            partitions += item[0] is Action.BEGIN
+            action, _, _, _ = item
+            partitions += action is Action.BEGIN
             if self.copied_bytes >= enough or len(items) >= ITEMS_PER_PART or partitions >= PARTITIONS_PER_PART:
                 return False
         return True
@@ -205,7 +223,7 @@ class RollingSnapshot:
             yield from _changed_ranges(snapshot, state)
             while state.due_rows:
                 name = next(reversed(state.due_rows))
-                value = snapshot.get(row_key(state.data, name))
+                value = snapshot.get(row_key(state.data_id, name))
                 state.due_rows.popitem()
                 if value is None:
                     yield Action.DELETE, partition, name, name + b"\0"
@@ -221,8 +239,8 @@ class RollingSnapshot:
                 state.uncopied = _TABLES[0]
                 if state.row is not None:
                     yield Action.BEGIN, state.partition, b"", encode_partition(state.row)
-            for table in _TABLES[_TABLES.index(state.uncopied[:1]) :] if state.data != NO_DATA else ():
-                for name, value in checked_rows(snapshot, state.data, max(table, state.uncopied), b""):
+            for table in _TABLES[_TABLES.index(state.uncopied[:1]) :] if state.data_id != NO_DATA else ():
+                for name, value in checked_rows(snapshot, state.data_id, max(table, state.uncopied), b""):
                     state.uncopied = name + b"\0"
                     yield Action.PUT, state.partition, name, value
             self._incomplete.popleft().uncopied = _COMPLETE
@@ -233,7 +251,7 @@ def _changed_ranges(snapshot: Snapshot, state: _State) -> Iterator[Item]:
     while state.due_ranges:
         start, end = state.due_ranges[0]
         yield Action.DELETE, state.partition, start, end
-        for name, value in checked_rows(snapshot, state.data, start, end):
+        for name, value in checked_rows(snapshot, state.data_id, start, end):
             if name >= state.uncopied:
                 break
             state.due_ranges[0] = name + b"\0", end
@@ -242,4 +260,7 @@ def _changed_ranges(snapshot: Snapshot, state: _State) -> Iterator[Item]:
 
 
 def _size_of(item: Item) -> int:
-    return PARTITION_BYTES if item[0] is Action.BEGIN else ITEM_BYTES + len(item[2]) + len(item[3])
+    action, _, first, second = item
+    if action is Action.BEGIN:
+        return PARTITION_BYTES
+    return ITEM_BYTES + len(first) + len(second)

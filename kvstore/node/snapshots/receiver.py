@@ -1,0 +1,122 @@
+"""Stores the snapshot that a follower receives, and installs it in place of the follower's state.
+
+A Raft group calls `store` for each chunk, and `install` after the last. Until then the rows are *staged*: they are
+stored under a new data id, `GroupMetadata.staging`, beside the present state. So installing is one small atomic write,
+which switches the ids. The *mark* of a snapshot is the last log entry that it includes.
+
+A chunk has one of three kinds of content:
+
+* Plain rows, from a fixed snapshot.
+* Instructions to put and delete rows, from a rolling snapshot. Its cursor is stored, so it continues after a restart.
+* *History*: the latest writes before the mark. They begin the feed archive, from which older watches continue.
+"""
+
+from kvstore.core.ids import GroupId
+from kvstore.core.log_entries import LogPosition
+from kvstore.node.snapshots.history import HISTORY_CURSOR, ReceivedHistory
+from kvstore.node.snapshots.parts import ITEMS_TAG, Action, decode_part, decode_sections
+from kvstore.node.snapshots.store import SnapshotStore
+from kvstore.node.storage.state_rows import put_rows, row_range
+from kvstore.replication.raft.messages import ROLLING_CURSOR, SnapshotChunk
+from kvstore.storage import entry_log
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.feed_archive import FeedArchive
+from kvstore.storage.group_metadata import (
+    NO_DATA,
+    GroupMetadata,
+    PartitionRow,
+    decode_partition,
+    put_metadata,
+    put_partition,
+)
+
+
+class SnapshotReceiver:
+    """Stores the snapshot that a group receives. Its methods return the group's new metadata."""
+
+    def __init__(self, group: GroupId, snapshots: SnapshotStore, archive: FeedArchive | None = None) -> None:
+        """`archive` is that of the group's only partition."""
+        self._group = group
+        self._engine = snapshots.engine
+        self._states = snapshots.states
+        self._own_archive = archive
+        self._history = ReceivedHistory()
+
+    def store(self, batch: DiskBatch, metadata: GroupMetadata, chunk: SnapshotChunk) -> GroupMetadata:
+        """Store a chunk. The first one of a snapshot replaces what was received before."""
+        if not chunk.cursor or not metadata.staging:
+            metadata = self.discard(batch, metadata).with_staging(self._states.new_data_id(), chunk.mark)
+            put_metadata(batch, self._group, metadata)
+        if chunk.cursor.startswith(HISTORY_CURSOR):
+            self._history.add(chunk.data)
+            if chunk.done and 2 * self._history.size_bytes > self._engine.free_bytes():
+                self._history = ReceivedHistory()  # it is written at once, and may exceed the reserve of the disk
+        elif chunk.data.startswith(ITEMS_TAG):
+            self._store_items(batch, metadata.staging, chunk.data)
+            # The history is in memory only. So after a restart the last part is sent again, and all history after it.
+            cursor = chunk.next_cursor if chunk.next_cursor.startswith(ROLLING_CURSOR) else chunk.cursor
+            metadata = metadata.with_staging(metadata.staging, chunk.mark, cursor)
+            put_metadata(batch, self._group, metadata)
+        else:
+            put_rows(batch, metadata.staging, decode_part(chunk.data))
+        return metadata
+
+    def _store_items(self, batch: DiskBatch, staging: int, part: bytes) -> None:
+        states = self._states
+        for action, partition, items in decode_sections(part):
+            match action:
+                case Action.PUT:
+                    put_rows(batch, states.staged_data_id(staging, partition), items)
+                case Action.DELETE:
+                    for start, end in items:
+                        batch.delete_range(*row_range(states.staged_data_id(staging, partition), start, end))
+                case Action.BEGIN:
+                    _, row = items[-1]
+                    states.stage_partition(batch, staging, partition, decode_partition(partition, row))
+                case Action.REMOVE:
+                    states.unstage_partition(batch, staging, partition)
+
+    def discard(self, batch: DiskBatch, metadata: GroupMetadata) -> GroupMetadata:
+        """Delete the rows of a snapshot that was received in part. The caller has to store the metadata."""
+        self._history = ReceivedHistory()
+        if not metadata.staging:
+            return metadata
+        self._states.schedule_deletion(batch, metadata.staging)
+        return metadata.with_staging(0)
+
+    def install(self, batch: DiskBatch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
+        """Replace the state and the log with the complete snapshot."""
+        if metadata.data_id != NO_DATA:
+            self._states.schedule_deletion(batch, metadata.data_id)
+        entry_log.compact(batch, self._group, mark.index)
+        if self._own_archive is not None and self._history.has(self._group):
+            self._own_archive.discard(batch, self._group)
+            self._history.begin_archive(batch, self._own_archive, self._group, mark.index)
+        self._history = ReceivedHistory()
+        metadata = metadata.with_installed_snapshot(mark)
+        put_metadata(batch, self._group, metadata)
+        return metadata
+
+
+class SharedSnapshotReceiver(SnapshotReceiver):
+    """Also stores the states of the partitions that the group carries, each under a data id of its own."""
+
+    def __init__(
+        self, group: GroupId, snapshots: SnapshotStore, rows: dict[GroupId, PartitionRow], archive: FeedArchive
+    ) -> None:
+        """`rows` are those of the group's partitions. `install` replaces them."""
+        super().__init__(group, snapshots)
+        self._rows, self._archive = rows, archive
+
+    def install(self, batch: DiskBatch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
+        for partition, row in self._rows.items():
+            self._states.delete_partition(batch, partition, row, self._archive)
+        received = self._states.keep_partitions(batch, metadata.staging)
+        self._rows.clear()
+        self._rows.update(received)  # first, because they decide which group has an archive
+        for partition, row in received.items():
+            put_partition(batch, partition, row)
+            if row.data_id != NO_DATA:
+                start = max(mark.index, row.adopted_at - 1) + row.offset
+                self._history.begin_archive(batch, self._archive, partition, start)
+        return super().install(batch, metadata, mark)

@@ -1,0 +1,130 @@
+"""Keeps the snapshots that a node is sending, and reads the fixed ones.
+
+A Raft leader sends a *snapshot*, a copy of its state, to a follower that needs entries which the log no longer has. The
+follower gets it in parts; a *cursor* says where the next part begins. The *mark* is the last entry that it includes.
+
+A *fixed* snapshot is read from one snapshot of the storage engine, which stays open until the transfer is over. Its
+cursor is the last row sent. Only the metadata group and the voters of a group with a single partition get this kind.
+All other replicas get a *rolling* snapshot (`rolling.py`), which follows the disk while clients write. Its sender adds
+it to `SnapshotStore.rolling`, so that it learns of the node's writes.
+
+Every row is verified before it is sent: damage has to be repaired at the sender, and must not spread to other replicas.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+import msgspec
+
+from kvstore.core.errors import Corruption, Unavailable
+from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.log_entries import LogPosition
+from kvstore.node.snapshots.parts import Part
+from kvstore.node.snapshots.rolling import RollingSnapshot
+from kvstore.node.storage.state_rows import checked_rows, load_applied
+from kvstore.node.storage.state_store import StateStore
+from kvstore.replication.raft.effects import SnapshotChunkRequest
+from kvstore.storage.engine import Engine, Operation, Snapshot
+from kvstore.storage.keys import (
+    STATE_TABLES,
+)
+
+
+class _FixedSnapshot(NamedTuple):
+    mark: LogPosition
+    snapshot: Snapshot
+    data_id: int
+
+
+class SnapshotStore:
+    """All snapshots that a node sends, by group and receiver."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        chunk_bytes: int,
+        next_data_id: int,
+        unfinished_writes: Callable[[], Iterable[list[Operation]]] = tuple,
+    ) -> None:
+        self.engine, self.chunk_bytes = engine, chunk_bytes
+        self.states = StateStore(engine, next_data_id)
+        """Takes the snapshots that the node receives."""
+        self._open: dict[tuple[GroupId, NodeId], _FixedSnapshot] = {}
+        self.rolling: dict[tuple[GroupId, NodeId], RollingSnapshot] = {}
+        self.unfinished_writes = unfinished_writes
+        """Returns the batches that were not passed to `on_written` yet."""
+
+    def read(self, group: GroupId, wanted: SnapshotChunkRequest, data_id: int) -> Part | None:
+        """Return the part of a fixed snapshot after the cursor. If the requested snapshot is closed, a new one begins.
+        Return None while the rows on disk are older than the follower needs.
+
+        Raises Corruption if a row of it is damaged: nothing of this part may be sent, and the snapshot is closed.
+        """
+        outgoing = self._open.get((group, wanted.peer))
+        if outgoing is not None and outgoing.mark == wanted.mark:
+            try:
+                return self._part(outgoing, wanted.cursor)
+            except Unavailable:  # the engine closed its snapshot: begin again
+                pass
+            except Corruption:
+                self.close(group, wanted.peer)
+                raise
+        self.close(group, wanted.peer)
+        return self._first_part(group, wanted, data_id)
+
+    def _first_part(self, group: GroupId, wanted: SnapshotChunkRequest, data_id: int) -> Part | None:
+        snapshot = self.engine.snapshot()
+        try:
+            outgoing = _FixedSnapshot(load_applied(snapshot, data_id), snapshot, data_id)
+            part = self._part(outgoing, b"") if outgoing.mark.index >= max(1, wanted.mark_min) else None
+        except Corruption:
+            snapshot.close()
+            raise
+        if part is None:
+            snapshot.close()
+        else:
+            self._open[group, wanted.peer] = outgoing
+        return part
+
+    def _part(self, outgoing: _FixedSnapshot, cursor: bytes) -> Part:
+        rows: list[tuple[bytes, bytes]] = []
+        size, is_done, next_cursor = 0, True, cursor
+        for row, value in _rows_of(outgoing.snapshot, outgoing.data_id, cursor):
+            if size >= self.chunk_bytes:
+                is_done = False
+                break
+            rows.append((row, value))
+            next_cursor = row
+            size += len(row) + len(value)
+        return Part(outgoing.mark, cursor, msgspec.msgpack.encode(rows), next_cursor, is_done)
+
+    def marks(self, group: GroupId) -> list[LogPosition]:
+        """Return the log positions of the snapshots of a group that are being sent."""
+        return [sent.mark for kind in (self._open, self.rolling) for (each, _), sent in kind.items() if each == group]
+
+    def on_written(self, operations: list[Operation]) -> None:
+        """Handle a batch that readers of the engine see from now on."""
+        for rolling in self.rolling.values():
+            rolling.on_written(operations)
+
+    def close(self, group: GroupId, peer: NodeId) -> None:
+        outgoing = self._open.pop((group, peer), None)
+        if outgoing is not None:
+            outgoing.snapshot.close()
+        if (group, peer) in self.rolling:
+            self.rolling.pop((group, peer)).close()
+
+    def close_all(self, group: GroupId) -> None:
+        for opened, peer in [*self._open, *self.rolling]:
+            if opened == group:
+                self.close(opened, peer)
+
+
+def _rows_of(snapshot: Snapshot, data_id: int, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the rows of a state after a cursor, without the data id. Raises Corruption."""
+    tables: Sequence[bytes] = STATE_TABLES
+    if cursor:
+        yield from checked_rows(snapshot, data_id, cursor + b"\0", b"")
+        tables = tables[tables.index(cursor[:1]) + 1 :]
+    for table in tables:
+        yield from checked_rows(snapshot, data_id, table, b"")

@@ -1,0 +1,149 @@
+"""Allocates the data ids under which states are stored, and deletes the states that are no longer used.
+
+A *state* is the rows that a replica has built from its log. Their keys all have the same *data id*. A state may be too
+large to delete at once. So whoever drops or replaces one calls `schedule_deletion`, which stores a *deletion marker*,
+and the node calls `delete_some` at each heartbeat. The markers let this continue after a restart.
+
+The snapshot of a shared group brings a state for each partition. While it is being received, these are *staged*: their
+markers name the snapshot, by its own data id `staging`. They are deleted if it is abandoned, and lose their markers if
+it is installed.
+
+    marker := nothing | record(msgpack [staging, partition, PartitionRow])
+"""
+
+from collections import deque
+from typing import NamedTuple
+
+import msgspec
+
+from kvstore.core.checksummed import verified_body, with_checksum
+from kvstore.core.ids import GroupId
+from kvstore.node.snapshots.parts import OWN_ROWS
+from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.feed_archive import FeedArchive
+from kvstore.storage.group_metadata import (
+    NO_DATA,
+    PartitionRow,
+    delete_partition,
+    load_all_metadata,
+)
+from kvstore.storage.keys import (
+    DELETING,
+    STATE_TABLES,
+    deletion_key,
+    table_range,
+)
+
+DELETED_ROWS_PER_BATCH = 1_000
+DELETED_STATES_PER_BATCH = 64
+DELETED_ROW_BYTES = 16 << 10
+"""The search for the end of a slice reads the values. So a row counts once more for each part of this size."""
+_STAGED = msgspec.msgpack.Decoder(tuple[int, GroupId, PartitionRow])
+
+
+class _StagedPartition(NamedTuple):
+    data_id: int
+    """The id of its deletion marker, and of its rows if it has any."""
+    row: PartitionRow
+
+
+class StateStore:
+    """The data ids of one node."""
+
+    def __init__(self, engine: Engine, next_data_id: int) -> None:
+        """Raises Corruption."""
+        self._engine = engine
+        self._next_data_id = next_data_id
+        self._to_delete: deque[int] = deque()
+        self._staged: dict[int, dict[GroupId, _StagedPartition]] = {}
+        """The partitions of each snapshot that is being received, by the data id of the snapshot."""
+        self._load_deletions()
+
+    def _load_deletions(self) -> None:
+        receiving = {metadata.staging for _, metadata in load_all_metadata(self._engine)}
+        for key, marker in self._engine.scan(DELETING, DELETING + b"\xff" * 5):
+            data_id = int.from_bytes(key[1:], "big")
+            if marker:
+                staging, partition, row = _STAGED.decode(verified_body(marker, "a partition of a snapshot"))
+                if staging in receiving:
+                    self._staged.setdefault(staging, {})[partition] = _StagedPartition(data_id, row)
+                    continue
+            self._to_delete.append(data_id)
+
+    def new_data_id(self) -> int:
+        self._next_data_id += 1
+        return self._next_data_id - 1
+
+    # ── staged partitions ──
+
+    def stage_partition(self, batch: DiskBatch, staging: int, partition: GroupId, row: PartitionRow) -> None:
+        """Add an empty partition to the snapshot with the data id `staging`. Its rows are deleted with that id."""
+        self.unstage_partition(batch, staging, partition)
+        data_id = self.new_data_id()
+        if row.data_id != NO_DATA:
+            row = row.with_data(data_id)
+        self._staged.setdefault(staging, {})[partition] = _StagedPartition(data_id, row)
+        batch.put(deletion_key(data_id), with_checksum(msgspec.msgpack.encode((staging, partition, row))))
+
+    def unstage_partition(self, batch: DiskBatch, staging: int, partition: GroupId) -> None:
+        """Delete a partition of a snapshot, if it has it."""
+        if partition in self._staged.get(staging, ()):
+            self.schedule_deletion(batch, self._staged[staging].pop(partition).data_id)
+
+    def staged_data_id(self, staging: int, partition: GroupId) -> int:
+        """Return the data id for the rows of a partition in a snapshot."""
+        if partition == OWN_ROWS:
+            return staging
+        return self._staged[staging][partition].data_id
+
+    def keep_partitions(self, batch: DiskBatch, staging: int) -> dict[GroupId, PartitionRow]:
+        """Return the partitions of a complete snapshot, and keep their rows."""
+        staged = self._staged.pop(staging, {})
+        for data_id, _ in staged.values():
+            batch.delete(deletion_key(data_id))
+        return {partition: staged[partition].row for partition in sorted(staged)}
+
+    # ── deleting ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    @property
+    def has_deletions(self) -> bool:
+        return bool(self._to_delete)
+
+    def schedule_deletion(self, batch: DiskBatch, data_id: int) -> None:
+        """Schedule the deletion of an unused state. Its rows are deleted in slices, also after a restart."""
+        batch.put(deletion_key(data_id), b"")
+        self._to_delete.append(data_id)
+        for staged, _ in self._staged.pop(data_id, {}).values():
+            self.schedule_deletion(batch, staged)
+
+    def delete_partition(self, batch: DiskBatch, partition: GroupId, row: PartitionRow, archive: FeedArchive) -> None:
+        """Delete the row and the archive of a partition in a shared group, and schedule the deletion of its state."""
+        delete_partition(batch, partition, row)
+        archive.discard(batch, partition)
+        if row.data_id != NO_DATA:
+            self.schedule_deletion(batch, row.data_id)
+
+    def delete_some(self, batch: DiskBatch) -> None:
+        """Delete the next slice of the scheduled states. Many small ones, as of a dropped keyspace, share a slice."""
+        rows_left = DELETED_ROWS_PER_BATCH
+        for _ in range(min(DELETED_STATES_PER_BATCH, 1 + len(self._to_delete) // 16)):
+            rows_left = self._delete_rows(batch, rows_left)
+            if not rows_left:
+                return
+
+    def _delete_rows(self, batch: DiskBatch, rows_left: int) -> int:
+        """Delete up to this many rows of each table of the next state. Return how many more the slice can take."""
+        data_id, rows_max = self._to_delete[0], rows_left
+        for table in STATE_TABLES:
+            start, end = table_range(table, data_id)
+            count = 0
+            for key, record in self._engine.scan(start, end):
+                if count >= rows_max:
+                    batch.delete_range(start, key)
+                    return 0
+                count += 1 + len(record) // DELETED_ROW_BYTES
+            rows_left -= count
+            batch.delete_range(start, end)
+        batch.delete(deletion_key(data_id))
+        self._to_delete.popleft()
+        return max(0, rows_left)
