@@ -17,7 +17,8 @@ from kvstore.node import config
 from kvstore.node.requests.open_requests import OPERATIONS_PER_BATCH_MAX
 from kvstore.placement.keyspaces import REPLICAS_MAX
 from kvstore.replication.leaderless.settings import SIBLINGS_MAX
-from kvstore.server.http.connection import HEAD_BYTES_MAX, WAIT_S_MAX
+from kvstore.server.http.bodies import WAIT_S_MAX
+from kvstore.server.http.connection import HEAD_BYTES_MAX
 from tests.conventions import reference
 
 ROOT = Path(__file__).parents[2]

@@ -105,7 +105,10 @@ class Conditions(NamedTuple):
 
     def check_match(self, record: records.Record[bytes]) -> None:
         if self.match and not _is_among(record, self.match):
-            raise PreconditionFailed("the key does not meet If-Match; nothing was written", current=record)
+            message = "the key does not meet If-Match; nothing was written"
+            if any(tag.startswith("W/") for tag in self.match):
+                message += ". A weak ETag (W/) never matches: a proxy must not compress responses"
+            raise PreconditionFailed(message, current=record)
 
     def is_excluded(self, record: records.Record[bytes]) -> bool:
         return _is_among(record, self.none_match)

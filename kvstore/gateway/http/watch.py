@@ -32,6 +32,8 @@ CHECK_S: Final = 0.5
 KEEP_ALIVE_S: Final = 15.0
 """Seconds without an event after which `progress` is sent, so that proxies keep the connection."""
 PIECE_BYTES: Final = 64 << 10
+_LINE_BREAKS: Final = {chr(code).encode(): b"\\u%04x" % code for code in (0x85, 0x2028, 0x2029)}
+"""JSON allows these characters in a string, but readers that use `str.splitlines` end a line at them."""
 LastEventId = Annotated[str, Meta(description="The id of the last event that was received. It counts before `since`.")]
 
 
@@ -59,7 +61,8 @@ async def watch_keys(call: Call, keyspace: KeyspaceName, query: WatchQuery) -> R
     call.caller.require(Right.READ, keyspace, key or prefix)
     await watch.begin()
     events = _events(call, keyspace, key or prefix, watch)
-    return Response(events, content_type=EVENT_STREAM, headers={"X-Accel-Buffering": "no"})  # nginx would buffer it
+    headers = {"X-Accel-Buffering": "no"}  # nginx would buffer the stream
+    return Response(events, content_type=f"{EVENT_STREAM}; charset=utf-8", headers=headers)
 
 
 async def _events(call: Call, keyspace: str, prefix: bytes, watch: AsyncWatch[bytes]) -> AsyncGenerator[bytes, None]:
@@ -101,7 +104,10 @@ def _data_of(event: Event[bytes]) -> object:
 def _format(name: str, data: object, cursor: str = "") -> bytes:
     """JSON has no line breaks, so the text of a value cannot begin a field of its own."""
     head = f"id: {cursor}\n" * bool(cursor) + f"event: {name}\n"
-    return head.encode() + b"data: " + msgspec.json.encode(data) + b"\n\n"
+    line = msgspec.json.encode(data)
+    for character, escape in _LINE_BREAKS.items():
+        line = line.replace(character, escape)
+    return head.encode() + b"data: " + line + b"\n\n"
 
 
 ROUTES: Final = (

@@ -20,6 +20,7 @@ _PREFLIGHT_HEADERS: Final = {
     "X-Requested-With",
     "Access-Control-Max-Age": "600",
 }
+_PROXY_ADVICE: Final = "A proxy must pass the header Host on unchanged (nginx: proxy_set_header Host $http_host)"
 _EXPOSED_HEADERS: Final = "ETag, Kvstore-Context, Kvstore-Expires, Retry-After"
 
 
@@ -50,19 +51,28 @@ class BrowserRules:
 
     def check_origin(self, request: Request) -> None:
         """Raise HttpError if a page of another origin has sent the request, unless that origin is allowed."""
-        headers, origin = request.headers, request.headers.get("origin")
+        if self._is_foreign(request.headers):
+            raise HttpError(
+                HTTPStatus.FORBIDDEN,
+                "pages of other origins cannot use this node: add the origin to the setting http.cors_origins. "
+                + _PROXY_ADVICE,
+            )
+
+    def _is_foreign(self, headers: Mapping[str, str]) -> bool:
+        origin = headers.get("origin")
+        site = headers.get("sec-fetch-site")
         if origin is None:  # images and scripts are fetched without one
-            is_foreign = headers.get("sec-fetch-site") in ("cross-site", "same-site")
-            is_foreign = is_foreign and headers.get("sec-fetch-dest") != "document"  # a link that the user follows
-        else:
-            is_foreign = origin not in self._origins and origin.partition("://")[2] != headers["host"]
-        if is_foreign or origin == "null":
-            detail = "pages of other origins cannot use this node: add the origin to the setting http.cors_origins"
-            raise HttpError(HTTPStatus.FORBIDDEN, detail)
+            is_link = headers.get("sec-fetch-dest") == "document"
+            return site in ("cross-site", "same-site") and not is_link
+        if origin == "null":
+            return True
+        # Pages cannot set Sec-Fetch-Site, and proxies keep it. Browsers send it only over HTTPS and to loopback.
+        is_own = site == "same-origin" or origin.partition("://")[2] == headers.get("host")
+        return not is_own and origin not in self._origins
 
     def check_host(self, request: Request) -> None:
         """Raise HttpError if the request is for a host name that may belong to a foreign page."""
-        host = request.headers["host"].lower()
+        host = request.headers.get("host", "").lower()
         name = host[1:].partition("]")[0] if host.startswith("[") else host.partition(":")[0].removesuffix(".")
         if name in self._hosts or name.rpartition(".")[2] == "localhost":
             return
@@ -70,7 +80,7 @@ class BrowserRules:
             ip_address(name)
         except ValueError:
             detail = f"{name!r} is not a known name of this node: use its address, or add it to the setting http.hosts"
-            raise HttpError(HTTPStatus.FORBIDDEN, detail) from None
+            raise HttpError(HTTPStatus.FORBIDDEN, f"{detail}. {_PROXY_ADVICE}") from None
 
     def preflight(self, request: Request) -> Response | None:
         """Return the answer if this is the question of a browser whether an allowed page may send a request."""

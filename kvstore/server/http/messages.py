@@ -1,5 +1,6 @@
 """Requests and responses of the HTTP port, and its errors as problem documents (RFC 9457)."""
 
+import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from http import HTTPStatus
@@ -16,6 +17,7 @@ JSON: Final = "application/json"
 PROBLEM_JSON: Final = "application/problem+json"
 DETAIL_CHARACTERS_MAX: Final = 1_000
 """Messages may quote the request, which can be large."""
+_REFUSED_TYPE: Final = re.compile(r";\s*[qQ]=0(\.0*)?\s*(;|$)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,8 +42,9 @@ class Request:
     """Counts the connection as one of this caller. Raises Overloaded if the user or the node has too many."""
 
     def accepts(self, media_type: str) -> bool:
-        """Return whether the header `Accept` names this type. Wildcards do not count."""
-        return media_type in map(_media_type, self.headers.get("accept", "").split(","))
+        """Return whether the header `Accept` names this type. Wildcards and types with `q=0` do not count."""
+        entries = self.headers.get("accept", "").split(",")
+        return any(_media_type(each) == media_type and not _REFUSED_TYPE.search(each) for each in entries)
 
     @property
     def content_type(self) -> str:
@@ -73,7 +76,9 @@ class HttpError(Exception):
 
     def __init__(self, status: HTTPStatus, detail: str, headers: Mapping[str, str] = {}, code: str = "") -> None:
         super().__init__(detail)
-        self.status, self.headers, self.code = status, headers, code or status.phrase.replace(" ", "")
+        self.status = status
+        self.headers = headers
+        self.code = code or status.phrase.replace(" ", "")
 
 
 class Problem(msgspec.Struct, kw_only=True, omit_defaults=True):
@@ -127,7 +132,8 @@ def problem_of(error: errors.KvError | HttpError, *, writes: bool = False) -> Pr
     """Describe an error. `writes`: whether the request could change anything."""
     detail = str(error)[:DETAIL_CHARACTERS_MAX].encode(errors="backslashreplace").decode()
     if isinstance(error, HttpError):
-        status, is_late = error.status, error.status == HTTPStatus.REQUEST_TIMEOUT
+        status = error.status
+        is_late = error.status == HTTPStatus.REQUEST_TIMEOUT
         return Problem(
             title=status.phrase, status=status, code=error.code, detail=detail, maybe_applied=False, retryable=is_late
         )

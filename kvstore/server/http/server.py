@@ -7,10 +7,11 @@ import logging
 import time
 from collections.abc import Callable
 from http import HTTPStatus
-from typing import Final
+from typing import Final, cast
 from urllib.parse import parse_qs
 
 import msgspec
+from aiohttp import web
 
 from kvstore.core.errors import KvError, UnknownError, UnknownKeyspace
 from kvstore.node.config.schema import split_address
@@ -18,7 +19,8 @@ from kvstore.node.status import node_status, problems_of
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.views import metrics_for, problems_for, status_for, unknown_keyspace_for
 from kvstore.server.http.access import BrowserRules, challenge_of, credentials_of
-from kvstore.server.http.connection import BodyLimits, HttpConnection
+from kvstore.server.http.bodies import BodyLimits
+from kvstore.server.http.connection import HttpConnection
 from kvstore.server.http.messages import (
     JSON,
     Handler,
@@ -36,9 +38,9 @@ log = logging.getLogger("kvstore.server.http")
 
 CLOSE_GRACE_S: Final = 1.0
 """Seconds for running requests to be answered when the node stops."""
-OVER_LIMIT_CONNECTIONS: Final = 64
-"""Connections beyond the limit of the node or of their host that get an answer. Further ones are closed at once."""
 GATEWAY_PATHS: Final = ("/v1/", "/page/")
+PAGE_FILES: Final = "/page/static/"
+"""They are served to any origin, so that the page can show why its other requests are refused."""
 _METHODS: Final = ("GET", "HEAD", "PUT", "POST", "DELETE", "OPTIONS")
 _NEEDS_TLS: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n"
@@ -50,10 +52,11 @@ class HttpServer:
     """The HTTP server of one node."""
 
     def __init__(self, runtime: NodeRuntime, address: str) -> None:
-        config, self._runtime = runtime.config, runtime
+        self._runtime = runtime
+        config = runtime.config
         self._host, self._port = split_address(address)
         self._server: asyncio.Server | TlsListener | None = None
-        self._connections: dict[HttpConnection, asyncio.Task[None]] = {}
+        self._web = web.Server(self._serve)
         self._limits = BodyLimits(
             request_bytes_max=config.limits.request_bytes_max, free_bytes=config.limits.queue_bytes_max
         )
@@ -73,7 +76,7 @@ class HttpServer:
     async def open(self) -> None:
         """Open the port. Raises OSError if it is taken."""
         self._server = await self._runtime.tls.listen(
-            lambda: asyncio.StreamReaderProtocol(asyncio.StreamReader(), self._accept),
+            lambda: HttpConnection(self._web, self._runtime.gate.connections, self._limits),
             self._host,
             self._port,
             refusal=_NEEDS_TLS,
@@ -82,26 +85,11 @@ class HttpServer:
     async def close(self) -> None:
         if self._server is not None:
             self._server.close()
-        deadline = time.monotonic() + CLOSE_GRACE_S
-        while any(each.is_busy for each in self._connections) and time.monotonic() < deadline:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
-        for task in self._connections.values():
-            task.cancel()
-        await asyncio.gather(*self._connections.values(), return_exceptions=True)
+        self._web.pre_shutdown()
+        await self._web.shutdown(CLOSE_GRACE_S / 2)  # it waits twice
 
-    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        connection, counted = HttpConnection(reader, writer, self._limits), self._runtime.gate.connections
-        over_limit = len(self._connections) - counted.by_protocol["http"]
-        if not connection.open(counted) and over_limit >= OVER_LIMIT_CONNECTIONS:
-            connection.close()
-            return
-
-        def on_done(_: object) -> None:
-            del self._connections[connection]
-            connection.close()
-
-        self._connections[connection] = asyncio.create_task(connection.serve(self._respond))
-        self._connections[connection].add_done_callback(on_done)
+    async def _serve(self, request: web.BaseRequest) -> web.StreamResponse:
+        return await cast(HttpConnection, request.protocol).serve(request, self._respond)
 
     async def _respond(self, request: Request) -> Response:
         began = time.monotonic()
@@ -124,7 +112,8 @@ class HttpServer:
             return preflight
         is_page = request.path == "/" and request.accepts("text/html")
         if self.gateway is not None and (is_page or request.path.startswith(GATEWAY_PATHS)):
-            self._browsers.check_origin(request)
+            if not request.path.startswith(PAGE_FILES):
+                self._browsers.check_origin(request)
             return await self.gateway(request)
         route = self._routes.get(request.path)
         if route is None:

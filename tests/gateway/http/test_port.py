@@ -5,26 +5,71 @@ import json
 import os
 
 import pytest
+from aiohttp import web
 
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.core import errors
+from kvstore.server.http import bodies
 from kvstore.server.http import connection as http_connection
 from tests.support.gateway.api_client import ALLOWED_ORIGIN, api_of
 from tests.support.server.real_nodes import running_cluster, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 PUT = b"PUT /v1/keyspaces/default/keys/%s HTTP/1.1\r\nHost: localhost\r\n"
-LAST = b"GET /healthz HTTP/1.1\r\nConnection: close\r\n\r\n"
+LAST = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
 
 
-async def test_pipelined_requests_with_chunks_and_an_ignored_upgrade(api):
+@pytest.fixture(autouse=True)
+def short_lingering(monkeypatch):
+    monkeypatch.setattr(http_connection, "LINGER_S", 0.5)
+
+
+async def test_pipelined_requests_with_chunks(api):
     answers = await api.raw(
         PUT % b"chunks" + b"Transfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1;x=y\r\nc\r\n0\r\nTrailer: t\r\n\r\n"
-        + PUT % b"upgrade" + b"Connection: Upgrade\r\nUpgrade: h2c\r\nContent-Length: 1\r\n\r\nd\r\n"
-        + b"GET http://localhost/v1/keyspaces/default/keys/chunks HTTP/1.1\r\n\r\n" + LAST
+        + b"GET http://localhost/v1/keyspaces/default/keys/chunks HTTP/1.1\r\nHost: localhost\r\n\r\n" + LAST
     )  # fmt: skip
-    assert answers.count(b"HTTP/1.1 200 OK") == 4 and b"\r\n\r\nabcHTTP" in answers
-    assert await api.db.get("upgrade") == b"d"
+    assert answers.count(b"HTTP/1.1 200 OK") == 3 and b"\r\n\r\nabcHTTP" in answers
+
+
+async def test_an_offer_of_http2_is_ignored(api):
+    for value in (b"first", b"second"):
+        await api.put("default/keys/upgrade", value, headers={"Connection": "Upgrade", "Upgrade": "h2c"})
+        assert await api.db.get("upgrade") == value
+
+
+@pytest.mark.parametrize("end", [b"\r\n", b"\n"])
+@pytest.mark.parametrize("version", [b"1.0", b"1.1"])
+async def test_a_probe_needs_no_host_and_may_come_line_by_line(api, version, end):
+    async with api.socket() as (reader, writer):
+        writer.write(b"GET /healthz HTTP/" + version + end)
+        await asyncio.sleep(0.01)
+        writer.write(end)
+        assert (await reader.read()).endswith(b"\r\n\r\nok\n")
+
+
+async def test_a_client_that_closes_its_side_gets_its_answer(api):
+    async with api.socket() as (reader, writer):
+        writer.write(PUT % b"half" + b"Content-Length: 1\r\n\r\nv")
+        writer.write_eof()
+        assert (await reader.read()).startswith(b"HTTP/1.1 200")
+
+
+async def test_the_headers_of_a_later_request_are_limited_together(api):
+    async with api.socket() as (reader, writer):
+        writer.write(b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n\r\n")
+        await reader.readuntil(b"ok\n")
+        writer.write(PUT % b"long" + b"Long: %s\r\n" % (b"a" * 20_000) * 3)
+        assert await reader.read() == b""
+
+
+async def test_a_type_with_the_weight_zero_is_not_accepted(api):
+    for weight, is_page in (("0", False), ("0.5", True)):
+        assert (b"<html" in (await api.get("/", headers={"Accept": f"text/html;q={weight}"})).body) == is_page
+
+
+async def test_the_files_of_the_page_load_behind_a_proxy_that_rewrites_the_host(api):
+    assert (await api.get("/page/static/main.js", headers={"Origin": "http://127.0.0.1:8080"})).status == 200
 
 
 async def test_the_node_asks_for_a_body_only_if_it_can_take_it(api):
@@ -64,6 +109,8 @@ async def test_a_damaged_request_writes_nothing(api, rest, status):
 async def test_slow_clients_are_disconnected(api, monkeypatch):
     monkeypatch.setattr(http_connection, "WAIT_S_MAX", 0.05)
     assert await api.raw(b"GET /healthz HTTP/1.1\r\n") == b""
+    monkeypatch.setattr(http_connection, "WAIT_S_MAX", 60)
+    monkeypatch.setattr(bodies, "WAIT_S_MAX", 0.05)
     assert (await api.raw(PUT % b"slow" + b"Content-Length: 2\r\n\r\na")).startswith(b"HTTP/1.1 408")
 
 
@@ -82,10 +129,10 @@ async def test_bodies_share_a_limited_memory(api, monkeypatch):
 
 
 async def test_a_large_response_is_not_copied_into_the_transport(api, monkeypatch):
-    sizes, write, value = [], asyncio.StreamWriter.write, os.urandom(600_000)
+    sizes, write, value = [], web.StreamResponse.write, os.urandom(600_000)
     await api.db.put("pieces", value)
-    monkeypatch.setattr(asyncio.StreamWriter, "write", lambda self, data: sizes.append(len(data)) or write(self, data))
-    assert (await api.get("default/keys/pieces")).body == value and max(sizes) == http_connection.WRITE_BYTES
+    monkeypatch.setattr(web.StreamResponse, "write", lambda self, data: sizes.append(len(data)) or write(self, data))
+    assert (await api.get("default/keys/pieces")).body == value and max(sizes) == bodies.PIECE_BYTES
 
 
 async def test_a_body_of_unknown_length_ends_at_the_limit(api, monkeypatch):
@@ -154,6 +201,9 @@ async def test_a_node_that_stops_refuses_requests_and_ends_its_watches(tmp_path)
         ({"Host": "localhost.example.org"}, 403),
         ({"Host": "foreign.example.org", "Authorization": "Bearer anything"}, 403),
         ({"Host": "localhost:7501", "Origin": "http://localhost:7501"}, 200),
+        ({"Origin": "http://127.0.0.1:8080", "Sec-Fetch-Site": "same-origin"}, 200),
+        ({"Origin": "http://127.0.0.1:8080", "Sec-Fetch-Site": "same-site"}, 403),
+        ({"Host": "foreign.example.org", "Sec-Fetch-Site": "same-origin"}, 403),
         ({"Host": "[::1]:7501"}, 200),
         ({"Host": "KV.example.org:80"}, 200),
         ({"Origin": ALLOWED_ORIGIN, "Sec-Fetch-Site": "cross-site"}, 200),

@@ -343,17 +343,24 @@ async def test_a_watch_has_a_snapshot_keeps_alive_and_ends_with_a_problem(api, m
         assert await next_event() is None
 
 
-async def test_a_watch_that_the_node_ends_leaves_no_exception(api):
-    connections = api.cluster.listeners["n1"]._http._connections
+async def test_a_watch_that_the_node_ends_leaves_no_exception(api, caplog):
     await api.put("brief", json={"partitions": 1})
-    before = set(connections)
     async with api.socket() as (reader, writer):
         writer.write(b"GET /v1/keyspaces/brief/watch HTTP/1.1\r\n\r\n")
         await reader.readuntil(b"event: progress")
-        (task,) = (task for connection, task in connections.items() if connection not in before)
         await api.db.drop_keyspace("brief")
         assert b"UnknownKeyspace" in await reader.read()
-    await task
+    assert "Traceback" not in caplog.text
+
+
+async def test_a_watch_can_be_split_into_lines_as_text(api):
+    value = "\xc5sa\x85one\u2028two\u2029"
+    await api.db.put("lines", value.encode())
+    async with api.session.get(api.url("default/watch?key=lines&snapshot=true")) as response:
+        while b'"value"' not in (data := await response.content.readline()):
+            pass
+        (line,) = data.decode(response.charset or "latin-1").splitlines()
+    assert json.loads(line.removeprefix("data:"))["value"] == value
 
 
 async def test_a_watch_may_include_expirations(api):
@@ -363,12 +370,12 @@ async def test_a_watch_may_include_expirations(api):
 
 
 async def test_a_watch_ends_when_its_client_disconnects(api):
-    connections = api.cluster.listeners["n1"]._http._connections
-    before = set(connections)
+    server = api.cluster.listeners["n1"]._http._web
+    before = set(server.connections)
     async with api.socket() as (reader, writer):
         writer.write(b"GET /v1/keyspaces/default/watch?key=quiet HTTP/1.1\r\n\r\n")
         await reader.readuntil(b"event: progress")
-        (task,) = (task for connection, task in connections.items() if connection not in before)
+        (task,) = (each._stream for each in server.connections if each not in before)
     async with asyncio.timeout(watch.KEEP_ALIVE_S - 1):
         await until(task.done, "the stream never ended")
 

@@ -16,6 +16,7 @@ from kvstore.local.cluster import ProcessCluster
 from kvstore.local.fault_store import faults_in_force
 from kvstore.local.topology import Topology
 from tests.support.gateway.browser import DESKTOP, PHONE, Tab, chromium, fill_shop, load
+from tests.support.nginx import documented_configuration, needs_nginx, nginx
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(300)]
 
@@ -64,6 +65,25 @@ def new_tab(browser, cluster, db):
 
         yield new_tab
     assert [fault for tab in tabs for fault in tab.faults] == []
+
+
+@needs_nginx
+@pytest.mark.parametrize(
+    ("name", "right", "wrong", "text"),
+    [
+        ("documented", "", "", "carts"),
+        ("without-port", "$http_host", "$host", "carts"),
+        ("without-host", "$http_host", "$proxy_host", "is not a known name of this node"),
+        ("without-files", "location / ", "location = / ", "The scripts of this page have not loaded"),
+    ],
+)
+def test_behind_a_proxy_the_page_works_or_says_why_not(browser, cluster, db, tmp_path, name, right, wrong, text):
+    node = cluster.node("n1")
+    with nginx(tmp_path, node.http, documented_configuration().replace(right, wrong)) as address:
+        tab = Tab(browser, replace(node, http=address))
+        with tab.page:
+            tab.open().sees(text)
+            tab.save_screenshot(f"proxy-{name}")
 
 
 def test_the_overview_is_live_on_all_screens(new_tab, cluster, db):

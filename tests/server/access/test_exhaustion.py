@@ -12,8 +12,8 @@ import pytest
 from kvstore.core.errors import Overloaded
 from kvstore.node.config import LimitsConfig
 from kvstore.server.access import limits
+from kvstore.server.http import bodies
 from kvstore.server.http import connection as http_connection
-from kvstore.server.http import server as http_server
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.certificate_files import Authority
 from tests.support.gateway.api_client import api_of
@@ -39,7 +39,7 @@ async def closed(reader):
 async def test_a_host_has_only_some_connections_without_a_login(tmp_path, monkeypatch, port):
     authority = Authority(tmp_path)
     tls = ssl.create_default_context(cafile=authority.ca)
-    monkeypatch.setattr(http_server, "OVER_LIMIT_CONNECTIONS", 0)
+    monkeypatch.setattr(http_connection, "OVER_LIMIT_CONNECTIONS", 0)
     monkeypatch.setattr(limits, "LOGIN_GRACE_S", 60)
     parts = {"tls": authority.config(), "limits": LimitsConfig(host_strangers_max=2)}
     async with locked_cluster(tmp_path, 1, **parts) as cluster, AsyncExitStack() as stack:
@@ -81,7 +81,7 @@ async def stalled_request(stack, api, path):
 
 @pytest.mark.parametrize("path", ["keys/k", "watch"])
 async def test_stalled_http_readers_stay_within_the_memory_for_bodies(tmp_path, monkeypatch, path):
-    monkeypatch.setattr(http_connection, "STALL_S", 0.1)
+    monkeypatch.setattr(bodies, "STALL_S", 0.1)
     async with (
         running_cluster(tmp_path, 1, limits=LimitsConfig(queue_bytes_max=20 * MIB)) as cluster,
         api_of(cluster) as api,

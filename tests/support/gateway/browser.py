@@ -54,10 +54,13 @@ class Tab:
     def waits_for_close(self):
         expect(self.dialog).to_be_hidden()
 
-    def look(self, name):
-        """Check labels, contrast and width, and save a screenshot."""
+    def save_screenshot(self, name):
         if folder := os.environ.get("SCREENSHOTS"):
             self.page.screenshot(path=Path(folder) / f"{name}.png", full_page=not self.dialog.is_visible())
+
+    def look(self, name):
+        """Check labels, contrast and width, and save a screenshot."""
+        self.save_screenshot(name)
         assert self.page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "the page is too wide"
         results = Axe().run(self.page, options={"resultTypes": ["violations"], "preload": False})
         assert not results.violations_count, results.generate_report()

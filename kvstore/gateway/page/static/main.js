@@ -170,6 +170,7 @@ byId("theme").onclick = () => {
   applyTheme();
 };
 
+byId("not-started").remove();
 prefersDark.onchange = applyTheme;
 applyTheme();
 overviews.start();
