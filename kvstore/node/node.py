@@ -66,8 +66,9 @@ from kvstore.node.storage.disk_health import DiskHealth
 from kvstore.node.storage.disk_space import DiskSpace, needs_disk_space
 from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.node.storage.lost_writes import LostWrites
+from kvstore.node.storage.peer_disks import PeerDisks
 from kvstore.node.storage.quota_meter import QuotaMeter
-from kvstore.node.storage.rollback import PeerDisks, describe_rollback, is_rolled_back
+from kvstore.node.storage.rollback import describe_rollback, is_rolled_back
 from kvstore.node.storage.scrubber import Scrubber
 from kvstore.node.storage.write_admission import WriteAdmission
 from kvstore.placement.ring import Ring

@@ -39,7 +39,7 @@ from kvstore.node.readiness import lacks_data
 from kvstore.node.replicas.registry import can_serve
 from kvstore.node.requests.messages import Answer, Request
 from kvstore.node.requests.request_router import read_key
-from kvstore.node.storage.rollback import check_rows_owner, recover_if_older
+from kvstore.node.storage.older_disk import check_rows_owner, recover_if_older
 from kvstore.placement.ring import Ring
 from kvstore.server.access.gate import Gate
 from kvstore.server.exposure import Exposure

@@ -37,7 +37,7 @@ from kvstore.node.environment import PendingFailpoints, execute_effects
 from kvstore.node.members.liveness import Identity
 from kvstore.node.node import Node
 from kvstore.node.requests.messages import Answer, Failure, Request
-from kvstore.node.storage.rollback import recover_if_older
+from kvstore.node.storage.older_disk import recover_if_older
 from kvstore.placement.member_list import MemberList
 from kvstore.placement.ring import Ring
 from kvstore.sim.disk import Disk

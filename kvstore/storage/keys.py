@@ -26,7 +26,7 @@ are adjacent.
     j                            the last journal record that this file contains (see `journal.py`)
     p, ps                        the position of the disk, and which starts of the node wrote it (see `disk_history.py`)
     u                            present while the format level is held back here (see `node/metadata/level_raise.py`)
-    pp                           the last known disk states of the peers (see `node/storage/rollback.py`)
+    pp                           the last known disk states of the peers (see `node/storage/peer_disks.py`)
     pc                           commit positions of Raft groups (see `node/storage/commit_record.py`)
     pl                           lost writes that no operator has acknowledged (see `node/storage/lost_writes.py`)
 

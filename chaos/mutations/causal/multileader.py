@@ -17,7 +17,7 @@ from chaos.mutations.patching import (
 from kvstore.core.causality import Context, Sibling, Versions, descends
 from kvstore.core.ids import Millis
 from kvstore.core.ranges import is_within
-from kvstore.node.feeds.causal_feeds import VectorFeed
+from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.multileader import (
@@ -95,10 +95,10 @@ def _merge_once(merge: Callable[..., None]) -> Callable[..., None]:
     return broken
 
 
-def _place_within_merge(place_in_log: Callable[..., Any]) -> Callable[..., Any]:
+def _place_within_merge(offset_in_log: Callable[..., Any]) -> Callable[..., Any]:
     def broken(self: VectorFeed, position: Context) -> Any:
         with replaced(self.partition.replica, "is_recovering", False):  # type: ignore[arg-type]
-            return place_in_log(self, position)
+            return offset_in_log(self, position)
 
     return broken
 
@@ -234,7 +234,7 @@ RULES = (
         "merges-keep-only-own-cursors",
         "A leader that merges a fetched state does not continue a watch by the vector of its cursor.",
         combine(
-            wrap_with(VectorFeed, "place_in_log", _place_within_merge),
+            wrap_with(VectorFeed, "offset_in_log", _place_within_merge),
             replace_with(MultileaderPartition, "continues_feed_in_merge", return_true),
         ),
     ),

@@ -6,9 +6,10 @@ from math import inf
 
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_true, wrap_with
 from kvstore.core.change_feed import Source, Sources
-from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
 from kvstore.node.feeds.feed_copy import FeedCopies
 from kvstore.node.feeds.feed_history import FeedHistory
+from kvstore.node.feeds.leaderless_feed import ReplicaFeed
+from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.leader.group.history_sender import HistorySender
 from kvstore.replication.leaderless.catch_up import CatchUp
 

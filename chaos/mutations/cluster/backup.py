@@ -14,8 +14,9 @@ from kvstore.client.backup.replay import LeaderlessReplay, LeaderReplay, Multile
 from kvstore.core import causality
 from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.session_token import LOG
+from kvstore.node.backup.causal_sources import LeaderlessSource
+from kvstore.node.backup.raft_source import ExecutedWrites
 from kvstore.node.backup.service import BackupService
-from kvstore.node.backup.sources import ExecutedWrites, LeaderlessSource
 from kvstore.node.step_output import PendingWrites
 from kvstore.server.admin.backup import BackupApi
 

@@ -72,7 +72,7 @@ RULES = (
     Rule(
         "positions-hide-keys",
         "The position of a watch of expirations has no key outside the watch.",
-        replace_with(change_search, "without_foreign_key", lambda position, prefix, is_key: position),
+        replace_with(change_search, "without_foreign_key", lambda position, key_filter: position),
     ),
     Rule(
         "operation-ids-have-a-user",

@@ -18,7 +18,8 @@ from kvstore.node.node import Node
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.client_table import ClientTable, Window
+from kvstore.node.storage.answers import Window
+from kvstore.node.storage.client_table import ClientTable
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import DiskBatch
 

@@ -19,7 +19,8 @@ from kvstore.node.leader.state.mvcc_store import PartitionRows
 from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.leader.txn import joint_commit, transactions
 from kvstore.node.leader.txn.transactions import OpenTransactions
-from kvstore.node.storage.client_table import Answer, ClientTable
+from kvstore.node.storage.answers import Answer
+from kvstore.node.storage.client_table import ClientTable
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase
 from kvstore.txn.locks import LockTable, PreparedLocks
 from kvstore.txn.range_index import RangeIndex

@@ -1,6 +1,9 @@
 """Writes the records of a backup to a replica, with their siblings, stamps and times of expiry.
 
-A leaderless replica merges them, like records of another replica. A multileader replica must not have writes that its
+`BackupService` calls `load` for each page of a restore. The *siblings* of a record are the concurrent values of its
+key. A *dot* identifies a write, by the id of its writer (*actor*) and a counter; a *vector* has each actor's last one.
+
+A leaderless replica merges the records, like those of a peer. A multileader replica must not have writes that its
 vector does not cover, so it writes each sibling anew, under a dot of its own, and sends that to the other leaders.
 Both may get the same records again without harm.
 """
@@ -28,48 +31,53 @@ from kvstore.replication.events import TimePassed
 from kvstore.replication.multileader.change_sets import Change
 
 
-def load(out: StepOutput, host: AnyPartition, place: Place, rows: bytes) -> None:
+def load(out: StepOutput, partition: AnyPartition, place: Place, rows: bytes) -> None:
     """Write encoded records. If this raises KvError, nothing was written."""
-    if isinstance(host, LeaderPartition):
+    if isinstance(partition, LeaderPartition):
         raise WrongMode(f"{place.keyspace.name} is in leader mode, where puts restore the rows")
     merges = place.keyspace.settings.merges
     decoded = decode_rows(rows, merges=merges)
     check_partition(list(decoded), place)
-    if isinstance(host, MultileaderPartition):
-        _write_anew(out, host, decoded, merges=merges)
+    if isinstance(partition, MultileaderPartition):
+        _write_anew(out, partition, decoded, merges=merges)
     else:
-        host.replica.merge(ROWS.decode(rows))
-    host.step_replica(out, TimePassed())  # the end of a step logs the changes
+        partition.replica.merge(ROWS.decode(rows))
+    partition.step_replica(out, TimePassed())  # the end of a step logs the changes
 
 
-def _write_anew(out: StepOutput, host: MultileaderPartition, records: dict[bytes, Versions], *, merges: bool) -> None:
+def _write_anew(
+    out: StepOutput, partition: MultileaderPartition, records: dict[bytes, Versions], *, merges: bool
+) -> None:
     """Write the keys that the leader does not have."""
-    host.check_can_serve()
-    host.replica.check_serving()
-    replica, counter = host.replica, host.replica.counter
+    partition.check_can_serve()
+    partition.replica.check_serving()
+    replica = partition.replica
+    counter = partition.replica.counter
     changes: list[Change] = []
     for key, versions in records.items():
         if replica.table.record(key):
             continue
         if merges:
-            siblings = list(_crdt_writes(key, versions, (replica.actor, counter), stamp_at(out.now.wall)))
+            siblings = list(_crdt_writes(key, versions, replica.actor, counter, stamp_at(out.now.wall)))
         else:
             values = enumerate([each for each in versions.siblings if each.value is not None], counter + 1)
             siblings = [replace(each, actor=replica.actor, counter=number) for number, each in values]
         changes += [Change(key, sibling) for sibling in siblings]
         counter += len(siblings)
-    key, known = b"", EMPTY_VERSIONS
+    key = b""
+    known = EMPTY_VERSIONS
     for change in changes:
         known = replica.settings.policy.after(known if change.key == key else EMPTY_VERSIONS, change)
         key = change.key
         replica.step_log.write(replica, change, known)
 
 
-def _crdt_writes(key: bytes, versions: Versions, last: tuple[int, int], stamp: int) -> Iterator[Sibling]:
-    """Yield writes with the dots after `last` that create a CRDT: one, and more for what a single write cannot hold."""
-    (actor, counter), fields = last, merge_states(versions).fields
+def _crdt_writes(key: bytes, versions: Versions, actor: int, counter: int, stamp: int) -> Iterator[Sibling]:
+    """Yield the writes after `counter` that create a CRDT: one, and more for what a single write cannot hold."""
+    fields = merge_states(versions).fields
     while fields:
-        counter, rest = counter + 1, _further_values(fields)
+        counter = counter + 1
+        rest = _further_values(fields)
         added = deltas.with_single_dot(deltas.without(fields, rest), (actor, counter))
         yield Sibling(actor, counter, stamp, deltas.encode(deltas.Delta({}, added)))
         fields = rest

@@ -12,7 +12,7 @@ Each answer has the node's boot number and uptime, by which the client detects a
 group asks only for these and for the clock.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from msgspec.msgpack import encode
 from msgspec.structs import replace
@@ -20,14 +20,19 @@ from msgspec.structs import replace
 from kvstore.core.backup_data import BackupAnswer
 from kvstore.core.errors import NotReady, NotYetAvailable
 from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at
-from kvstore.core.ids import METADATA_GROUP, GroupId, Millis
+from kvstore.core.ids import METADATA_GROUP, GroupId, Millis, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.node.backup.causal_sources import LeaderlessSource, MultileaderSource
 from kvstore.node.backup.loading import load
-from kvstore.node.backup.sources import source_of
-from kvstore.node.feeds.decoded_entries import LogReader
+from kvstore.node.backup.raft_source import RaftSource
+from kvstore.node.backup.sources import Source
 from kvstore.node.feeds.first_readers import FirstReaders, lacks_retention
+from kvstore.node.feeds.log_reader import LogReader
+from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.members.liveness import Identity
+from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.registry import Replicas
+from kvstore.node.replicas.replica_factory import AnyPartition
 from kvstore.node.requests.cluster_requests import (
     BackupLogRequest,
     BackupMarkRequest,
@@ -39,6 +44,7 @@ from kvstore.node.requests.messages import AdminResult
 from kvstore.node.requests.open_requests import check_bound
 from kvstore.node.step_output import PendingWrites, StepOutput
 from kvstore.node.storage.write_admission import WriteAdmission
+from kvstore.placement.keyspace_table import Place
 from kvstore.placement.ring import Ring
 
 
@@ -94,7 +100,8 @@ class BackupService:
         numbers of lost writes to other writes. Raises KvError.
         """
         check_level(self._replicas.ring)
-        boot, uptime_ms = self._identity.boot, out.now.monotonic - self._started_at
+        boot = self._identity.boot
+        uptime_ms = out.now.monotonic - self._started_at
         try:
             answer = BackupAnswer() if request.group == METADATA_GROUP else self._execute(out, request)
         except NotReady as error:  # on an older disk the replica may never reach the position
@@ -106,10 +113,11 @@ class BackupService:
         self._pending_writes.reply_when_persisted(out, handle, AdminResult(encode(answer)))
 
     def _execute(self, out: StepOutput, request: BackupRequest) -> BackupAnswer:
-        place, partition = self._replicas.place_of(request.group), self._replicas.partition(request.group)
+        place = self._replicas.place_of(request.group)
+        partition = self._replicas.partition(request.group)
         if partition is None:
             raise NotReady(f"{self._identity.me} holds no replica of partition {place.number} of {place.keyspace.name}")
-        source = source_of(partition, self._identity.me, place, self._reader_of)
+        source = _source_of(partition, self._identity.me, place, self._reader_of)
         if isinstance(request, BackupPageRequest | BackupLogRequest) and lacks_retention(partition):
             # The request need not wait for it: after a gap in the log, a backup reads the rows again.
             self._first_readers.start_retention(out, partition)
@@ -134,3 +142,12 @@ class BackupService:
                 self._replicas.touch(request.group)
                 self.bytes["restored"] += len(request.rows)
                 return source.mark()
+
+
+def _source_of(partition: AnyPartition, me: NodeId, place: Place, reader_of: Callable[[GroupId], LogReader]) -> Source:
+    """Return the source of a replica, by its mode. Raises NotReady."""
+    if isinstance(partition, LeaderPartition):
+        return RaftSource(partition, me, place, reader_of(partition.carrier.group))
+    if isinstance(partition, MultileaderPartition):
+        return MultileaderSource(partition, me)
+    return LeaderlessSource(partition, me)

@@ -1,9 +1,24 @@
-"""Change feeds: clients that watch a partition get its changes from here.
+"""Change feeds: clients that watch a partition get its changes from here. Start with `feed.py` and `watchers.py`.
 
-Start with `watchers.py`, which holds requests until there are changes; `watched_log.py` finds the partitions that have
-some, and `change_search.py` those that a request wants. `leader_feed.py` reads the changes from the log of a Raft
-group, `causal_feeds.py` from that of a leaderless or multileader replica. When such a replica moves, `feed_copy.py`
-brings the new one the end of the old feed, which `feed_history.py` holds. `expiry_feed.py` adds the values that expire.
-`decoded_entries.py` and `examined_keys.py` have the caches. `first_readers.py` starts the retention of a feed.
-`later_removals.py` reads ahead for old puts whose keys are gone.
+Answering requests:
+
+    watchers.py           holds requests until there are changes
+    watched_log.py        finds the partitions that new entries have changed
+    watched_partition.py  finds the waiting requests that these changes match
+    change_search.py      finds the changes for a request that is behind
+    examined_keys.py      lets such searches skip what others have read
+    first_readers.py      starts the retention of a feed
+
+Reading changes from a log:
+
+    feed.py               the interface of all feeds, and its terms
+    leader_feed.py        leader mode, with `log_reader.py` and `later_removals.py`
+    expiry_feed.py        adds the values that expire, with `expiry_mark.py`
+    causal_feeds.py       the base of `leaderless_feed.py` and `multileader_feed.py`
+    decoded_entries.py    a cache of decoded entries
+
+Moves of leaderless and multileader replicas:
+
+    feed_copy.py          brings the new replica the end of the old feed
+    feed_history.py       holds it there
 """

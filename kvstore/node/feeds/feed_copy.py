@@ -15,9 +15,10 @@ from kvstore.core.causality import Context, decode_context, encode_context
 from kvstore.core.change_feed import FEED_BYTES_MAX, ChangeBatch, encode_feed
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import GroupId, Millis, NodeId
-from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
 from kvstore.node.feeds.change_search import EXAMINED_MAX
 from kvstore.node.feeds.feed_history import FeedHistory
+from kvstore.node.feeds.leaderless_feed import ReplicaFeed
+from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -45,7 +46,8 @@ class FeedCopies:
         """Continue the copy for a replica that has its rows. Return what the move waits for; "" if nothing."""
         if change.present_step.name != "copying" or self._me not in change.arriving:
             return ""
-        feed, now = self._feed_of(change.group), out.now.monotonic
+        feed = self._feed_of(change.group)
+        now = out.now.monotonic
         if feed is None:
             return ""
         replica = feed.partition
@@ -120,7 +122,8 @@ def _read_page(feed: ReplicaFeed | VectorFeed, start: Context) -> tuple[bytes, b
     """Return a page that begins with an empty batch at `start`, and the position after it."""
     first = ChangeBatch(encode_context(start), 0, [])
     last = ChangeBatch(encode_context(feed.end_position), 0, [])
-    batches, size = [], 0
+    batches = []
+    size = 0
     for batch in chain([first], feed.after(start), [last]):
         batches.append((batch.position, [row for _, row in batch.rows]))
         size += sum(len(row) for _, row in batch.rows)

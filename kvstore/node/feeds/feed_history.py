@@ -1,7 +1,11 @@
-"""Feed history: the end of an old replica's change feed, with which the feed of a new replica begins.
+"""The end of an old replica's change feed, which lets watches continue at a new leaderless or multileader replica.
 
-It is in memory, as the encoded pages that `feed_copy.py` has fetched. Batches keep the positions that the old replica
-gave them, and may in turn come from that replica's history. A batch without rows only marks a position.
+`FeedCopies` fetches this *history* from the old replica, the *source*, and appends it page by page. It stays in memory.
+The feed of the new replica reads it for a watch that is further behind than its own log reaches.
+
+A *page* is an encoded list of batches. Each batch has changed records and the *position* after them, by which a watch
+says how far it has read. Batches keep the positions that the source gave them, and may in turn come from its history. A
+batch without records only marks a position.
 """
 
 from collections import deque
@@ -21,7 +25,9 @@ class FeedHistory:
     """The history of one replica, and the state of its copy."""
 
     def __init__(self, source: NodeId | None, now: Millis, gives_up_at: Millis) -> None:
-        self.source, self.began, self.gives_up_at = source, now, gives_up_at
+        self.source = source
+        self.began = now
+        self.gives_up_at = gives_up_at
         self.is_copying = True
         self.request_at = now
         """When to send the request for the next page, or to repeat it."""
@@ -50,7 +56,8 @@ class FeedHistory:
 
     @property
     def first_position(self) -> Context:
-        return decode_context(decode_records(self._pages[0])[0][0])
+        position, _ = decode_records(self._pages[0])[0]
+        return decode_context(position)
 
     def after(self, is_read: Callable[[Context], bool]) -> Iterator[tuple[bytes, list[tuple[bytes, bytes]]]] | None:
         """Return the positions and records after the last position that a watch has read; None if it has read none."""
@@ -58,6 +65,7 @@ class FeedHistory:
         for number in reversed(range(len(pages))):
             batches = decode_records(pages[number])
             for nth in reversed(range(len(batches))):
-                if is_read(decode_context(batches[nth][0])):
+                position, _ = batches[nth]
+                if is_read(decode_context(position)):
                     return chain(batches[nth + 1 :], chain.from_iterable(map(decode_records, pages[number + 1 :])))
         return None

@@ -1,4 +1,11 @@
-"""Finds the commands of a log that may have removed a key, for old puts whose rows are gone (`leader_feed.py`)."""
+"""Finds the later commands of a log that may have removed a key.
+
+`LogFeed` needs this for a put that is so old that its result is forgotten, and whose key has no row. Either the put was
+executed and a later command removed the key, or it was a retry that had no effect. A watch must get it only in the
+first case. Many old puts ask about the same part of the log, so the removals that were read are indexed by key.
+
+A *position* here is the number of an entry in the partition's log. A *stamp* is the timestamp that orders a command.
+"""
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator
@@ -26,11 +33,12 @@ class Removal(NamedTuple):
 
 
 class LaterRemovals:
-    """An index of one stretch of the log. It reads ahead only as far as a search needs."""
+    """An index of the removals in one range of the log. It reads ahead only as far as a search needs."""
 
     def __init__(self) -> None:
         self._by_key: defaultdict[bytes, list[Removal]] = defaultdict(list)
-        self._start = self._end = 0
+        self._start = 0
+        self._end = 0
         """It has the entries after the first position, up to the second."""
         self._is_paused = False
         """Whether a search has yet to continue. Later cursors then extend the index, so that it does not start over."""
@@ -44,7 +52,7 @@ class LaterRemovals:
     ) -> Iterator[Removal]:
         """Yield the removals of a key after a position, in any order, and maybe some earlier ones. Raises SearchPaused.
 
-        `writes_after` also yields the position at the end of each stretch of the log.
+        `writes_after` also yields the position whenever it has passed as much of the log as one answer may.
         """
         if after < self._start or (after > self._end and not self._is_paused):
             self._restart(after)
@@ -54,7 +62,8 @@ class LaterRemovals:
         try:
             for logged in writes_after(self._end):
                 if isinstance(logged, int) or self._commands_left <= 0:
-                    self._end = logged if isinstance(logged, int) else self._end
+                    if isinstance(logged, int):
+                        self._end = logged
                     self._is_paused = True
                     raise SearchPaused
                 known = len(found)
@@ -80,7 +89,7 @@ class LaterRemovals:
 
     def _add_batch(self, batch: LogBatch, stamp: int) -> None:
         if isinstance(batch, CommandBatch | Decision) or (isinstance(batch, PrepareRequest) and not batch.anchor):
-            for own, command in enumerate(batch.commands, stamp):
+            for own_stamp, command in enumerate(batch.commands, stamp):
                 if command.kind != Kind.PUT or command.ttl_ms:
                     sequence = command.sequence if isinstance(batch, CommandBatch) else batch.sequence
-                    self._by_key[command.key].append(Removal(own, batch.client, sequence))
+                    self._by_key[command.key].append(Removal(own_stamp, batch.client, sequence))

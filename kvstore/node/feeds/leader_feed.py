@@ -1,5 +1,8 @@
-"""Change feed of a partition in leader mode, read from the log of its leader and from its archive
-(`storage/feed_archive.py`).
+"""The change feed of a partition in leader mode, from which its leader answers watches.
+
+The writes are in the log of the partition's *carrier*, a Raft group that it may share with others; older ones are in
+the feed archive. An entry's *share* is its part for one partition. Each command has its own *stamp*, a timestamp that
+is one more than that of the command before. A *position* is an entry, and how many commands of the next one were read.
 
 A log entry has the writes that clients requested. Whether they were executed is recorded in the client table
 (`kvstore/node/storage/client_table.py`), where no retry changes a result. (A write that was delayed by a prepared
@@ -33,14 +36,16 @@ from kvstore.core.transaction_messages import (
     decode_logged,
     keys_written,
 )
-from kvstore.node.feeds.decoded_entries import DecodedEntries, LogReader, StretchEnd
-from kvstore.node.feeds.examined_keys import LogPlace
+from kvstore.node.feeds.decoded_entries import DecodedEntries
+from kvstore.node.feeds.feed import LogOffset
 from kvstore.node.feeds.later_removals import LaterRemovals, SearchPaused
+from kvstore.node.feeds.log_reader import LogReader, StretchEnd
 from kvstore.node.leader.group.log_retention import archived_writes_after
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.requests.messages import Receipt
-from kvstore.node.storage.client_table import WINDOW_STAMPS, Answer
+from kvstore.node.storage.answers import DECIDED, STAMP, STATUS, Answer
+from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.placement.keyspace_table import Place
 from kvstore.storage.feed_archive import LoggedWrites
 
@@ -54,10 +59,12 @@ CountedChanges = tuple[int, ChangeBatch]
 class LogFeed:
     """The feed of one partition. Only a leader serves it, because it is the first to know what is committed."""
 
-    def __init__(self, partition: LeaderPartition, me: NodeId, where: Place, reader: LogReader) -> None:
+    def __init__(self, partition: LeaderPartition, me: NodeId, place: Place, reader: LogReader) -> None:
         """The feeds of one log share a `reader`."""
         self._reader = reader
-        self.partition, self._me, self._partition_place = partition, me, where
+        self.partition = partition
+        self._me = me
+        self._partition_place = place
         self.decoded: DecodedEntries[list[CountedChanges]] = DecodedEntries()
         self._has_lease = False
         self._removals = LaterRemovals()
@@ -66,7 +73,8 @@ class LogFeed:
 
     def check(self, now: Millis) -> None:
         """Check that this node can serve the feed. Raises NotLeader or NoLeader."""
-        raft, state = self.partition.raft, self.partition.state
+        raft = self.partition.raft
+        state = self.partition.state
         self._has_lease = raft.has_lease(now)
         if not raft.is_leader and raft.leader is not None:
             raise NotLeader(f"{raft.leader} is the leader", leader=raft.leader)
@@ -107,12 +115,13 @@ class LogFeed:
 
     # ── the log ──────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def place_in_log(self, position: Context) -> LogPlace | None:
-        return position.get(LOG, 0), position.get(COMMANDS_OF_NEXT, 0)
+    def offset_in_log(self, position: Context) -> LogOffset | None:
+        return LogOffset(position.get(LOG, 0), position.get(COMMANDS_OF_NEXT, 0))
 
     def after(self, position: Context) -> Iterator[ChangeBatch]:
         """Yield the changes after a position. Raises FeedCompacted, InvalidRequest, NoLeader or Corruption."""
-        index, delivered = Index(position.get(LOG, 0)), position.get(COMMANDS_OF_NEXT, 0)
+        index = Index(position.get(LOG, 0))
+        delivered = position.get(COMMANDS_OF_NEXT, 0)
         if index > self.end:
             if self._has_lease:
                 raise InvalidRequest(UNKNOWN_WRITES)
@@ -129,19 +138,20 @@ class LogFeed:
                 reached = log_position(self.position_of(logged) - 1, 0 if is_later else delivered)
                 yield ChangeBatch(encode_context(reached), self._writes_in(logged).first_stamp, [], ends_answer=True)
                 return
-            for count, together in changes:
+            for count, batch in changes:
                 if is_later or count > delivered:
-                    yield together
+                    yield batch
 
     def logged_after(self, position: int) -> Iterator[LoggedWrites | Entry | StretchEnd]:
         """Yield the writes of the partition in its archive, and then the entries of the log that have any."""
         last = self._state.last_change  # later entries have nothing of this partition
         if position < last:
-            carrier, group = self.partition.carrier, self.partition.group
-            offset = carrier.offset_of(group)
-            first = max(carrier.log_start_of(group), position - offset)
-            yield from archived_writes_after(carrier, group, position)
-            yield from self._reader.entries_of(carrier.raft.log, group, first, last - offset)
+            carrier = self.partition.carrier
+            partition = self.partition.group
+            offset = carrier.offset_of(partition)
+            first = max(carrier.log_start_of(partition), position - offset)
+            yield from archived_writes_after(carrier, partition, position)
+            yield from self._reader.entries_of(carrier.raft.log, partition, first, last - offset)
 
     def position_of(self, logged: LoggedWrites | Entry) -> int:
         if isinstance(logged, LoggedWrites):
@@ -170,9 +180,10 @@ class LogFeed:
     def _read(self, logged: LoggedWrites) -> Iterator[CountedChanges]:
         first = logged.first_stamp
         for share in logged.shares:
-            stamp, wall = share.first_stamp, wall_of(Stamp(share.first_stamp))
-            for data in share.batches:
-                for count, rows in self._rows_of_batch(decode_logged(data), logged.position, stamp, wall):
+            stamp = share.first_stamp
+            wall = wall_of(Stamp(share.first_stamp))
+            for encoded in share.batches:
+                for count, rows in self._rows_of_batch(decode_logged(encoded), logged.position, stamp, wall):
                     stamp += count
                     position = encode_context(log_position(logged.position - 1, stamp - first))
                     yield stamp - first, ChangeBatch(position, stamp - 1, rows)
@@ -186,7 +197,10 @@ class LogFeed:
                 rows = [(key, UNKNOWN_CHANGE) for key in keys_written(batch)]
             yield len(batch), rows
             return
-        written = [self._rows_of(batch, each, position, own, wall) for own, each in enumerate(batch.commands, stamp)]
+        written = [
+            self._rows_of(batch, each, position, own_stamp, wall)
+            for own_stamp, each in enumerate(batch.commands, stamp)
+        ]
         if batch.atomic:
             yield len(batch), [row for rows in written for row in rows]
         else:
@@ -196,7 +210,9 @@ class LogFeed:
         was_executed = self._was_executed(batch, command, position, stamp)
         if was_executed:
             return [(command.key, encode_row(self._change(command, stamp, wall, batch.client, command.sequence)))]
-        return [(command.key, UNKNOWN_CHANGE)] if was_executed is None else []
+        if was_executed is None:
+            return [(command.key, UNKNOWN_CHANGE)]
+        return []
 
     def _changes_of_transaction(self, batch: TransactionBatch, stamp: int, wall: Millis) -> Iterator[FeedChange]:
         """Yield the changes of a transaction. If it is only prepared there are none: its decision has them.
@@ -210,18 +226,18 @@ class LogFeed:
                 numbered = [(stamp + command.sequence, command) for command in batch.commands]
             case _:
                 return
-        for own, command in numbered:
-            if self._may_have_version(command.key, own):
-                yield self._change(command, own, wall, batch.client, batch.sequence)
+        for own_stamp, command in numbered:
+            if self._may_have_version(command.key, own_stamp):
+                yield self._change(command, own_stamp, wall, batch.client, batch.sequence)
 
     # ── results of writes ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def _was_executed(self, batch: WriteBatch, command: Command, position: int, stamp: int) -> bool | None:
         """Return whether this command wrote its value in the entry at `position`; None: that is not known any more."""
         answer = self._state.client_table.recorded(batch.client, command.sequence)
-        if not self._may_be_removed(answer, stamp):
-            return answer is not None and answer[0] == _WRITTEN and answer[1] == stamp
-        newest = next((version[0] for version in self._state.versions_of(command.key)), 0)
+        if not self._may_be_forgotten(answer, stamp):
+            return answer is not None and answer[STATUS] == _WRITTEN and answer[STAMP] == stamp
+        newest = next((written_at for written_at, _, _ in self._state.versions_of(command.key)), 0)
         if newest == stamp or 0 < newest < stamp:
             return newest == stamp
         if batch.atomic or command.condition != Condition.NONE or command.kind == Kind.EDIT:
@@ -236,8 +252,8 @@ class LogFeed:
         for removal in self._removals.of(key, position - 1, self._writes_after):
             if removal.stamp > stamp:
                 answer = self._state.client_table.recorded(removal.client, removal.sequence)
-                was_written = answer is not None and answer[0] == _WRITTEN and answer[-1] > stamp
-                if was_written or self._may_be_removed(answer, removal.stamp):
+                was_written = answer is not None and answer[STATUS] == _WRITTEN and answer[DECIDED] > stamp
+                if was_written or self._may_be_forgotten(answer, removal.stamp):
                     return True
         return False
 
@@ -247,19 +263,19 @@ class LogFeed:
 
     def _was_committed(self, share: PrepareRequest, stamp: int) -> bool:
         answer = self._state.client_table.recorded(share.client, share.sequence)
-        if self._may_be_removed(answer, stamp):
+        if self._may_be_forgotten(answer, stamp):
             raise FeedCompacted("it is not known any more whether a transaction was committed")
-        return answer is not None and answer[0] == _WRITTEN and answer[-1] == stamp
+        return answer is not None and answer[STATUS] == _WRITTEN and answer[DECIDED] == stamp
 
-    def _may_be_removed(self, answer: Answer | None, stamp: int) -> bool:
-        """Return whether the result recorded at this stamp, if there was one, may have been removed."""
+    def _may_be_forgotten(self, answer: Answer | None, stamp: int) -> bool:
+        """Return whether the result recorded at this stamp, if there was one, may have left the client table."""
         if answer is None:
             return stamp < self._state.stamp - WINDOW_STAMPS
-        return answer[-1] - WINDOW_STAMPS > stamp
+        return answer[DECIDED] - WINDOW_STAMPS > stamp
 
     def _may_have_version(self, key: bytes, stamp: int) -> bool:
         """Return whether the key has or may have had a version with this stamp. In doubt the change is sent again."""
-        stamps = [version[0] for version in self._state.versions_of(key)]
+        stamps = [written_at for written_at, _, _ in self._state.versions_of(key)]
         return stamp in stamps or not stamps or min(stamps) > stamp
 
     def _change(self, command: Command, stamp: int, wall: Millis, client: int, sequence: int) -> FeedChange:

@@ -1,27 +1,35 @@
-"""Change feeds of a node: requests that wait for changes of a partition, and their answers.
+"""Answers the requests of watches at one node, by long polling.
 
-A client that watches sends one `FeedRequest` after the other. If there is nothing new, the request waits: it counts
-towards no limit, and costs nothing until a matching key is written. It is found by that key, so that a thousand clients
-that watch other keys cost a write nothing. A request that has waited long enough is answered with the present position.
+A client that watches a partition sends one `FeedRequest` after the other. Each has a key or a prefix, and the
+*position* up to which the client has read the partition's *feed*, the sequence of its changes.
+
+* The request router calls `on_request`. If there are matching changes, they are the answer. Otherwise the request
+  becomes a *poll*: it waits, and costs nothing until a matching key is written.
+* At the end of each step, the node calls `finish`, which answers the polls that the step's writes match.
+* `on_heartbeat` answers the polls that have waited long enough with the present position, and closes unused feeds.
+
+A step searches only a limited number of writes. Further requests go to the *backlog*, and `resume` returns them later.
 """
 
-from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from kvstore.core.causality import Context, encode_context
-from kvstore.core.change_feed import encode_feed, log_position
+from kvstore.core.causality import encode_context
+from kvstore.core.change_feed import encode_feed
 from kvstore.core.errors import KvError, NotReady, WrongMode
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.session_token import LOG, decode_position
-from kvstore.node.feeds.causal_feeds import ReplicaFeed, VectorFeed
-from kvstore.node.feeds.change_search import BEHIND_MS_MAX, ChangeSearch, ExpirySearch, Feed, FoundChanges, KeyFilter
+from kvstore.node.feeds.change_search import BEHIND_MS_MAX, FoundChanges
 from kvstore.node.feeds.expiry_feed import ExpiryFeed
+from kvstore.node.feeds.feed import Feed, KeyFilter
 from kvstore.node.feeds.leader_feed import LogFeed
+from kvstore.node.feeds.leaderless_feed import ReplicaFeed
+from kvstore.node.feeds.multileader_feed import VectorFeed
 from kvstore.node.feeds.watched_log import FeedId, WatchedLog
+from kvstore.node.feeds.watched_partition import IDLE_MS, WatchedPartition
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -41,8 +49,6 @@ DECODED_KEPT_MS: Final = 1_000
 """Time after the last request for which a feed keeps its decoded entries. The last one may be large."""
 CUT_OFF_NOTICE_MS = 10_000
 """While this node reaches no majority of the partition's replicas, waiting clients are notified at this interval."""
-IDLE_MS = 10_000
-"""A feed without requests for this time is closed."""
 CHECKED_AT_ONCE_MIN = 256
 CHECK_HEARTBEATS_MAX = 20
 """A heartbeat checks that many watched partitions in turn, or so many that a round takes that many heartbeats."""
@@ -53,7 +59,9 @@ EMPTY_FEED: Final = encode_feed([])
 def feed_of(partition: AnyPartition, me: NodeId, place: Place, log: WatchedLog, *, expirations: bool) -> Feed:
     """Return the feed of a replica, by its mode. Raises WrongMode."""
     if isinstance(partition, LeaderPartition):
-        return (ExpiryFeed if expirations else LogFeed)(partition, me, place, log.reader)
+        if expirations:
+            return ExpiryFeed(partition, me, place, log.reader)
+        return LogFeed(partition, me, place, log.reader)
     if expirations:
         settings = place.keyspace.settings
         raise WrongMode(
@@ -67,7 +75,9 @@ def feed_of(partition: AnyPartition, me: NodeId, place: Place, log: WatchedLog, 
 
 def _log_of(partition: AnyPartition) -> GroupId:
     """Return the number of the group whose log has the partition's changes."""
-    return partition.carrier.group if isinstance(partition, LeaderPartition) else partition.group
+    if isinstance(partition, LeaderPartition):
+        return partition.carrier.group
+    return partition.group
 
 
 class WaitingPoll(NamedTuple):
@@ -80,90 +90,12 @@ class WaitingPoll(NamedTuple):
     """Its position in the log of a partition in leader mode."""
 
 
-class WatchedPartition:
-    """A partition that clients watch, and the requests that wait for its changes."""
-
-    def __init__(self, feed: Feed, now: Millis, replicas: Collection[NodeId]) -> None:
-        self.feed, self.requested_at, self.replicas = feed, now, replicas
-        self.majority_at = self.cut_off_notified_at = now
-        """When this node last reached a majority of the replicas, and when it last notified clients that it does
-        not.
-        """
-        self.end, self.position = feed.end, feed.end_position
-        """Up to where the log was examined for all waiting requests."""
-        self.cursors: deque[tuple[int, int]] = deque(maxlen=2)
-        """The oldest cursor that was requested, for each of the last periods of `IDLE_MS` that had a request."""
-        self.search = ExpirySearch(feed) if isinstance(feed, ExpiryFeed) else ChangeSearch(feed)
-        self.waiting: dict[KeyFilter, set[int]] = {}
-        self._lengths: Counter[int] = Counter()
-        """Lengths of the prefixes that requests wait for."""
-
-    def add_cursor(self, now: Millis, cursor: int) -> None:
-        if self.cursors and self.cursors[-1][0] == now // IDLE_MS:
-            cursor = min(cursor, self.cursors.pop()[1])
-        self.cursors.append((now // IDLE_MS, cursor))
-
-    def skip_to(self, examined: int) -> None:
-        """Advance over entries that had nothing for this partition. The log may be cut there by now."""
-        if isinstance(self.feed, ExpiryFeed) and examined >= self.feed.end:
-            return  # `end_position` advances the mark, too
-        if examined > self.end:
-            self.end, self.position = examined, self.position | log_position(examined)
-
-    def add(self, handle: int, key_filter: KeyFilter) -> None:
-        if key_filter not in self.waiting:
-            self.waiting[key_filter] = set()
-            if not key_filter[1]:
-                self._lengths[len(key_filter[0])] += 1
-        self.waiting[key_filter].add(handle)
-
-    def pop(self, key_filter: KeyFilter) -> set[int]:
-        """Remove and return all requests that wait for this."""
-        if not key_filter[1]:
-            self._lengths[len(key_filter[0])] -= 1
-            self._lengths += Counter()  # removes lengths with count 0
-        return self.waiting.pop(key_filter)
-
-    def remove(self, handle: int, key_filter: KeyFilter) -> None:
-        """Remove one waiting request."""
-        self.waiting[key_filter].discard(handle)
-        if not self.waiting[key_filter]:
-            self.pop(key_filter)
-
-    def filters_matching(self, key: bytes) -> Iterator[KeyFilter]:
-        """Yield the prefixes and keys with waiting requests that match this key."""
-        if (key, True) in self.waiting:
-            yield key, True
-        for length in self._lengths:
-            if length <= len(key) and (key[:length], False) in self.waiting:
-                yield key[:length], False
-
-    def changes_by_filter(self, since: Context) -> dict[KeyFilter, FoundChanges]:
-        """Find the changes after a position for all waiting requests, in one pass.
-
-        If there is more than a step may examine, all requests get an answer that ends there.
-        """
-        limit = self.search.new_changes_max
-        found: defaultdict[KeyFilter, FoundChanges] = defaultdict(FoundChanges)
-        for examined, together in enumerate(self.feed.after(since), 1):
-            matching = defaultdict(list)
-            for key, row in together.rows:
-                for key_filter in self.filters_matching(key):
-                    matching[key_filter].append(row)
-            for key_filter, rows in matching.items():
-                found[key_filter].add(together, rows)
-            if examined == limit or together.ends_answer:
-                for key_filter in self.waiting:
-                    found[key_filter].last = found[key_filter].last or together
-                break
-        return found
-
-
 class Feeds:
     """The change feeds of one node."""
 
     def __init__(self, me: NodeId, liveness: Liveness) -> None:
-        self._me, self._liveness = me, liveness
+        self._me = me
+        self._liveness = liveness
         self._watched: dict[FeedId, WatchedPartition] = {}
         self._watched_by_log: dict[GroupId, WatchedLog] = {}
         """Watched partitions by the group whose log has their changes."""
@@ -185,21 +117,20 @@ class Feeds:
         self, out: StepOutput, handle: int, request: FeedRequest, partition: AnyPartition, place: Place
     ) -> None:
         """Answer a request at once, or when there are changes. Raises KvError."""
-        now, feed_id = out.now.monotonic, (request.group, request.expirations)
+        now = out.now.monotonic
+        feed_id = FeedId(request.group, request.expirations)
         watched = self._watched.get(feed_id)
         if watched is not None and watched.feed.partition is not partition:
             self._fail(out, watched, NotReady("this node has opened the partition again"))
             self._close(feed_id)
-        if watched is None or watched.feed.partition is not partition:
-            log = self._watched_by_log.get(_log_of(partition)) or WatchedLog(_log_of(partition))
-            feed = feed_of(partition, self._me, place, log, expirations=request.expirations)
-            feed.check(now)
-            watched = self._watched[feed_id] = WatchedPartition(feed, now, place.partition.replicas)
-            self._watched_by_log.setdefault(_log_of(partition), log).feeds.add(feed_id)
-        watched.requested_at, watched.replicas = now, place.partition.replicas
+            watched = None
+        if watched is None:
+            watched = self._open(now, feed_id, partition, place)
+        watched.requested_at = now
+        watched.replicas = place.partition.replicas
         self._send_changes(out, watched)
         watched.feed.check(now)
-        key_filter = (request.prefix, request.is_key)
+        key_filter = KeyFilter(request.prefix, request.is_key)
         position = decode_position(request.after) if request.after else watched.position
         watched.add_cursor(now, position.get(LOG, 0))
         if not request.after:
@@ -228,23 +159,26 @@ class Feeds:
     def oldest_cursors(self, log: GroupId) -> dict[GroupId, int]:
         """Return the oldest position that running watches may request, for each watched partition of a Raft group."""
         oldest: dict[GroupId, int] = {}
-        for feed_id in self._watched_by_log[log].feeds if log in self._watched_by_log else ():
-            watched, group = self._watched[feed_id], feed_id[0]
+        if log not in self._watched_by_log:
+            return oldest
+        for feed_id in self._watched_by_log[log].feeds:
+            watched = self._watched[feed_id]
             waiting = [self.polls[handle].cursor for handles in watched.waiting.values() for handle in handles]
-            oldest[group] = min([oldest.get(group, watched.end), *waiting, *(cursor for _, cursor in watched.cursors)])
+            recent = [cursor.entry for cursor in watched.cursors]
+            oldest[feed_id.partition] = min([oldest.get(feed_id.partition, watched.end), *waiting, *recent])
         return oldest
 
-    def finish(self, out: StepOutput, groups: Replicas) -> None:
+    def finish(self, out: StepOutput, replicas: Replicas) -> None:
         """At the end of a step: send the changes that it applied."""
-        for group, host in list(groups.touched.items()):
+        for group, replica in list(replicas.touched.items()):
             if (log := self._watched_by_log.get(group)) is None:
                 continue
-            for feed_id in log.to_visit(host):
+            for feed_id in log.to_visit(replica):
                 if (watched := self._watched[feed_id]).waiting:
                     self._send_changes(out, watched)
-            log.on_visited(host)
+            log.on_visited(replica)
 
-    def on_heartbeat(self, out: StepOutput, groups: Callable[[GroupId], AnyPartition | None]) -> None:
+    def on_heartbeat(self, out: StepOutput, partition_of: Callable[[GroupId], AnyPartition | None]) -> None:
         """At every heartbeat: answer requests that have waited long enough, or whose partition is gone."""
         now = out.now.monotonic
         for second in [second for second in self._due if second < now // 1_000]:
@@ -252,17 +186,34 @@ class Feeds:
                 self._end_wait(out, handle)
         for log in self._watched_by_log.values():
             log.reader.on_heartbeat(now)
+        self._check_some_partitions(out, partition_of)
+
+    def _check_some_partitions(self, out: StepOutput, partition_of: Callable[[GroupId], AnyPartition | None]) -> None:
+        """Check whether the next partitions in turn are still here and in use, and drop their old caches."""
+        now = out.now.monotonic
         count = max(CHECKED_AT_ONCE_MIN, len(self._watched) // CHECK_HEARTBEATS_MAX)
         for feed_id in list(islice(self._watched, count)):
-            watched = self._watched[feed_id] = self._watched.pop(feed_id)  # its next turn is the last
-            if groups(feed_id[0]) is not watched.feed.partition:
+            watched = self._watched[feed_id] = self._watched.pop(feed_id)  # moves it to the end of the line
+            if partition_of(feed_id.partition) is not watched.feed.partition:
                 self._fail(out, watched, NotReady("the partition is not on this node any more"))
             self._notify_if_cut_off(out, watched)
             if now - watched.requested_at > DECODED_KEPT_MS:
                 watched.feed.decoded.clear()
-            watched.search.known.drop_old(now)
+            watched.search.examined_keys.drop_old(now)
             if not watched.waiting and now - watched.requested_at > IDLE_MS:
                 self._close(feed_id)
+
+    def _open(self, now: Millis, feed_id: FeedId, partition: AnyPartition, place: Place) -> WatchedPartition:
+        """Begin to follow a partition. Raises KvError if this node cannot serve its feed."""
+        group = _log_of(partition)
+        log = self._watched_by_log.get(group) or WatchedLog(group)
+        feed = feed_of(partition, self._me, place, log, expirations=feed_id.has_expirations)
+        feed.check(now)
+        watched = WatchedPartition(feed, now, place.partition.replicas)
+        self._watched[feed_id] = watched
+        self._watched_by_log[group] = log
+        log.feeds.add(feed_id)
+        return watched
 
     def _close(self, feed_id: FeedId) -> None:
         log = _log_of(self._watched.pop(feed_id).feed.partition)
@@ -306,7 +257,9 @@ class Feeds:
                 watched.skip_to(log.examined_position(feed.partition.carrier, feed.partition.group))
             if feed.end == watched.end:
                 return
-            since, watched.position, watched.end = watched.position, feed.end_position, feed.end
+            since = watched.position
+            watched.position = feed.end_position
+            watched.end = feed.end
             if not watched.waiting:
                 return
             for key_filter, found in watched.changes_by_filter(since).items():
@@ -315,7 +268,7 @@ class Feeds:
                     self._remove_waiting(handle)
                     out.reply(handle, answer)
         except KvError as error:
-            watched.search.known.spans.clear()  # a recovery may replace the log
+            watched.search.examined_keys.spans.clear()  # a recovery may replace the log
             self._fail(out, watched, error)
 
     def _answer_with(self, watched: WatchedPartition, found: FoundChanges, key_filter: KeyFilter) -> FeedFound:
@@ -329,12 +282,12 @@ class Feeds:
     # ── waiting requests ──────────────────────────────────────────────────────────────────────────────────────────────
 
     def _remove_waiting(self, handle: int) -> None:
-        parked = self.polls.pop(handle)
-        self._watched[parked.feed_id].remove(handle, parked.key_filter)
-        due = self._due[parked.until // 1_000]
+        poll = self.polls.pop(handle)
+        self._watched[poll.feed_id].remove(handle, poll.key_filter)
+        due = self._due[poll.until // 1_000]
         due.discard(handle)
         if not due:
-            del self._due[parked.until // 1_000]
+            del self._due[poll.until // 1_000]
 
     def _fail(self, out: StepOutput, watched: WatchedPartition, error: KvError) -> None:
         self._answer_all(out, watched, Failure.of(error))

@@ -38,7 +38,8 @@ from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.leader.state.flush import PartitionMeta, load_meta
 from kvstore.node.leaderless.log import LoggedStep, load_rounds, log_payload, put_rounds, read_step
 from kvstore.node.storage.amortized import DeferredFree, SortedRuns
-from kvstore.node.storage.client_table import PARTS_PER_ROW, WINDOW_STAMPS, Answer, ClientTable, expired
+from kvstore.node.storage.answers import Answer
+from kvstore.node.storage.client_table import PARTS_PER_ROW, WINDOW_STAMPS, ClientTable, expired
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.messages import Operation, Record, Run
 from kvstore.storage.engine import DiskBatch, Engine

@@ -74,16 +74,20 @@ class HistoryReader:
         cursors: Mapping[GroupId, int],
     ) -> None:
         """`upto` is the mark of the snapshot. `cursors`: the oldest of running watches."""
-        self._part_bytes, self._cursors = part_bytes, cursors
+        self._part_bytes = part_bytes
+        self._cursors = cursors
         share_bytes = state_bytes // STATE_PER_HISTORY // max(1, len(spans))
         self._share_bytes = min(PARTITION_BYTES_MAX, max(PARTITION_BYTES_MIN, share_bytes))
-        self._group, self._spans, self._archive = group, spans, archive
+        self._group = group
+        self._spans = spans
+        self._archive = archive
         self._open = dict.fromkeys(spans)
         """The partitions whose history has not reached a limit."""
         self._sizes: Counter[GroupId] = Counter()
         self._size_bytes = 0
         self._work = self._read(log, upto)
-        self._number, self._part = -1, (b"", False)
+        self._number = -1
+        self._part = (b"", False)
 
     @property
     def has_begun(self) -> bool:
@@ -92,8 +96,11 @@ class HistoryReader:
     def part(self, number: int) -> tuple[bytes, bool] | None:
         """Return the next part or the last one again, and whether it ends the history; None for any other number."""
         if number == self._number + 1:
-            self._number, self._part = number, self._next_part()
-        return self._part if number == self._number else None
+            self._number = number
+            self._part = self._next_part()
+        if number == self._number:
+            return self._part
+        return None
 
     def _next_part(self) -> tuple[bytes, bool]:
         items: list[Extension] = []
@@ -182,7 +189,9 @@ class ReceivedHistory:
     def add(self, part: bytes) -> None:
         """Raises MalformedFrame."""
         if not part:
-            self._after, self._newest_first, self.size_bytes = {}, {}, 0
+            self._after = {}
+            self._newest_first = {}
+            self.size_bytes = 0
             return
         self.size_bytes += len(part)
         try:

@@ -106,7 +106,8 @@ class SharedSnapshotReceiver(SnapshotReceiver):
     ) -> None:
         """`rows` are those of the group's partitions. `install` replaces them."""
         super().__init__(group, snapshots)
-        self._rows, self._archive = rows, archive
+        self._rows = rows
+        self._archive = archive
 
     def install(self, batch: DiskBatch, metadata: GroupMetadata, mark: LogPosition) -> GroupMetadata:
         for partition, row in self._rows.items():

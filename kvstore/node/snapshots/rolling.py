@@ -76,9 +76,13 @@ class RollingSnapshot:
         """`prefix` begins all cursors, and must differ from that of every other transfer of the group.
         `unfinished_writes` returns the batches on their way to the disk, which `on_written` has not had yet.
         """
-        self._engine, self._unfinished_writes, self._group, self._prefix = engine, unfinished_writes, group, prefix
+        self._engine = engine
+        self._unfinished_writes = unfinished_writes
+        self._group = group
+        self._prefix = prefix
         self._with_partitions = with_partitions
-        self._new_bytes_max, self._size = part_bytes, PartSize(CHANGES_SPEED * part_bytes, 0)
+        self._new_bytes_max = part_bytes
+        self._size = PartSize(CHANGES_SPEED * part_bytes, 0)
         self._own = _State(OWN_ROWS, data_id)
         self._states = {OWN_ROWS: self._own}
         self._by_data_id: dict[bytes, _State] = {}
@@ -87,7 +91,9 @@ class RollingSnapshot:
         self._incomplete: deque[_State] = deque()
         self._written: dict[tuple[bytes, bytes | None], None] = {}
         """Keys and ranges whose writes have ended since the round began."""
-        self._written_bytes = self._round_ends_at = self._number = 0
+        self._written_bytes = 0
+        self._round_ends_at = 0
+        self._number = 0
         self._snapshot: Snapshot | None = None
         self._last: Part | None = None
         self.mark = LOG_START
@@ -124,7 +130,8 @@ class RollingSnapshot:
         if self._last is not None and cursor == self._last.cursor:
             return self._last
         items: list[Item] = []
-        is_done, self.changed_bytes = False, 0
+        is_done = False
+        self.changed_bytes = 0
         try:
             if now >= self._round_ends_at or self._written_bytes >= ROUND_BYTES or self.mark.index < mark_min:
                 self._begin_round(now)
@@ -160,8 +167,10 @@ class RollingSnapshot:
             self.on_written(operations)
         for key, end in self._written:
             self._make_due(key, end)
-        self._written, self._written_bytes = {}, 0
-        self.mark, self._round_ends_at = mark, now + ROUND_MS
+        self._written = {}
+        self._written_bytes = 0
+        self.mark = mark
+        self._round_ends_at = now + ROUND_MS
 
     def _follow_partitions(self, rows: dict[GroupId, PartitionRow]) -> None:
         """Remove partitions that have left the group, and copy new ones. One whose row has changed is both."""
@@ -180,7 +189,8 @@ class RollingSnapshot:
         self._incomplete = deque(each for each in states if each.uncopied != _COMPLETE)
 
     def _make_due(self, key: bytes, end: bytes | None) -> None:
-        state, name = self._by_data_id.get(key[1:_NAME_AT]), key[:1] + key[_NAME_AT:]
+        state = self._by_data_id.get(key[1:_NAME_AT])
+        name = key[:1] + key[_NAME_AT:]
         if state is None or name >= state.uncopied:
             return
         self._changed[state.partition] = state

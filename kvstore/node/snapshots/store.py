@@ -46,7 +46,8 @@ class SnapshotStore:
         next_data_id: int,
         unfinished_writes: Callable[[], Iterable[list[Operation]]] = tuple,
     ) -> None:
-        self.engine, self.chunk_bytes = engine, chunk_bytes
+        self.engine = engine
+        self.chunk_bytes = chunk_bytes
         self.states = StateStore(engine, next_data_id)
         """Takes the snapshots that the node receives."""
         self._open: dict[tuple[GroupId, NodeId], _FixedSnapshot] = {}
@@ -88,7 +89,9 @@ class SnapshotStore:
 
     def _part(self, outgoing: _FixedSnapshot, cursor: bytes) -> Part:
         rows: list[tuple[bytes, bytes]] = []
-        size, is_done, next_cursor = 0, True, cursor
+        size = 0
+        is_done = True
+        next_cursor = cursor
         for row, value in _rows_of(outgoing.snapshot, outgoing.data_id, cursor):
             if size >= self.chunk_bytes:
                 is_done = False

@@ -22,7 +22,8 @@ class MoveThrottle:
 
     def __init__(self, bytes_per_s: int, burst_ms: int) -> None:
         """0 bytes a second: no limit. Delayed chunks are sent at ticks, so `burst_ms` has to cover their interval."""
-        self._bytes_per_s, self._burst_ms = bytes_per_s, burst_ms
+        self._bytes_per_s = bytes_per_s
+        self._burst_ms = burst_ms
         self._paid_until = 0.0
         """When the bytes sent so far will be within the limit."""
         self.sent_bytes = 0
@@ -52,7 +53,8 @@ class PartSize:
 
     def __init__(self, bytes_max: int, delay_ms: int) -> None:
         """`delay_ms` is that of an empty part."""
-        self._bytes_min, self._bytes_max = min(PART_BYTES_MIN, bytes_max), min(PART_BYTES_MAX, bytes_max)
+        self._bytes_min = min(PART_BYTES_MIN, bytes_max)
+        self._bytes_max = min(PART_BYTES_MAX, bytes_max)
         self._least_delay_ms = delay_ms
         self.bytes = min(PART_BYTES_FIRST, bytes_max)
 

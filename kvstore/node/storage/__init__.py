@@ -1,14 +1,26 @@
-"""How a node uses its disk.
+"""How a node uses its disk. Start with `flush_scheduler.py`.
 
-    flush_scheduler.py    when applied values are written        scrubber.py   search for damaged rows
-    snapshot_transfer.py  states sent to and from other nodes    amortized.py  sorts and frees in small steps
-    rolling_snapshot.py   a state that changes while it is sent  snapshot_parts.py  its parts, throttle and history
-    pacer.py              pauses between the slices of a flush or of an archive
-    rollback.py           detects a disk that is an older copy, and lets its replicas recover
-    orderly_stops.py      lets replicas without a single leader keep their actors over a restart
-    lost_writes.py        committed writes that the cluster lost commit_record.py  how far logs were committed
-    disk_health.py        keeps leaders away from disks that are full or have stalled
-    disk_space.py         how much more the disk can take        quota_meter.py  sizes of keyspaces with a quota
+Writing and deleting rows:
 
-Start with `flush_scheduler.py`; the others are independent of each other.
+    flush_scheduler.py  decides when applied values are written; `pacer.py` pauses between its slices
+    amortized.py        sorts and frees memory in small steps
+    client_table.py     stores the results of writes for retries; `answers.py` has those in memory
+    state_store.py      allocates data ids, and deletes unused states
+    state_rows.py       names and verifies the rows of a state
+
+Space and health:
+
+    write_admission.py  refuses the writes that could not be stored
+    disk_space.py       measures how much more the disk can take
+    disk_health.py      keeps leaders away from disks that are full or have stalled
+    quota_meter.py      measures the keyspaces with a quota, using `row_sizes.py`
+    scrubber.py         searches for damaged rows
+
+Disks that are older copies:
+
+    rollback.py         detects them, by the positions that `peer_disks.py` stores
+    older_disk.py       lets their replicas recover
+    commit_record.py    stores how far logs were committed
+    lost_writes.py      sets aside committed writes that the cluster has lost
+    orderly_stops.py    lets replicas without a single leader keep their actors over a restart
 """

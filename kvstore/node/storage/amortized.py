@@ -6,6 +6,8 @@
 *Sorting.* To sort 40,000 keys at once takes 15 ms. `SortedRuns` sorts keys as they come, in runs, and merges two runs
 of about the same size as soon as there are two, like the digits of a binary counter. Each key is merged some log2(runs)
 times, by a sort that finds two runs and merges them (Timsort does so at 40 ns a key), and never many at once.
+
+The states of replicas use both for the writes that wait in memory. The flush scheduler calls `DeferredFree.free`.
 """
 
 from bisect import bisect_left
@@ -85,7 +87,8 @@ class SortedRuns:
         """Return the keys of each run from `start` to before `end` (b"": no end), valid until `add`."""
         found: list[Iterator[bytes]] = []
         for run in self._runs:
-            low, high = bisect_left(run, start), bisect_left(run, end) if end else len(run)
+            low = bisect_left(run, start)
+            high = bisect_left(run, end) if end else len(run)
             if low < high:
                 found.append(map(run.__getitem__, range(low, high)))
         return found

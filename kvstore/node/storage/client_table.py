@@ -1,13 +1,16 @@
 """Client table: the result of each write is kept long enough that a retry gets the first answer (at most once).
 
+The state of each partition has one table. It looks up and records answers as it applies commands. When it flushes, it
+calls `freeze`, `flush_slice` and `end_flush`, and `sweep` to delete old rows. A *stamp* is the timestamp of a command.
+
 Every command has an operation id (client, sequence). A sequence above all that this partition has seen of the client is
 new; this is the usual case, and costs one comparison. Any other is looked up. Answers are in memory until the state is
 flushed. Most are stored as runs, in memory as on disk: consecutive operations that were all written, at consecutive
 stamps. There are two tables:
 
-    o data client (sequence // 256 * 256)  ->  checksum, then for each run or single answer:
-                                               offset u8, how many more u8, status u8, stamp u64, decided u64
-    q data client (last sequence)          ->  checksum, then for each run: sequence u64, count u32, stamp u64
+    o data_id client (sequence // 256 * 256) ->  checksum, then for each run or single answer:
+                                                 offset u8, how many more u8, status u8, stamp u64, decided u64
+    q data_id client (last sequence)         ->  checksum, then for each run: sequence u64, count u32, stamp u64
 
 `sequence`, `stamp` and `decided` are those of the run's last operation. Runs are in the order in which they were
 decided, so that a row ends with its latest stamp. If an operation is in more than one, the last counts, and `o` counts
@@ -27,33 +30,23 @@ stays for `CLIENT_WINDOW_STAMPS`, to keep that number. Such an operation is refu
 because a replica that replays the entries in between after a crash needs it (`recorded`).
 """
 
-from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
-from heapq import merge
 from itertools import islice, repeat, starmap
 from operator import itemgetter
 from struct import Struct
 
 from kvstore.core.checksummed import verified_body, with_checksum
-from kvstore.core.commands import SEQUENCE_MAX, StampRun, Status
+from kvstore.core.commands import SEQUENCE_MAX, Status
 from kvstore.core.errors import Corruption, OperationExpired
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.node.storage.amortized import DeferredFree
+from kvstore.node.storage.answers import DECIDED, ROW_SEQUENCES, Answer, Part, Recent, Run, Window
 from kvstore.placement.hashing import key_hash
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import OUTCOME, OUTCOME_RUNS, outcome_key, table_range
 
-Answer = tuple[int, ...]
-"""(status, stamp) or (status, stamp, decided) of one command: `Result` without the object. `decided` is the
-command's own stamp, if the answer has another one.
-"""
-
-Answers = list[Answer] | StampRun
-"""The answers to one batch, in its order."""
-
-ROW_SEQUENCES = 256
 ROW_RUNS_MAX = 96
 """A longer row of table `q` would take a whole page of the data file."""
 WINDOWS_MAX = 10_000
@@ -76,96 +69,8 @@ _RUN = Struct(">QIQ")
 _WRITTEN = Status.WRITTEN.value
 
 
-Run = tuple[int, int, int]
-"""The sequence of the last operation of a run, the number of its operations, and the stamp of the last one."""
-Part = tuple[int, int, int, int, int]
-"""A run of answers, or one answer: the sequence of the first operation, the number of operations after it, their
-status, and `stamp` and `decided` of the last one.
-"""
 RowAnswers = tuple[dict[int, Answer], dict[int, list[Answer]]]
 """The last answer to each operation of a row, and the earlier ones of those that have several."""
-_decided = itemgetter(4)
-
-
-class Recent:
-    """Answers to one client that are not in rows yet."""
-
-    __slots__ = ("replaced", "runs", "single")
-
-    def __init__(self) -> None:
-        self.single: dict[int, Answer] = {}
-        """Answers that are in no run, or were decided after it."""
-        self.replaced: tuple[Part, ...] = ()
-        """Earlier answers to operations in `single`."""
-        self.runs: list[Run] = []
-        """Sequences increase, and so do stamps."""
-
-    def get(self, sequence: int) -> Answer | None:
-        answer = self.single.get(sequence)
-        at = bisect_left(self.runs, (sequence,))
-        if answer is not None or at == len(self.runs):
-            return answer
-        last, count, stamp = self.runs[at]
-        return (_WRITTEN, stamp - last + sequence) if last - sequence < count else None
-
-    @property
-    def sequence_max(self) -> int:
-        return max(self.runs[-1][0] if self.runs else 0, *self.single, 0)
-
-    def parts(self, *, with_runs: bool) -> Iterator[Part]:
-        """Yield the answers for table `o`, split where its rows end, in the order in which they were decided."""
-        if not self.single:
-            return self._parts_of_runs() if with_runs else iter(())
-        single = self._parts_of_single()
-        if self.replaced:
-            single = merge(sorted(self.replaced, key=_decided), single, key=_decided)
-        return merge(self._parts_of_runs(), single, key=_decided) if with_runs else single
-
-    def _parts_of_runs(self) -> Iterator[Part]:
-        for end, count, stamp in self.runs:
-            shift, first = stamp - end, end - count + 1
-            while first <= end:
-                last = min(end, first | ROW_SEQUENCES - 1)
-                yield first, last - first, _WRITTEN, last + shift, last + shift
-                first = last + 1
-
-    def _parts_of_single(self) -> Iterator[Part]:
-        for sequence, answer in self.single.items():
-            yield sequence, 0, answer[0], answer[1], answer[-1]
-
-    def free_memory(self, deferred_free: DeferredFree) -> None:
-        """Hand the memory over to be freed. The object must not be used afterwards."""
-        deferred_free.add(self.single)
-        deferred_free.add(self.runs)
-
-
-class Window:
-    """Recent operations of one client."""
-
-    __slots__ = ("recent", "sequence_max")
-
-    def __init__(self, sequence_max: int) -> None:
-        self.sequence_max = sequence_max
-        self.recent = Recent()
-
-    def written(self, first: int, count: int, stamp: int) -> None:
-        """Record operations that were written at consecutive stamps, with sequences larger than all before."""
-        self.sequence_max = last = first + count - 1
-        runs = self.recent.runs
-        if runs and runs[-1][0] + 1 == first and runs[-1][2] + 1 == stamp:
-            runs[-1] = (last, runs[-1][1] + count, stamp + count - 1)
-        else:
-            runs.append((last, count, stamp + count - 1))
-
-    def record_answer(self, sequence: int, answer: Answer) -> None:
-        """Record the answer to any operation."""
-        single = self.recent.single
-        earlier = single.pop(sequence, None)  # the new answer goes last
-        if earlier is not None and earlier[-1] < answer[-1]:
-            self.recent.replaced += ((sequence, 0, earlier[0], earlier[1], earlier[-1]),)
-        single[sequence] = answer
-        if sequence > self.sequence_max:
-            self.sequence_max = sequence
 
 
 class ClientTable:
@@ -175,13 +80,17 @@ class ClientTable:
     """
 
     def __init__(self, engine: Engine, data_id: int, *, alone: bool = False, has_run_table: bool = False) -> None:
-        self._engine, self._data_id, self._is_single_replica = engine, data_id, alone
+        self._engine = engine
+        self._data_id = data_id
+        self._is_single_replica = alone
         self._has_run_table = has_run_table
         self._tables = (OUTCOME, OUTCOME_RUNS) if has_run_table else (OUTCOME,)
         self._windows: dict[int, Window] = {}
         self._dirty: dict[int, Window] = {}
+        """The windows that may have new answers since the last flush began, by client."""
         self._flushing: dict[int, Recent] = {}
         self._queue: list[tuple[int, Iterator[Part]]] = []
+        """Clients with the answers that the present flush has yet to put into table `o`."""
         self._run_queue: list[tuple[int, int]] = []
         """Clients with runs for table `q`, and how many of these were put."""
         self._slice_rows: dict[bytes, bytes] = {}
@@ -189,7 +98,7 @@ class ClientTable:
         self._rows_read: dict[bytes, RowAnswers] = {}
         """Some rows read since the last flush. The operations that are looked up after a start come in order."""
         self._rows_put = 0
-        """Since the last sweep."""
+        """The number of rows that were put since the last sweep."""
         self._sweep_from: bytes | None = None
         """Where the present round over the rows continues; None before the first."""
         self._next_sweep_at = 0
@@ -236,12 +145,12 @@ class ClientTable:
     def find(self, client: int, sequence: int, stamp: int) -> Answer | None:
         """Return the answer to an operation, unless it is forgotten at `stamp`. Raises Corruption."""
         answer = self.recorded(client, sequence, stamp)
-        if answer is None or not stamp - WINDOW_STAMPS <= answer[-1] < stamp:
+        if answer is None or not stamp - WINDOW_STAMPS <= answer[DECIDED] < stamp:
             return None  # forgotten; or from an interrupted flush, and about to be decided again
         return answer
 
     def find_or_ignore(self, client: int, sequence: int, stamp: int) -> Answer | None:
-        """Return the same. Without other replicas, a damaged answer counts as forgotten."""
+        """Like `find`. But without other replicas, a damaged answer counts as forgotten."""
         try:
             return self.find(client, sequence, stamp)
         except Corruption:
@@ -250,11 +159,13 @@ class ClientTable:
             return None
 
     def known_answer(self, client: int, sequence: int, stamp: int) -> Answer | None:
-        """Return the same for an operation that is being applied. No row is read for a new one."""
-        return None if sequence > self.window(client).sequence_max else self.find_or_ignore(client, sequence, stamp)
+        """Like `find_or_ignore`, for an operation that is being applied. No row is read for a new one."""
+        if sequence > self.window(client).sequence_max:
+            return None
+        return self.find_or_ignore(client, sequence, stamp)
 
     def known_outcome(self, client: int, sequence: int, stamp: int) -> Answer | None:
-        """Return the same for a client; None if it was not executed. Raises OperationExpired if that is unknown."""
+        """Like `find`, but None means that it was not executed. Raises OperationExpired if that is unknown."""
         answer = self.find(client, sequence, stamp)
         if answer is None:
             self.check_age(client, sequence, stamp - WINDOW_STAMPS)
@@ -265,7 +176,8 @@ class ClientTable:
 
         After a crash the rows may have answers of later entries. If another one counted at `stamp`, that is returned.
         """
-        window, flushing = self._windows.get(client), self._flushing.get(client)
+        window = self._windows.get(client)
+        flushing = self._flushing.get(client)
         answer = window.recent.get(sequence) if window is not None else None
         if answer is None and flushing is not None:
             answer = flushing.get(sequence)
@@ -273,10 +185,10 @@ class ClientTable:
             return answer
         answers, replaced = self._row(client, sequence - sequence % ROW_SEQUENCES)
         answer = answers.get(sequence)
-        if answer is None or answer[-1] <= stamp:
+        if answer is None or answer[DECIDED] <= stamp:
             return answer
-        counted = [each for each in replaced.get(sequence, ()) if stamp - WINDOW_STAMPS <= each[-1] <= stamp]
-        return max(counted, key=itemgetter(-1), default=answer)
+        counted = [each for each in replaced.get(sequence, ()) if stamp - WINDOW_STAMPS <= each[DECIDED] <= stamp]
+        return max(counted, key=itemgetter(DECIDED), default=answer)
 
     def check_retry(self, client: int, sequence: int, stamp: int) -> None:
         """Refuse a retry whose first answer may be forgotten at that stamp: it could be executed twice.
@@ -292,7 +204,7 @@ class ClientTable:
                 self.check_age(client, sequence, horizon)
         except Corruption:
             return  # found again when the batch is applied
-        if answer is not None and answer[-1] < horizon:
+        if answer is not None and answer[DECIDED] < horizon:
             raise expired(client, sequence)
 
     def check_age(self, client: int, sequence: int, horizon: int) -> None:
@@ -303,7 +215,7 @@ class ClientTable:
         for table in self._tables:
             for key, record in self._engine.scan(*self._range_of(table, client)):
                 if _earliest_in(key, record) >= horizon:
-                    break  # nor are those with larger numbers
+                    break  # nothing is forgotten in this row, nor in those with larger sequences
                 forgotten = [first + more for first, more, _, _, decided in _parts_in(key, record) if decided < horizon]
                 if sequence <= max(forgotten):
                     raise expired(client, sequence)
@@ -328,9 +240,9 @@ class ClientTable:
         return runs, b""
 
     def _range_of(self, table: bytes, client: int, start: int = 0) -> tuple[bytes, bytes]:
-        return outcome_key(self._data_id, client, start, table), outcome_key(
-            self._data_id, client, SEQUENCE_MAX, table
-        ) + b"\0"
+        first_key = outcome_key(self._data_id, client, start, table)
+        last_key = outcome_key(self._data_id, client, SEQUENCE_MAX, table)
+        return first_key, last_key + b"\0"
 
     def _row(self, client: int, start: int) -> RowAnswers:
         key = outcome_key(self._data_id, client, start)
@@ -389,13 +301,15 @@ class ClientTable:
             recent = window.recent
             if not (recent.runs or recent.single):
                 continue
-            self._flushing[client], window.recent = recent, Recent()
+            self._flushing[client] = recent
+            window.recent = Recent()
             if recent.runs and self._has_run_table:
                 self._run_queue.append((client, 0))
             if recent.single or not self._has_run_table:
                 self._queue.append((client, recent.parts(with_runs=not self._has_run_table)))
         # Windows are only a cache: the rows have the same. So those of clients that have not written are dropped.
-        self._windows, self._dirty = self._dirty if len(self._dirty) <= WINDOWS_MAX else {}, {}
+        self._windows = self._dirty if len(self._dirty) <= WINDOWS_MAX else {}
+        self._dirty = {}
 
     @property
     def has_slices(self) -> bool:
@@ -423,7 +337,8 @@ class ClientTable:
         self.end_slice()
         for recent in self._flushing.values():
             recent.free_memory(deferred_free)
-        self._flushing, self._rows_read = {}, {}
+        self._flushing = {}
+        self._rows_read = {}
 
     def _put_runs(self, batch: DiskBatch, runs_max: int) -> int:
         """Put the next row of table `q`. Return the number of its runs."""
@@ -432,7 +347,8 @@ class ClientTable:
         taken = runs[start : start + min(runs_max, ROW_RUNS_MAX)]
         if start + len(taken) < len(runs):
             self._run_queue.append((client, start + len(taken)))
-        key = outcome_key(self._data_id, client, taken[-1][0], OUTCOME_RUNS)
+        last_sequence, _, _ = taken[-1]
+        key = outcome_key(self._data_id, client, last_sequence, OUTCOME_RUNS)
         batch.put(key, with_checksum(b"".join(starmap(_RUN.pack, taken))))
         self._rows_put += 1
         return len(taken)
@@ -443,11 +359,12 @@ class ClientTable:
             offset = first % ROW_SEQUENCES
             rows[first - offset] = rows.get(first - offset, b"") + _PART.pack(offset, more, status, stamp, decided)
         prefix = outcome_key(self._data_id, client, 0)[:-8]
-        keys, bodies = [prefix + start.to_bytes(8, "big") for start in rows], list(rows.values())
-        for place, stored in enumerate(self._engine.get_many(keys)):
-            before = self._slice_rows.get(keys[place], stored)
+        keys = [prefix + start.to_bytes(8, "big") for start in rows]
+        bodies = list(rows.values())
+        for nth, stored in enumerate(self._engine.get_many(keys)):
+            before = self._slice_rows.get(keys[nth], stored)
             if before is not None:
-                bodies[place] = self._verified(before) + bodies[place]
+                bodies[nth] = self._verified(before) + bodies[nth]
         records = list(map(with_checksum, bodies))
         self._slice_rows.update(zip(keys, records, strict=True))
         batch.put_all(keys, records)
@@ -478,7 +395,8 @@ class ClientTable:
             if not self._sweep_tables(batch, outcome_key(self._data_id, client, 0, table), stamp, rows_max):
                 return
         if self._sweep_tables(batch, start or b"", stamp, rows_max):
-            self._sweep_from, self._next_sweep_at = b"", stamp + SWEEP_STAMPS
+            self._sweep_from = b""
+            self._next_sweep_at = stamp + SWEEP_STAMPS
 
     def _sweep_tables(self, batch: DiskBatch, start: bytes, stamp: int, rows_max: int) -> bool:
         """Return whether the end of the last table was reached."""
@@ -500,7 +418,7 @@ class ClientTable:
             if newest >= horizon or key in self._slice_rows or not _is_undamaged(record):
                 last = b""  # its latest stamp, at its end, still counts; or it was just written, or is damaged
                 continue
-            if last[:-8] == key[:-8]:
+            if last[:-8] == key[:-8]:  # the same client
                 batch.delete(last)
             last = key
             if newest < stamp - CLIENT_WINDOW_STAMPS:
@@ -533,12 +451,16 @@ def _sequence_of(key: bytes) -> int:
 @lru_cache(maxsize=256)
 def _earliest_in(key: bytes, record: bytes) -> int:
     """Return when the first answer in a row was decided. Raises Corruption."""
-    return min((part[-1] for part in _parts_in(key, record)), default=STAMP_MAX)
+    return min((decided for *_, decided in _parts_in(key, record)), default=STAMP_MAX)
 
 
 def _parts_in(key: bytes, record: bytes) -> list[Part]:
     """Return the content of a row of either table. Raises Corruption."""
-    body, start = verified_body(record, "outcomes"), _sequence_of(key)
+    body = verified_body(record, "outcomes")
+    start = _sequence_of(key)
     if key[:1] == OUTCOME_RUNS:
         return [(last - count + 1, count - 1, _WRITTEN, stamp, stamp) for last, count, stamp in _RUN.iter_unpack(body)]
-    return [(start + part[0], *part[1:]) for part in _PART.iter_unpack(body)]
+    return [
+        (start + offset, more, status, stamp, decided)
+        for offset, more, status, stamp, decided in _PART.iter_unpack(body)
+    ]

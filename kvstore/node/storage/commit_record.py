@@ -4,6 +4,8 @@ Raft does not need them. But a replica that has restarted could not tell committ
 those that a leader may replace, and would miss that they are contradicted (`replication/raft/contradiction.py`). That
 takes a voter without these entries, so nothing is written while all peers answer.
 
+The node calls `save` at the end of its steps, and `restore` for each group that it opens.
+
     row pc := record(msgpack {group: [term, index]})
 
 The row is optional and may be outdated: a position counts only if the log has it.

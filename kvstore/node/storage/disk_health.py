@@ -10,6 +10,9 @@ refuses writes while its quorum depends on a full disk.
 
 A stall moves a leader only if the other disks are a quorum, because votes have to be written. Otherwise the group would
 lose a leader that still serves reads, and could not elect another.
+
+The node calls `on_heartbeat`, and `WriteAdmission` calls `check_write`. A disk has two queues that can stall: *batches*
+of log entries and votes, and the *rows* of flushes. A *ticket* is the number of a write in its queue.
 """
 
 from typing import Final
@@ -72,29 +75,33 @@ class DiskHealth:
         self._settled_ms = self._settled_ms + self._heartbeat_ms if self._bad.keys() == before.keys() else 0
         if conditions[self._me] is DiskCondition.STALLED and self._settled_ms < SETTLE_MS:
             return
-        for host in list(self._replicas.raft_groups()) if before or self._bad else ():
-            unfit = self._unfit_to_lead(host.raft)
-            if unfit != host.unfit_to_lead:
-                self._replicas.touch(host.group)
-                host.avoid_as_leaders(out, unfit)
+        if not before and not self._bad:
+            return
+        for group in list(self._replicas.raft_groups()):
+            unfit = self._unfit_to_lead(group.raft)
+            if unfit != group.unfit_to_lead:
+                self._replicas.touch(group.group)
+                group.avoid_as_leaders(out, unfit)
 
     def check_write(self, partition: GroupId, fits_here: bool) -> None:
         """Check a write that needs room against the disks of the other replicas, if this node leads the partition.
 
         Raises Overloaded if the next leader will take it, or StorageFull.
         """
-        host = self._replicas.raft_group(partition) if self._bad or not fits_here else None
-        if host is None or not host.raft.is_leader:
+        if fits_here and not self._bad:
+            return
+        group = self._replicas.raft_group(partition)
+        if group is None or not group.raft.is_leader:
             return
         if not fits_here:
-            if self._has_quorum_without(host.raft, {self._me, *self._bad}):
+            if self._has_quorum_without(group.raft, {self._me, *self._bad}):
                 raise Overloaded(
                     f"nothing was written: the disk of {self._me} is full, and another node is about to lead",
                     retry_after_ms=self._heartbeat_ms,
                 )
             return
-        full = {name for name in host.raft.voters if name != self._me and self._bad.get(name) is DiskCondition.FULL}
-        if full and not self._has_quorum_without(host.raft, full):
+        full = {name for name in group.raft.voters if name != self._me and self._bad.get(name) is DiskCondition.FULL}
+        if full and not self._has_quorum_without(group.raft, full):
             raise StorageFull(
                 f"nothing was written: too few replicas have room. On {format_names(full)} the disk is full or the "
                 "storage limit (storage.map_bytes_max) is reached; delete something or free disk space"
@@ -111,7 +118,9 @@ class DiskHealth:
             condition = DiskCondition.DOUBTFUL
         else:
             self._probation_left_ms = max(0, self._probation_left_ms - self._heartbeat_ms)
-            return DiskCondition.DOUBTFUL if self._probation_left_ms else DiskCondition.GOOD
+            if self._probation_left_ms:
+                return DiskCondition.DOUBTFUL
+            return DiskCondition.GOOD
         self._probation_left_ms = PROBATION_MS
         return condition
 

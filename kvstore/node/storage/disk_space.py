@@ -98,17 +98,21 @@ class DiskSpace:
 
     def drops_page(self, group: GroupId, page: PageFetched) -> bool:
         """Return whether a page is dropped that a leaderless replica would store. Pages of scans never are."""
-        host = self._replicas.host(group)
-        if not (page.records and isinstance(host, LeaderlessPartition) and host.replica.would_store(page)):
+        replica = self._replicas.host(group)
+        if not (page.records and isinstance(replica, LeaderlessPartition) and replica.replica.would_store(page)):
             return False
         # All partitions may copy at the same time, and their pages are in the log before they become rows.
         size_bytes = WRITES_PER_BYTE * sum(len(key) + len(record) for key, record in page.records)
         lacks_room = self.lacks_room(size_bytes + sum(self._flushes.unflushed_bytes(self._replicas)))
-        return lacks_room or (self.exceeds_unflushed_limit and self._waits_for_flush(host))
+        return lacks_room or (self.exceeds_unflushed_limit and self._waits_for_flush(replica))
 
-    def _waits_for_flush(self, host: Host | None) -> bool:
+    def _waits_for_flush(self, replica: Host | None) -> bool:
         """A replica that cannot flush takes further messages: it may need entries to redo an interrupted flush."""
-        can_flush = host is not None and host.state is not None and (host.state.is_flushing or host.state.needs_flush)
+        can_flush = (
+            replica is not None
+            and replica.state is not None
+            and (replica.state.is_flushing or replica.state.needs_flush)
+        )
         self.dropped_for_flush += can_flush
         return can_flush
 

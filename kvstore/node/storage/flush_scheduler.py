@@ -1,4 +1,17 @@
-"""Schedules the writing of applied values to disk: slice by slice, oldest first, and never much at once."""
+"""Schedules the writing of applied values to disk: slice by slice, oldest first, and never much at once.
+
+Replicas apply writes to memory, where they are *dirty*. A *flush* writes them as rows, after which the log can be cut.
+The node calls `step` at the end of each of its steps. A group with dirty rows is *waiting* for `flush_interval_ms`, or
+until it has many or space is short. Then it is *due*. After the flush, its memory is freed a little in each step.
+
+A *slice* is the content of one commit: as many rows as a transaction can have without delaying the next one noticeably.
+It is built in *pieces*, one in each step, because everything in that step waits for the piece. For the same reason, a
+step with messages, replies or log writes leaves its piece to the next step, which follows at once. There is one slice
+at a time, being built or on its way to the disk.
+
+A step may apply more writes than a piece has rows. So pieces grow while flushes are behind, which slows the writers
+down evenly. Otherwise they would reach `unflushed_bytes_max`, and wait seconds for the end of the flush.
+"""
 
 from typing import Final
 
@@ -39,16 +52,7 @@ SPARSE_INTERVALS_MAX: Final = 4
 
 
 class FlushScheduler:
-    """Chooses the groups to flush.
-
-    A slice is the content of one commit: as many rows as a transaction can have without delaying the next one
-    noticeably. It is built in pieces, one in each step, because everything in that step waits for the piece. For the
-    same reason, a step with messages, replies or log writes leaves its piece to the next step, which follows at once.
-    There is one slice at a time, being built or on its way to the disk.
-
-    A step may apply more writes than a piece has rows. So pieces grow while flushes are behind, which slows the writers
-    down evenly. Otherwise they would reach `unflushed_bytes_max`, and wait seconds for the end of the flush.
-    """
+    """Chooses the groups to flush, and builds their slices."""
 
     def __init__(self, config: StorageConfig) -> None:
         self._config = config
@@ -92,7 +96,9 @@ class FlushScheduler:
         """
         limit = self._config.unflushed_bytes_max
         left_bytes = limit - waiting_bytes - max(0, flushing_bytes - BACKLOG_BYTES_MIN)
-        return max(left_bytes, write_bytes) if 2 * left_bytes >= limit else left_bytes
+        if 2 * left_bytes >= limit:
+            return max(left_bytes, write_bytes)
+        return left_bytes
 
     def on_capacity(self, waiting_bytes: int, free_bytes: int) -> None:
         """Handle a new measurement of the rows that are in no flush yet, and of the free space on disk."""
@@ -102,59 +108,72 @@ class FlushScheduler:
         self._is_short_of_space = self._is_closing or excess_bytes > 0 or 4 * waiting_bytes > free_bytes
         self._is_active |= self._is_short_of_space
 
-    def flush_now(self, host: Host, *, is_urgent: bool = False) -> None:
+    def flush_now(self, replica: Host, *, is_urgent: bool = False) -> None:
         """Let the flush of a group be due. `is_urgent`: requests wait for it, so this step does not pause, and
         builds a large piece.
         """
-        self._is_hurried, self._is_active = is_urgent, True
-        if host.state is not None and host.state.needs_flush:
-            self._waiting.pop(host.group, None)
-            self._due[host.group] = None
+        self._is_hurried = is_urgent
+        self._is_active = True
+        if replica.state is not None and replica.state.needs_flush:
+            self._waiting.pop(replica.group, None)
+            self._due[replica.group] = None
 
     def flush_all(self) -> None:
         """Flush all groups without pauses, from now on."""
-        self._is_closing = self._is_short_of_space = self._is_active = True
+        self._is_closing = True
+        self._is_short_of_space = True
+        self._is_active = True
 
     @property
     def is_idle(self) -> bool:
         """Whether no group waits for its flush, or is being flushed."""
         return not (self._waiting or self._due or self._slice_groups or self._being_written)
 
-    def step(self, out: StepOutput, groups: Replicas) -> DiskBatch | None:
+    def step(self, out: StepOutput, replicas: Replicas) -> DiskBatch | None:
         """Schedule the groups that have applied something in this step, and continue the flushes that are due.
 
         Return the slice that this step writes, if any.
         """
-        for group, host in groups.touched.items():
-            if host.dirty_since is not None:
+        for group, replica in replicas.touched.items():
+            if replica.dirty_since is not None:
                 self._unflushed.add(group)
                 if group in self._due:
                     self._is_active = True  # it may have become urgent
-                elif (is_large := _rows(host) >= self._config.flush_rows_max) or group not in self._waiting:
-                    self._schedule(host, is_large=is_large)
+                elif (is_large := _dirty_rows(replica) >= self._config.flush_rows_max) or group not in self._waiting:
+                    self._schedule(replica, is_large=is_large)
         now = out.now.monotonic
         if not self._is_active and now < self.wake_at:
             return None
         begun = self._slice
-        self._advance(out, groups)
-        self.wake_at = now if self._slice_groups or self._is_postponed else next(iter(self._waiting.values()), NEVER)
+        self._advance(out, replicas)
+        self._plan_next_step(now)
+        if begun is self._slice:
+            return None
+        return begun
+
+    def _plan_next_step(self, now: Millis) -> None:
+        if self._slice_groups or self._is_postponed:
+            self.wake_at = now
+        else:
+            self.wake_at = next(iter(self._waiting.values()), NEVER)
         is_pausing = bool(self._due) and not self._being_written and now < self._pauses.pause_until
         if is_pausing:
             self.wake_at = min(self.wake_at, self._pauses.pause_until)
         can_build = not (self._being_written or is_pausing) and (self._due or self._pauses.is_busy)
         self._is_active = bool(can_build or self._slice_groups or self._groups_to_free or self._is_short_of_space)
-        return None if begun is self._slice else begun
 
-    def _advance(self, out: StepOutput, groups: Replicas) -> None:
+    def _advance(self, out: StepOutput, replicas: Replicas) -> None:
         """Build the next piece of what is due, and write the slice when it is complete."""
-        is_hurried, self._is_hurried = self._is_hurried or self._is_closing, False
-        may_postpone, self._is_postponed = not (self._is_postponed or is_hurried or self._is_short_of_space), False
+        is_hurried = self._is_hurried or self._is_closing
+        self._is_hurried = False
+        may_postpone = not (self._is_postponed or is_hurried or self._is_short_of_space)
+        self._is_postponed = False
         if self._groups_to_free:
-            self._free(groups, FREED_PER_STEP)
+            self._free(replicas, FREED_PER_STEP)
         while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= out.now.monotonic):
             group = next(iter(self._waiting))
             del self._waiting[group]
-            if self._may_wait_longer(groups.host(group), out.now.monotonic):
+            if self._may_wait_longer(replicas.host(group), out.now.monotonic):
                 self._waiting[group] = Millis(out.now.monotonic + self._config.flush_interval_ms)
             else:
                 self._due[group] = None
@@ -167,70 +186,72 @@ class FlushScheduler:
             if not self._due:
                 self._pauses.on_idle()
                 return
-            if out.now.monotonic < self._pauses.pause_until and not (is_hurried or self._is_urgent(groups)):
+            if out.now.monotonic < self._pauses.pause_until and not (is_hurried or self._is_urgent(replicas)):
                 return
-        if self._has_replaced_state(groups):
+        if self._has_replaced_state(replicas):
             self._write_slice(out)
         elif may_postpone and (out.effects.send or out.effects.replies or out.batch.operations):
             self._is_postponed = True
         else:
             self._pauses.begin_slice(out.now.monotonic)
-            if self._build_piece(out, groups, is_hurried):
+            if self._build_piece(out, replicas, is_hurried):
                 self._write_slice(out)
 
-    def _may_wait_longer(self, host: Host | None, now: Millis) -> bool:
+    def _may_wait_longer(self, replica: Host | None, now: Millis) -> bool:
         """Return whether a group has only a few writes in each of many partitions, so that it should collect more."""
-        if self._is_short_of_space or host is None or host.dirty_since is None:
+        if self._is_short_of_space or replica is None or replica.dirty_since is None:
             return False
-        is_sparse = isinstance(host.state, SharedState) and host.state.is_sparse
-        return is_sparse and now - host.dirty_since < SPARSE_INTERVALS_MAX * self._config.flush_interval_ms
+        is_sparse = isinstance(replica.state, SharedState) and replica.state.is_sparse
+        return is_sparse and now - replica.dirty_since < SPARSE_INTERVALS_MAX * self._config.flush_interval_ms
 
-    def _is_urgent(self, groups: Replicas) -> bool:
+    def _is_urgent(self, replicas: Replicas) -> bool:
         """Return whether so many rows are due that they would accumulate during a pause."""
-        if self._is_short_of_space or self._backlog(groups):
+        if self._is_short_of_space or self._backlog(replicas):
             return True
         return any(
-            host is not None and _rows(host) >= self._config.flush_rows_max for host in map(groups.host, self._due)
+            replica is not None and _dirty_rows(replica) >= self._config.flush_rows_max
+            for replica in map(replicas.host, self._due)
         )
 
-    def _backlog(self, groups: Replicas) -> int:
+    def _backlog(self, replicas: Replicas) -> int:
         """Return by how many writes the flushes are behind."""
-        backlog, waiting = -BACKLOG_ROWS_MIN, 0
-        for host in map(groups.host, self._due):
-            if host is not None and host.state is not None:
-                rows = _rows(host)
-                backlog += rows if host.state.is_flushing else max(0, rows - self._config.flush_rows_max)
+        backlog = -BACKLOG_ROWS_MIN
+        waiting = 0
+        for replica in map(replicas.host, self._due):
+            if replica is not None and replica.state is not None:
+                rows = _dirty_rows(replica)
+                backlog += rows if replica.state.is_flushing else max(0, rows - self._config.flush_rows_max)
                 waiting += rows
         return max(backlog, int(waiting * self._excess_share))
 
-    def _has_replaced_state(self, groups: Replicas) -> bool:
+    def _has_replaced_state(self, replicas: Replicas) -> bool:
         """Return whether a group of the slice was dropped, or is getting another state. Its rows have to be written
         before those of the new state, and before the rows of the old one are deleted.
         """
         for group in self._slice_groups:
-            host = groups.host(group)
-            if host is None or host.state is None or not host.state.is_flushing:
+            replica = replicas.host(group)
+            if replica is None or replica.state is None or not replica.state.is_flushing:
                 return True
         return False
 
-    def _build_piece(self, out: StepOutput, groups: Replicas, is_hurried: bool) -> bool:
+    def _build_piece(self, out: StepOutput, replicas: Replicas, is_hurried: bool) -> bool:
         """Build the next piece. Return whether the slice is complete: it has enough rows, or all that are due."""
-        extra_rows = self._backlog(groups) // BACKLOG_PER_ROW + (self._hurried_rows if is_hurried else 0)
+        extra_rows = self._backlog(replicas) // BACKLOG_PER_ROW + (self._hurried_rows if is_hurried else 0)
         extra_rows = min(EXTRA_ROWS_MAX, extra_rows)
-        self._free(groups, FREED_PER_EXTRA_ROW * extra_rows)
+        self._free(replicas, FREED_PER_EXTRA_ROW * extra_rows)
         rows_left = min(self.piece_rows, self._rows_left) + extra_rows
         for group in list(self._due):
-            host = groups.host(group)
-            if host is None or host.state is None or not (host.state.has_slices or host.state.needs_flush):
+            replica = replicas.host(group)
+            if replica is None or replica.state is None or not (replica.state.has_slices or replica.state.needs_flush):
                 del self._due[group]  # dropped, or its state is being replaced
                 continue
-            rows = host.flush_piece(out, self._slice, rows_left)
+            rows = replica.flush_piece(out, self._slice, rows_left)
             if not rows:
                 continue  # its log is not on disk as far; when it is, another step follows
             self._slice_groups[group] = None
             rows_left -= rows
             self._rows_left -= rows
-            if host.state is None or not host.state.has_slices:
+            if replica.state is None or not replica.state.has_slices:
                 del self._due[group]
             if self._slice.size_bytes >= SLICE_BYTES_MAX:
                 return True
@@ -242,7 +263,9 @@ class FlushScheduler:
         if self._slice_groups:
             out.write(self._slice, list(self._slice_groups))
             self._being_written.update(self._slice_groups)
-        self._slice, self._slice_groups, self._rows_left = DiskBatch(urgent=True), {}, self._config.flush_slice_rows
+        self._slice = DiskBatch(urgent=True)
+        self._slice_groups = {}
+        self._rows_left = self._config.flush_slice_rows
 
     def on_slice_written(self, group: GroupId) -> None:
         """Handle that a slice of this group is on disk."""
@@ -250,12 +273,12 @@ class FlushScheduler:
         self._groups_to_free[group] = None
         self._is_active = True
 
-    def _free(self, groups: Replicas, entries: int) -> None:
+    def _free(self, replicas: Replicas, entries: int) -> None:
         """Free this many entries of rows that have been flushed, or a share of a group that has many more."""
         while self._groups_to_free and entries > 0:
             group = next(iter(self._groups_to_free))
-            host = groups.host(group)
-            state = host.state if isinstance(host, DataHost) else None
+            replica = replicas.host(group)
+            state = replica.state if isinstance(replica, DataHost) else None
             if state is None or not state.deferred_free:
                 del self._groups_to_free[group]
                 continue
@@ -263,33 +286,36 @@ class FlushScheduler:
             state.deferred_free.free(max(entries, waiting // FREED_SHARE))
             entries -= waiting
 
-    def _schedule(self, host: Host, *, is_large: bool) -> None:
+    def _schedule(self, replica: Host, *, is_large: bool) -> None:
         """Schedule the flush of a group that has applied something."""
-        if host.dirty_since is None or host.state is None or not host.state.needs_flush:
+        if replica.dirty_since is None or replica.state is None or not replica.state.needs_flush:
             return
         self._is_active = True
         if is_large:
-            self._waiting.pop(host.group, None)
-            self._due[host.group] = None
+            self._waiting.pop(replica.group, None)
+            self._due[replica.group] = None
         else:
-            self._waiting[host.group] = Millis(host.dirty_since + self._config.flush_interval_ms)
+            self._waiting[replica.group] = Millis(replica.dirty_since + self._config.flush_interval_ms)
 
-    def unflushed_bytes(self, groups: Replicas) -> tuple[int, int]:
+    def unflushed_bytes(self, replicas: Replicas) -> tuple[int, int]:
         """Return the size of the applied values that wait in memory for a flush, and of those that are being
         flushed.
         """
-        waiting_bytes = flushing_bytes = 0
-        for group in self._unflushed.union(groups.touched):
-            host = groups.host(group)
-            if not isinstance(host, DataHost) or host.state is None:
+        waiting_bytes = 0
+        flushing_bytes = 0
+        for group in self._unflushed.union(replicas.touched):
+            replica = replicas.host(group)
+            if not isinstance(replica, DataHost) or replica.state is None:
                 self._unflushed.discard(group)
                 continue
-            waiting_bytes += host.state.dirty_bytes
-            flushing_bytes += host.state.flushing_bytes
-            if host.dirty_since is None and not host.state.is_flushing:
+            waiting_bytes += replica.state.dirty_bytes
+            flushing_bytes += replica.state.flushing_bytes
+            if replica.dirty_since is None and not replica.state.is_flushing:
                 self._unflushed.discard(group)
         return waiting_bytes, flushing_bytes
 
 
-def _rows(host: Host) -> int:
-    return 0 if (state := host.state) is None else state.dirty_rows
+def _dirty_rows(replica: Host) -> int:
+    if (state := replica.state) is None:
+        return 0
+    return state.dirty_rows

@@ -1,5 +1,8 @@
 """Lets a replica keep its actor over an orderly restart, so that version vectors do not grow with each one.
 
+A leaderless or multileader replica numbers its writes under an id, its *actor*. It calls `mark` when it stops, `take`
+when it is opened, and `is_confirmed` before it uses the actor again. A *boot* is the random number of one start.
+
 An actor may continue only on a disk that has all its writes (`core/causality.py`). At an orderly stop the replica
 stores a `StopMark`, which is valid for the next start of the same folder. But a snapshot of the stopped disk has the
 mark, too, and may be restored after that start has written more.
@@ -61,7 +64,9 @@ class OrderlyStops:
             return None
         self._waits_until = Millis(now + WAIT_MS_MAX)
         is_latest = mark.boot == history.previous_boot and mark.disk == self._disk
-        return mark if is_latest and log_end >= mark.log_end else None
+        if is_latest and log_end >= mark.log_end:
+            return mark
+        return None
 
     def is_confirmed(self, mark: StopMark) -> bool:
         """Return whether the actor may continue: no later start can use the same mark."""

@@ -1,4 +1,8 @@
-"""Paces work that writes to the disk in slices: flushes, and the archive of a hand-over."""
+"""Paces work that writes to the disk in slices: flushes, and the archive of a hand-over.
+
+A *slice* is one commit of such work. The caller reports when each begins and when it is on disk, and does not begin the
+next one before `pause_until`.
+"""
 
 from typing import Final
 
@@ -19,16 +23,20 @@ class SlicePacer:
     def __init__(self, delay_ms_max: int) -> None:
         """There are no more pauses when the work has lasted for `delay_ms_max`."""
         self._delay_ms_max = delay_ms_max
-        self._busy_since = self._slice_since = Millis(0)
-        self.is_busy = self._has_slice = False
+        self._busy_since = Millis(0)
+        self._slice_since = Millis(0)
+        self.is_busy = False
+        self._has_slice = False
         self.pause_until = Millis(0)
 
     def begin_slice(self, now: Millis) -> None:
         """Begin a slice, or continue it."""
         if not self.is_busy:
-            self._busy_since, self.is_busy = now, True
+            self._busy_since = now
+            self.is_busy = True
         if not self._has_slice:
-            self._slice_since, self._has_slice = now, True
+            self._slice_since = now
+            self._has_slice = True
 
     def end_slice(self, now: Millis) -> None:
         """Begin the pause after a slice that is on disk."""

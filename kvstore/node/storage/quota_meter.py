@@ -6,12 +6,14 @@ meter also counts what each flush adds and replaces. The next pass corrects for 
 
 Expired values do not count: they stay as long as old versions, or until all replicas are up. Neither do tombstones
 without a leader: deletes would make no room while a replica is down.
+
+The node calls `on_heartbeat` and `on_flush`. `WriteAdmission` compares `used_bytes` with the quota.
 """
 
 from collections import defaultdict, deque
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.core.causality import decode, fully_expired_at
 from kvstore.core.checksummed import CHECKSUM_BYTES
@@ -70,16 +72,19 @@ class KeyspaceSize:
         self.keyspace = keyspace
         self.scans: dict[bytes, TableScan] = {}
         """The partitions of the latest pass, by the prefix of their rows."""
-        self._measured, self._measured_partitions = RowBytes(wall), 0
+        self._measured_partitions = 0
+        self._measured = RowBytes(wall)
         """The result of the last complete pass, and all changes since."""
         self._counted = RowBytes(wall)
         """The rows that the pass in progress has read, or will not read."""
 
     def begin_pass(self, scans: dict[bytes, TableScan], wall: Millis) -> None:
-        self.scans, self._counted = scans, RowBytes(wall)
+        self.scans = scans
+        self._counted = RowBytes(wall)
 
     def end_pass(self) -> None:
-        self._measured, self._measured_partitions = self._counted, len(self.scans)
+        self._measured = self._counted
+        self._measured_partitions = len(self.scans)
 
     def on_read(self, key: bytes, row: bytes) -> None:
         self._counted.add(len(key) + len(row), self._expiry_of(row))
@@ -88,7 +93,8 @@ class KeyspaceSize:
         is_counted = self._counted is not self._measured and not self.scans[key[:_PREFIX_BYTES]].will_read(key)
         for sign, row in ((-1, before), (1, after)):
             if row is not None:
-                size_bytes, expires = sign * (len(key) + len(row)), self._expiry_of(row)
+                size_bytes = sign * (len(key) + len(row))
+                expires = self._expiry_of(row)
                 self._measured.add(size_bytes, expires)
                 if is_counted:
                     self._counted.add(size_bytes, expires)
@@ -106,11 +112,18 @@ class KeyspaceSize:
             expires = fully_expired_at(decode(row[CHECKSUM_BYTES:]))
         except Corruption:
             return 0
-        return 0 if expires is None else max(expires, _LONG_AGO)
+        if expires is None:
+            return 0
+        return max(expires, _LONG_AGO)
 
 
 Pass = Iterator[tuple[int, int]]
 """Yields the rows and the bytes that each part has read."""
+
+
+class _Pause(NamedTuple):
+    until: int
+    size: KeyspaceSize
 
 
 class QuotaMeter:
@@ -125,9 +138,9 @@ class QuotaMeter:
         self._sizes: dict[KeyspaceId, KeyspaceSize] = {}
         self._by_prefix: dict[bytes, KeyspaceSize] = {}
         self._passes: deque[tuple[KeyspaceSize, Pass]] = deque()
-        """They take turns, so that a large keyspace does not delay the others."""
-        self._pausing: deque[tuple[int, KeyspaceSize]] = deque()
-        """With the time of the next pass."""
+        """The passes in progress. They take turns, so that a large keyspace does not delay the others."""
+        self._pausing: deque[_Pause] = deque()
+        """The keyspaces that wait for their next pass."""
         self._changed: dict[KeyspaceSize, None] = {}
         self._now = Instant(Millis(0), Millis(0))
 
@@ -135,8 +148,8 @@ class QuotaMeter:
         self._now = now
         if self._replicas.metadata.keyspaces is not self._known:
             self._follow_keyspaces()
-        while self._pausing and self._pausing[0][0] <= now.monotonic:
-            size = self._pausing.popleft()[1]
+        while self._pausing and self._pausing[0].until <= now.monotonic:
+            size = self._pausing.popleft().size
             self._passes.append((size, self._measure(size)))
         if self._passes:
             continue_pass(self._take_turns())
@@ -182,7 +195,7 @@ class QuotaMeter:
             part = next(parts, None)
             self._changed[size] = None
             if part is None:
-                self._pausing.append((self._now.monotonic + PAUSE_MS, size))
+                self._pausing.append(_Pause(self._now.monotonic + PAUSE_MS, size))
             else:
                 self._passes.append(turn)
                 yield part
@@ -192,7 +205,7 @@ class QuotaMeter:
         for partition in size.keyspace.partitions:
             if (data_id := data_of(self._replicas, partition.group)) is not None:
                 scans[value_prefix(data_id)] = TableScan(self._engine, VALUE, data_id)
-            yield 1, 0
+            yield 1, 0  # finding a partition costs as much as reading a row
         self._stop_counting(size)
         size.begin_pass(scans, self._now.wall)
         self._by_prefix |= dict.fromkeys(scans, size)

@@ -1,4 +1,9 @@
-"""Measures the rows of a state in slices, between which no reader of the engine is open."""
+"""Reads a table of a partition's rows a little at a time, to count or measure them without delaying requests.
+
+The quota meter, the node's reports and the web page use it. A *pass* over all rows is an iterator, of which a heartbeat
+takes only a few *slices*. No reader of the engine is open between them, so the result is not that of one point in time.
+A *data id* is the number under which the rows of a partition are stored.
+"""
 
 from collections.abc import Iterator
 from contextlib import suppress
@@ -10,8 +15,9 @@ from kvstore.storage.keys import table_range
 
 SLICE_ROWS: Final = 1_000
 SLICE_BYTES: Final = 1 << 20
+"""A heartbeat reads up to this many rows or bytes."""
 SCAN_ROWS: Final = 10
-"""What a heartbeat reads at most, and the number of rows that the start of a scan counts for."""
+"""Starting a scan takes as long as reading this many rows."""
 
 
 class TableScan:
@@ -38,7 +44,9 @@ class TableScan:
 
     def _read_slice(self) -> tuple[list[Row], int]:
         rows: list[Row] = []
-        size, start, self._start = 0, self._start, self._end
+        size = 0
+        start = self._start
+        self._start = self._end
         with suppress(Corruption):
             for key, row in self._engine.scan(start, self._end):
                 if len(rows) >= SLICE_ROWS or size >= SLICE_BYTES:
@@ -56,9 +64,11 @@ def measure_rows(engine: Engine, table: bytes, data_id: int) -> Iterator[tuple[i
 
 def continue_pass(slices: Iterator[tuple[int, int]]) -> bool:
     """Read as many slices as one heartbeat may. Return whether the pass has ended."""
-    rows = size = 0
+    rows = 0
+    size = 0
     for more_rows, more_bytes in slices:
-        rows, size = rows + more_rows, size + more_bytes
+        rows = rows + more_rows
+        size = size + more_bytes
         if rows >= SLICE_ROWS or size >= SLICE_BYTES:
             return False
     return True

@@ -5,6 +5,9 @@ configured speed. A damaged row is passed to the replica of its partition, which
 leaderless replica requests the key from others, one in leader mode gets a snapshot, and the metadata is written again
 from memory. Rows that change during the pass are read as they are when it gets there. Rows that are only in memory or
 in the log are not read.
+
+The node calls `step` at `wake_at`, and `request_pass` when an operator asks for a scrub. A *data id* is the number
+under which the rows of a partition are stored; it changes when a snapshot replaces them.
 """
 
 from collections.abc import Iterator
@@ -49,20 +52,25 @@ class ScrubStatus(msgspec.Struct, frozen=True):
 class _ScrubPass:
     """One pass through all partitions."""
 
-    def __init__(self, groups: Iterator[GroupId], began: Millis) -> None:
-        self.todo = groups
+    def __init__(self, partitions: Iterator[GroupId], began: Millis) -> None:
+        self.partitions_left = partitions
         self.is_complete = False
         self.began = began
-        self.at: _Position | None = None
-        self.rows = self.bytes = self.damaged = self.mending = 0
+        self.position: _Position | None = None
+        self.rows = 0
+        self.bytes = 0
+        self.damaged = 0
+        self.mending = 0
+        """The number of damaged rows that are being repaired."""
 
 
 class _Position(NamedTuple):
-    """The next row to read: of a group, in a table of its state, from this row key on."""
+    """The next row to read: of a partition or the metadata, in a table of its state, from this row key on."""
 
-    group: GroupId
+    partition: GroupId
     data_id: int
     table: int
+    """An index into `STATE_TABLES`."""
     start: bytes
 
 
@@ -75,14 +83,19 @@ class Scrubber:
         """
         self._interval_ms = config.scrub_interval_s * 1000
         self._bytes_per_ms = config.scrub_bytes_per_s / 1000
-        self._engine, self._boot = engine, boot
+        self._engine = engine
+        self._boot = boot
         first_ms = self._interval_ms * (1 + boot % 100) // 100
         self.wake_at = Millis(now + first_ms) if self._interval_ms else NEVER
         """When to call `step`."""
         self._free_at = 0.0
+        """When the bytes read so far will be within the configured speed."""
         self._pass: _ScrubPass | None = None
         self._waiting: list[int] = []
-        self._passes = self._ended_at = self._rows = self._damaged = 0
+        self._passes = 0
+        self._ended_at = 0
+        self._rows = 0
+        self._damaged = 0
 
     def request_pass(self, handle: int) -> None:
         """Answer this request when a pass is complete."""
@@ -94,96 +107,101 @@ class Scrubber:
     def status(self) -> ScrubStatus:
         return ScrubStatus(self._pass is not None, self._passes, self._ended_at, self._rows, self._damaged)
 
-    def step(self, out: StepOutput, groups: Replicas) -> None:
+    def step(self, out: StepOutput, replicas: Replicas) -> None:
         """At `wake_at`: begin a pass, or read the next slice."""
         now = out.now.monotonic
         if self._pass is None:
-            partitions = [each.group for keyspace in groups.metadata.keyspaces for each in keyspace.partitions]
+            partitions = [each.group for keyspace in replicas.metadata.keyspaces for each in keyspace.partitions]
             first = self._boot // 100 % max(1, len(partitions))
             self._pass = _ScrubPass(chain([METADATA_GROUP], partitions[first:], partitions[:first]), now)
-        size = self._slice(out, groups, self._pass)
+        size = self._slice(out, replicas, self._pass)
         self._free_at = max(self._free_at, float(now)) + size / self._bytes_per_ms
         self.wake_at = Millis(int(self._free_at) + 1)
         if self._pass.is_complete:
             self._end(out, self._pass)
 
-    def _slice(self, out: StepOutput, groups: Replicas, run: _ScrubPass) -> int:
+    def _slice(self, out: StepOutput, replicas: Replicas, scrub: _ScrubPass) -> int:
         """Read some rows. Return their size."""
-        bytes_before, rows_left = run.bytes, SLICE_ROWS
-        while rows_left > 0 and run.bytes - bytes_before < SLICE_BYTES and not run.is_complete:
-            if run.at is None:
-                self._next_group(groups, run)
-            elif data_of(groups, run.at.group) != run.at.data_id:
-                run.at = None  # dropped, or its state was replaced, or is being replaced
+        bytes_before = scrub.bytes
+        rows_left = SLICE_ROWS
+        while rows_left > 0 and scrub.bytes - bytes_before < SLICE_BYTES and not scrub.is_complete:
+            if scrub.position is None:
+                self._next_partition(replicas, scrub)
+            elif data_of(replicas, scrub.position.partition) != scrub.position.data_id:
+                scrub.position = None  # dropped, or its state was replaced, or is being replaced
             else:
-                rows_left -= self._read(out, groups, run, run.at, rows_left)
+                rows_left -= self._read(out, replicas, scrub, scrub.position, rows_left)
             rows_left -= TABLE_ROWS
-        return run.bytes - bytes_before
+        return scrub.bytes - bytes_before
 
-    def _read(self, out: StepOutput, groups: Replicas, run: _ScrubPass, at: _Position, rows_max: int) -> int:
+    def _read(self, out: StepOutput, replicas: Replicas, scrub: _ScrubPass, position: _Position, rows_max: int) -> int:
         """Read the next rows of a table. Return their number."""
-        _, end = table_range(STATE_TABLES[at.table], at.data_id)
-        rows = size = 0
-        for key, row in self._engine.scan(at.start, end):
+        _, end = table_range(STATE_TABLES[position.table], position.data_id)
+        rows = 0
+        size = 0
+        for key, row in self._engine.scan(position.start, end):
             if rows >= rows_max or size >= SLICE_BYTES:
-                run.at = at
+                scrub.position = position
                 break
             rows += 1
             size += len(key) + len(row)
-            at = at._replace(start=key + b"\0")
+            position = position._replace(start=key + b"\0")
             try:
-                check_row(STATE_TABLES[at.table], row)
+                check_row(STATE_TABLES[position.table], row)
             except Corruption as error:
-                run.damaged += 1
+                scrub.damaged += 1
                 self._damaged += 1
-                run.mending += _repair_row(out, groups, at.group, key, error)
+                scrub.mending += _repair_row(out, replicas, position.partition, key, error)
         else:
-            run.at = self._next_table(at)
-        run.rows += rows
-        run.bytes += size
+            scrub.position = self._next_table(position)
+        scrub.rows += rows
+        scrub.bytes += size
         self._rows += rows
         return rows
 
     @staticmethod
-    def _next_group(groups: Replicas, run: _ScrubPass) -> None:
-        group = next(run.todo, None)
-        run.is_complete = group is None
-        if group is not None and (data_id := data_of(groups, group)) is not None:
-            run.at = _Position(group, data_id, 0, table_range(STATE_TABLES[0], data_id)[0])
+    def _next_partition(replicas: Replicas, scrub: _ScrubPass) -> None:
+        partition = next(scrub.partitions_left, None)
+        scrub.is_complete = partition is None
+        if partition is not None and (data_id := data_of(replicas, partition)) is not None:
+            scrub.position = _Position(partition, data_id, 0, table_range(STATE_TABLES[0], data_id)[0])
 
     @staticmethod
-    def _next_table(at: _Position) -> _Position | None:
-        if at.table + 1 == len(STATE_TABLES):
+    def _next_table(position: _Position) -> _Position | None:
+        if position.table + 1 == len(STATE_TABLES):
             return None
-        start, _ = table_range(STATE_TABLES[at.table + 1], at.data_id)
-        return at._replace(table=at.table + 1, start=start)
+        start, _ = table_range(STATE_TABLES[position.table + 1], position.data_id)
+        return position._replace(table=position.table + 1, start=start)
 
-    def _end(self, out: StepOutput, run: _ScrubPass) -> None:
+    def _end(self, out: StepOutput, scrub: _ScrubPass) -> None:
         now: Instant = out.now
         self._pass = None
         self._passes += 1
         self._ended_at = now.wall
         self.wake_at = Millis(now.monotonic + self._interval_ms) if self._interval_ms else NEVER
-        result = Scrubbed(run.rows, run.bytes, run.damaged, run.mending, now.monotonic - run.began)
-        waiting, self._waiting = self._waiting, []
+        result = Scrubbed(scrub.rows, scrub.bytes, scrub.damaged, scrub.mending, now.monotonic - scrub.began)
+        waiting = self._waiting
+        self._waiting = []
         for handle in waiting:
             out.reply(handle, AdminResult(msgspec.json.encode(result)))
 
 
-def data_of(groups: Replicas, partition: GroupId) -> int | None:
+def data_of(replicas: Replicas, partition: GroupId) -> int | None:
     """Return the data id of a partition's rows; None if it is not here, or while its state is being replaced."""
-    host = groups.log_host(partition)
-    if isinstance(host, PartitionGroup):
-        return host.data_of(partition)
-    return None if host is None else host.group_metadata.data_id
+    replica = replicas.log_host(partition)
+    if isinstance(replica, PartitionGroup):
+        return replica.data_of(partition)
+    if replica is None:
+        return None
+    return replica.group_metadata.data_id
 
 
-def _repair_row(out: StepOutput, groups: Replicas, group: GroupId, key: bytes, error: Corruption) -> bool:
+def _repair_row(out: StepOutput, replicas: Replicas, partition: GroupId, key: bytes, error: Corruption) -> bool:
     """Have a damaged row repaired. Return whether that is possible."""
-    host = groups.touch_partition(group)
-    if isinstance(host, MetadataGroup):
-        host.on_damage(out, error)
+    replica = replicas.touch_partition(partition)
+    if isinstance(replica, MetadataGroup):
+        replica.on_damage(out, error)
         return True
-    partition = groups.partition(group)
-    assert partition is not None, "only partitions are scrubbed"
-    return partition.on_damaged_row(out, key[:1], key[1 + DATA_ID_BYTES :], error)
+    damaged = replicas.partition(partition)
+    assert damaged is not None, "only partitions are scrubbed"
+    return damaged.on_damaged_row(out, key[:1], key[1 + DATA_ID_BYTES :], error)

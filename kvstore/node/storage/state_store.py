@@ -133,7 +133,8 @@ class StateStore:
 
     def _delete_rows(self, batch: DiskBatch, rows_left: int) -> int:
         """Delete up to this many rows of each table of the next state. Return how many more the slice can take."""
-        data_id, rows_max = self._to_delete[0], rows_left
+        data_id = self._to_delete[0]
+        rows_max = rows_left
         for table in STATE_TABLES:
             start, end = table_range(table, data_id)
             count = 0

@@ -46,7 +46,7 @@ from kvstore.core import format_levels
 from kvstore.core.errors import ConfigError, Corruption, ForeignData, StorageFull, Unavailable, VersionSkew
 from kvstore.core.ids import ClusterId, GroupId, Incarnation, Millis, NodeId, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.node.storage.rollback import accept
+from kvstore.node.storage.older_disk import accept
 from kvstore.placement.member_list import MemberList
 from kvstore.server.storage.journal import Journal
 from kvstore.storage.journal import load_position
@@ -313,7 +313,7 @@ def make_unused(path: Path) -> None:
 
 
 def accept_older_data(path: Path) -> list[GroupId]:
-    """Let the replicas of a stopped node serve the older data on its disk (`node/storage/rollback.py`). Return their
+    """Let the replicas of a stopped node serve the older data on its disk (`node/storage/older_disk.py`). Return their
     groups.
 
     Raises ConfigError, Unavailable (open in a node), Corruption or StorageFull.

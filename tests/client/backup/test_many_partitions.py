@@ -10,8 +10,8 @@ from kvstore import errors
 from kvstore.client.backup import copiers, take
 from kvstore.client.rpc.connection_pool import call_node
 from kvstore.core.backup_data import BATCH_REQUESTS_MAX
-from kvstore.node.backup import sources
-from kvstore.node.feeds import decoded_entries
+from kvstore.node.backup import raft_source
+from kvstore.node.feeds import log_reader
 from kvstore.server.admin import backup as backup_api
 from kvstore.server.admin.api import AdminApi
 from kvstore.testing import SimCluster
@@ -85,27 +85,29 @@ def test_a_batch_leaves_out_the_requests_that_fail_and_has_a_limit():
 
 def test_the_writes_of_other_partitions_in_an_entry_do_not_end_an_answer(tmp_path, monkeypatch):
     with SimCluster(1, partitions=32) as cluster:
-        db, log, parts = cluster.client(), sources.RaftSource.log, []
+        db, log, parts = cluster.client(), raft_source.RaftSource.log, []
         db.backup(tmp_path)
         for step in range(10):
             db.put_many({f"key{step}-{number}": bytes(1_000) for number in range(300)})
-        monkeypatch.setattr(sources.RaftSource, "log", lambda *arguments: parts.append(log(*arguments)) or parts[-1])
+        monkeypatch.setattr(
+            raft_source.RaftSource, "log", lambda *arguments: parts.append(log(*arguments)) or parts[-1]
+        )
         db.backup(tmp_path, incremental=True)
         assert sum(part.count > 0 for part in parts) == 32
 
 
 @pytest.mark.parametrize("stretch_bytes", [5_000, 2 << 20])
 def test_an_increment_splits_each_entry_about_once(tmp_path, stretch_bytes, monkeypatch):
-    monkeypatch.setattr(decoded_entries, "STRETCH_BYTES", stretch_bytes)
-    monkeypatch.setattr(decoded_entries, "STRETCHES_KEPT", 100)
-    monkeypatch.setattr(decoded_entries, "BLOCK_ENTRIES", 32 if stretch_bytes > 5_000 else 2)
+    monkeypatch.setattr(log_reader, "STRETCH_BYTES", stretch_bytes)
+    monkeypatch.setattr(log_reader, "STRETCHES_KEPT", 100)
+    monkeypatch.setattr(log_reader, "BLOCK_ENTRIES", 32 if stretch_bytes > 5_000 else 2)
     with SimCluster(1, partitions=64) as cluster:
         db, rng = cluster.client(), Random(1)
         db.backup(tmp_path)
         for step in range(200):
             db.put_many({f"key{rng.randrange(500)}": b"%d" % step for _ in range(rng.randint(1, 20))})
-        split, entries = decoded_entries.SplitEntry, []
-        monkeypatch.setattr(decoded_entries, "SplitEntry", lambda *arguments: entries.append(1) or split(*arguments))
+        split, entries = log_reader.SplitEntry, []
+        monkeypatch.setattr(log_reader, "SplitEntry", lambda *arguments: entries.append(1) or split(*arguments))
         info = db.backup(tmp_path, incremental=True)
         assert kinds(tmp_path, info) == {"log"} and 200 <= len(entries) <= 400
         assert restored(db, tmp_path) == dict(db.scan())

@@ -9,7 +9,7 @@ import pytest
 from kvstore.core import format_levels
 from kvstore.core.errors import FeedCompacted, InvalidRequest, NotYetAvailable, WrongMode
 from kvstore.node.feeds import change_search
-from kvstore.node.feeds.expiry_feed import Mark
+from kvstore.node.feeds.expiry_mark import ExpiryMark
 from kvstore.testing import SimCluster
 
 FLUSH = {"storage": {"flush_interval_ms": 300}}
@@ -129,9 +129,14 @@ def test_keyspaces_that_cannot_have_expirations_refuse(monkeypatch):
 
 
 def test_a_mark_survives_its_position():
-    for mark in (Mark(5), Mark(5, b"\0"), Mark(5, b"\0" * 7 + b"\1\xff"), Mark(5, b"\xff" * 480)):
-        assert Mark.of(mark.added_to({0: 7, 1: 2}), now=9) == mark
-    assert Mark.of({0: 7}, now=9) == Mark.of({0: 7, 2: 2**64 - 1}, now=9) == Mark(9)
+    for mark in (
+        ExpiryMark(5),
+        ExpiryMark(5, b"\0"),
+        ExpiryMark(5, b"\0" * 7 + b"\1\xff"),
+        ExpiryMark(5, b"\xff" * 480),
+    ):
+        assert ExpiryMark.of(mark.added_to({0: 7, 1: 2}), now=9) == mark
+    assert ExpiryMark.of({0: 7}, now=9) == ExpiryMark.of({0: 7, 2: 2**64 - 1}, now=9) == ExpiryMark(9)
     for wrong in ({2: -1}, {2: 1, 3: -1}, dict.fromkeys(range(200), 257)):
         with pytest.raises(InvalidRequest):
-            Mark.of(wrong, now=9)
+            ExpiryMark.of(wrong, now=9)

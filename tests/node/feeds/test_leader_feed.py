@@ -13,8 +13,8 @@ from kvstore.core.ids import GroupId, Index, NodeId, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
 from kvstore.core.transaction_messages import Decision, DecisionQuery, LogBatch, PrepareRequest
 from kvstore.node.feeds.change_search import FoundChanges
-from kvstore.node.feeds.decoded_entries import LogReader
 from kvstore.node.feeds.leader_feed import LogFeed
+from kvstore.node.feeds.log_reader import LogReader
 from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.replication.raft.log import Log
 

@@ -43,7 +43,7 @@ def test_only_conditional_writes_of_its_own_keys_end_an_old_cursor():
             changes(db, "lock:", cursors["lock:"])
 
 
-@pytest.mark.parametrize("limit", ["later_removals.COMMANDS_MAX", "decoded_entries.STRETCH_BYTES"])
+@pytest.mark.parametrize("limit", ["later_removals.COMMANDS_MAX", "log_reader.STRETCH_BYTES"])
 def test_the_search_for_a_distant_delete_is_spread_over_many_answers(monkeypatch, limit):
     add = LaterRemovals._add
     entries_read = Counter()

@@ -8,7 +8,7 @@ import pytest
 from kvstore.core.change_feed import decode_changes
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.feeds import decoded_entries, leader_feed, watchers
+from kvstore.node.feeds import leader_feed, log_reader, watchers
 from kvstore.node.requests.messages import (
     CreateKeyspaceRequest,
     DropKeyspaceRequest,
@@ -78,10 +78,8 @@ def test_a_write_visits_only_its_partition(expirations, monkeypatch):
 
 def test_a_batch_over_many_partitions_is_decoded_once_and_reaches_each(wide, monkeypatch):
     wide.put(b"other")
-    split, entries = decoded_entries.SplitEntry, []
-    monkeypatch.setattr(
-        decoded_entries, "SplitEntry", lambda *arguments: entries.append(arguments) or split(*arguments)
-    )
+    split, entries = log_reader.SplitEntry, []
+    monkeypatch.setattr(log_reader, "SplitEntry", lambda *arguments: entries.append(arguments) or split(*arguments))
     wide.put(*KEYS)
     groups = set(map(wide.group_of, KEYS))
     assert wide.keys() == {group: [key for key in KEYS if wide.group_of(key) == group] for group in groups}
@@ -103,16 +101,16 @@ def test_an_expiry_reaches_the_request_that_waits_for_it():
 @pytest.mark.parametrize("expirations", [False, True])
 @pytest.mark.parametrize("block_entries", [1, 4, 32])
 def test_a_watch_that_lags_splits_each_entry_about_once(block_entries, expirations, monkeypatch):
-    monkeypatch.setattr(decoded_entries, "STRETCH_BYTES", 10_000)
-    monkeypatch.setattr(decoded_entries, "BLOCK_ENTRIES", block_entries)
+    monkeypatch.setattr(log_reader, "STRETCH_BYTES", 10_000)
+    monkeypatch.setattr(log_reader, "BLOCK_ENTRIES", block_entries)
     wide, rng = Wide(expirations=expirations, log_entries_max=10_000), Random(1)
     written, found = defaultdict(list), defaultdict(list)
     for _ in range(200):
         wide.put(*(keys := rng.sample(KEYS, rng.randint(1, 20))))
         for key in keys:
             written[wide.group_of(key)].append(key)
-    split, entries = decoded_entries.SplitEntry, []
-    monkeypatch.setattr(decoded_entries, "SplitEntry", lambda *arguments: entries.append(1) or split(*arguments))
+    split, entries = log_reader.SplitEntry, []
+    monkeypatch.setattr(log_reader, "SplitEntry", lambda *arguments: entries.append(1) or split(*arguments))
     while wide.positions:
         for group, position in list(wide.positions.items()):
             answer = wide.cluster.answer(wide.leader, FeedRequest(group, position, expirations=expirations))
@@ -124,7 +122,7 @@ def test_a_watch_that_lags_splits_each_entry_about_once(block_entries, expiratio
     assert len(entries) < 250
 
 
-def test_idle_feeds_keep_no_decoded_entries(wide):
+def test_idle_feeds_keep_no_log_reader(wide):
     wide.put(*KEYS)
     feeds = [each.feed for each in wide.cluster.nodes[wide.leader].feeds._watched.values()]
     assert any(feed.decoded._decoded for feed in feeds)
@@ -138,9 +136,9 @@ def test_a_request_outlasts_the_log_that_other_partitions_fill(wide, monkeypatch
         wide.put(busy)
         wide.cluster.run(20)
     assert wide.cluster.nodes[wide.leader].replicas.partition(wide.group_of(busy)).raft.log_start.index > 100
-    entries_of, read = decoded_entries.LogReader.entries_of, []
+    entries_of, read = log_reader.LogReader.entries_of, []
     monkeypatch.setattr(
-        decoded_entries.LogReader, "entries_of", lambda *span: read.append(span[4] - span[3]) or entries_of(*span)
+        log_reader.LogReader, "entries_of", lambda *span: read.append(span[4] - span[3]) or entries_of(*span)
     )
     wide.put(KEYS[0])
     assert wide.keys() == {wide.group_of(KEYS[0]): [KEYS[0]]}
@@ -163,7 +161,7 @@ def test_all_requests_fail_when_their_partitions_cannot_be_served(wide, cause, m
 
 
 def test_a_stretch_without_changes_reports_no_lag(monkeypatch):
-    monkeypatch.setattr(decoded_entries, "STRETCH_BYTES", 1)
+    monkeypatch.setattr(log_reader, "STRETCH_BYTES", 1)
     wide = Wide(log_entries_max=10_000)
     quiet = wide.group_of(KEYS[0])
     wide.put(next(key for key in KEYS if wide.group_of(key) != quiet))

@@ -7,7 +7,8 @@ from kvstore.core.errors import Corruption, OperationExpired
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.node.storage import client_table
 from kvstore.node.storage.amortized import DeferredFree
-from kvstore.node.storage.client_table import ROW_SEQUENCES, WINDOW_STAMPS, Answer, ClientTable
+from kvstore.node.storage.answers import ROW_SEQUENCES, Answer
+from kvstore.node.storage.client_table import WINDOW_STAMPS, ClientTable
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import OUTCOME, OUTCOME_RUNS, outcome_key, table_range
 from kvstore.storage.memory_engine import MemoryEngine

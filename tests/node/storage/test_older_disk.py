@@ -7,7 +7,7 @@ import pytest
 from kvstore.core.ids import NodeId
 from kvstore.node.requests.messages import Found, ReadRequest, Written
 from kvstore.node.status import problems_of
-from kvstore.node.storage.rollback import accept
+from kvstore.node.storage.older_disk import accept
 from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk, WipeDisk
 from kvstore.testing import SimCluster
 from tests.support.node.three_nodes import SteppedCluster

@@ -21,7 +21,7 @@ from kvstore.node.requests.messages import (
     Written,
 )
 from kvstore.node.status import recovers_from_older_disk
-from kvstore.node.storage.rollback import SAVE_INTERVAL_MS, PeerDisks
+from kvstore.node.storage.peer_disks import SAVE_INTERVAL_MS, PeerDisks
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.faults import CopyDisk, Crash, Restart, RestoreDisk, Stop

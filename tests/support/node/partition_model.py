@@ -10,7 +10,8 @@ from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import Entry
 from kvstore.node.leader.state.mvcc_store import PageRow, Row
 from kvstore.node.leader.state.row_format import Version
-from kvstore.node.storage.client_table import WINDOW_STAMPS, Answer
+from kvstore.node.storage.answers import Answer
+from kvstore.node.storage.client_table import WINDOW_STAMPS
 
 Whole = tuple[int, int, int]
 """status, stamp, decided"""

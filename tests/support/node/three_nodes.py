@@ -19,7 +19,7 @@ from kvstore.node.effects import (
 from kvstore.node.members.liveness import Identity
 from kvstore.node.node import Node
 from kvstore.node.requests.messages import Answer, Request, WriteRequest
-from kvstore.node.storage.rollback import recover_if_older
+from kvstore.node.storage.older_disk import recover_if_older
 from kvstore.storage.memory_engine import MemoryEngine
 
 WALL = 1_700_000_000_000

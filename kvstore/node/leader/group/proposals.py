@@ -52,7 +52,7 @@ from kvstore.node.leader.serving.queued_writes import QueuedWrite, refuse
 from kvstore.node.leader.state.memtable import NEVER
 from kvstore.node.requests.messages import Acks, Failure, Receipt, Written
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.client_table import Answers
+from kvstore.node.storage.answers import Answers
 from kvstore.replication.raft.effects import ProposalRequested
 
 if TYPE_CHECKING:

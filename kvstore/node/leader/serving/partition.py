@@ -37,7 +37,8 @@ from kvstore.node.leader.txn.drop_fence import check_drop_fence
 from kvstore.node.leader.txn.transactions import NO_PREPARED_LOCKS
 from kvstore.node.requests.messages import Acks, ReadRequest, Receipt, WriteRequest
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.client_table import CLIENT_WINDOW_STAMPS, Answers, expired
+from kvstore.node.storage.answers import Answers
+from kvstore.node.storage.client_table import CLIENT_WINDOW_STAMPS, expired
 from kvstore.placement.hand_over import partition_settings
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.keyspaces import Keyspace

@@ -14,7 +14,7 @@ from kvstore.core.errors import Corruption, InvalidRequest, OperationExpired, Ov
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.transaction_messages import AnyBatch, PrepareRequest
 from kvstore.node.leader.state.edit_replies import KeptReply
-from kvstore.node.storage.client_table import Answer
+from kvstore.node.storage.answers import Answer
 
 if TYPE_CHECKING:
     from kvstore.node.leader.state.state_machine import PartitionState

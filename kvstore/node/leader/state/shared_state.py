@@ -42,7 +42,7 @@ from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.leader.state.write_batches import as_puts
 from kvstore.node.leader.txn.transactions import JointShare, apply_together, commit_puts, has_valid_puts
 from kvstore.node.snapshots.store import SnapshotStore
-from kvstore.node.storage.client_table import Answer, Answers
+from kvstore.node.storage.answers import Answer, Answers
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.group_metadata import PartitionRow
 from kvstore.storage.keys import HISTORY, meta_key

@@ -63,12 +63,8 @@ from kvstore.node.leader.txn.transactions import (
     redo_prepare,
 )
 from kvstore.node.storage.amortized import DEFERRED_ENTRIES_MIN, DeferredFree
-from kvstore.node.storage.client_table import (
-    PARTS_PER_ROW,
-    Answer,
-    Answers,
-    ClientTable,
-)
+from kvstore.node.storage.answers import Answer, Answers
+from kvstore.node.storage.client_table import PARTS_PER_ROW, ClientTable
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.group_metadata import has_retained_feed, load_seal, put_retained_feed, put_seal
 

@@ -12,7 +12,7 @@ from kvstore.core.commands import Command, Condition, Kind, PutBatch, StampRun, 
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.transaction_messages import Decision, DecisionForgotten, DecisionQuery, LogBatch, PrepareRequest
 from kvstore.node.leader.state.edit_commands import apply_edit, redo_edit, with_reply
-from kvstore.node.storage.client_table import Answer, Answers, Window
+from kvstore.node.storage.answers import Answer, Answers, Window
 
 if TYPE_CHECKING:
     from kvstore.node.leader.state.state_machine import PartitionState

@@ -21,7 +21,7 @@ from kvstore.node.leader.state.write_batches import check_rows
 from kvstore.node.leader.txn.transactions import KEY_IS_LOCKED
 from kvstore.node.requests.messages import Acks, Written
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.client_table import Answer, Answers
+from kvstore.node.storage.answers import Answer, Answers
 from kvstore.txn.locks import TransactionId
 
 Partitions = Mapping[GroupId, LeaderPartition]

@@ -47,7 +47,7 @@ from kvstore.core.transaction_messages import (
     PrepareRequest,
     keys_written,
 )
-from kvstore.node.storage.client_table import Answer, Answers
+from kvstore.node.storage.answers import Answer, Answers
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.keys import TRANSACTION, table_range, transaction_key
 from kvstore.txn.locks import LockTable, Prepared, PreparedLocks, TransactionId

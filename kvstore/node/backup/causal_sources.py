@@ -1,0 +1,139 @@
+"""Reads the rows and the log of a multileader or leaderless replica, for `BackupService`.
+
+In these modes a row is a *record*: all concurrent values of a key, with their versions. Each replica has a log of its
+own, so the *position* up to which a backup has read it is not just an index:
+
+* Multileader: a *vector*, which has the number of the last applied write of each writer, or *actor*.
+* Leaderless: the id of one replica's log, and an index in it. No replica need have all writes, so a backup reads
+  several. A digest saves sending the pages on which they agree.
+"""
+
+from collections.abc import Sequence
+from hashlib import blake2b
+from typing import Any
+
+from msgspec.msgpack import encode
+
+from kvstore.core import causality
+from kvstore.core.backup_data import BackupAnswer
+from kvstore.core.causality import Versions, encode_context
+from kvstore.core.change_feed import ACTOR_KEY
+from kvstore.core.errors import FeedCompacted
+from kvstore.core.ids import NodeId
+from kvstore.core.session_token import LOG, decode_position
+from kvstore.node.backup.sources import LOG_STEPS_MAX, PAGE_BYTES, Source, catching_up
+from kvstore.node.causal.client_records import decode_rows
+from kvstore.node.feeds.multileader_feed import ENTRIES_AT_ONCE
+from kvstore.node.leaderless.log import read_payload
+from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.leaderless.state import CausalState
+from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.requests.cluster_requests import BackupPageRequest
+from kvstore.replication.leaderless.messages import Record
+from kvstore.replication.leaderless.record_store import merge_versions, new_writes_in
+
+
+def _records(state: CausalState, start: bytes, end: bytes, bytes_max: int) -> tuple[list[Record], bytes]:
+    """Return the next records, from as many pages of the state as fit."""
+    records: list[Record] = []
+    while True:
+        page, start = state.page(start, end, 0, bytes_max)
+        records += page
+        bytes_max -= sum([len(key) + len(record) for key, record in page])
+        if not start or bytes_max < PAGE_BYTES // 2:
+            return records, start
+
+
+class MultileaderSource(Source):
+    """One leader. Any other one can continue its log from a vector."""
+
+    def __init__(self, partition: MultileaderPartition, me: NodeId) -> None:
+        if partition.replica.is_recovering or partition.replica.state_transfer is not None:
+            raise catching_up(me)
+        super().__init__(me, partition.replica.vector, partition.state.stamp)
+        self._partition = partition
+
+    def mark(self) -> BackupAnswer:
+        self._position = self._partition.replica.vector
+        return super().mark()
+
+    def _rows(self, start: bytes, end: bytes, bytes_max: int) -> tuple[Sequence[Any], bytes]:
+        records, upto = _records(self._partition.state, start, end, bytes_max)
+        if self._partition.replica.row_repair.damaged_keys(start, upto or end):
+            raise catching_up(self._me)
+        return records, upto
+
+    def log(self, after: bytes) -> BackupAnswer:
+        """Return the commits that a vector does not cover, in causal order, and the vector with them."""
+        log = self._partition.replica.log
+        vector = decode_position(after)
+        lacking = [actor for actor, counter in self._position.items() if counter > vector.get(actor, 0)]
+        index = log.find_position(vector, lacking, log.last) if lacking else log.last
+        if index is None:
+            raise FeedCompacted(f"the log of {self._me} does not reach back to the position of the backup")
+        commits: list[bytes] = []
+        size = 0
+        count = 0
+        stop = min(log.last, index + LOG_STEPS_MAX)
+        while index < stop and size < PAGE_BYTES:
+            for index, step in log.after(index, ENTRIES_AT_ONCE):  # noqa: B007, B020
+                for commit in step.commits:
+                    if commit.last > vector.get(commit.origin, 0):
+                        count += commit.last - vector.get(commit.origin, 0)
+                        vector[commit.origin] = commit.last
+                        commits.append(commit.data)
+                        size += len(commit.data)
+                if size >= PAGE_BYTES:
+                    break
+        return BackupAnswer(encode_context(vector), self._stamp, encode(commits), count, more=index < log.last)
+
+
+class LeaderlessSource(Source):
+    """One replica. Its positions are valid only for itself, and until it restarts."""
+
+    def __init__(self, partition: LeaderlessPartition, me: NodeId) -> None:
+        if partition.replica.is_recovering:
+            raise catching_up(me)
+        super().__init__(
+            me, {LOG: partition.replica.last.index, ACTOR_KEY: partition.replica.log_id}, partition.state.stamp
+        )
+        self._partition = partition
+
+    def _rows(self, start: bytes, end: bytes, bytes_max: int) -> tuple[Sequence[Any], bytes]:
+        return _records(self._partition.state, start, end, bytes_max)
+
+    def page(self, request: BackupPageRequest) -> BackupAnswer:
+        """Return the next rows, or merge those of other replicas. Raises InvalidRequest."""
+        if not request.others:
+            return super().page(request)
+        rows = [(key, self._merged(key, theirs)) for key, theirs in decode_rows(request.others, merges=False).items()]
+        return BackupAnswer(b"", self._stamp, encode(rows), len(rows))
+
+    def _merged(self, key: bytes, theirs: Versions) -> bytes:
+        """Return a record without other attempts of writes that were replaced here. Nothing is stored."""
+        if not self._partition.replica.row_repair.was_damaged(key):
+            known = self._partition.state.known(key)
+            theirs = merge_versions(self._partition.state, known, theirs, new_writes_in(theirs, known))
+        return causality.encode(theirs)
+
+    def _digest(self, rows: bytes) -> bytes:
+        return blake2b(rows, digest_size=16).digest()
+
+    def log(self, after: bytes) -> BackupAnswer:
+        position = decode_position(after)
+        tail = self._partition.tail
+        index = position.get(LOG, 0)
+        if position.get(ACTOR_KEY) != self._position[ACTOR_KEY] or index < tail.begins:
+            raise FeedCompacted(f"{self._me} has restarted, or does not keep the writes since the last request")
+        records: list[Record] = []
+        size = 0
+        for entry in tail.after(index):
+            logged, _ = read_payload(entry.payload)
+            records += logged
+            size = size + len(entry.payload)
+            index = entry.index
+            if size >= PAGE_BYTES:
+                break
+        reached = encode_context({**position, LOG: index})
+        more = index < self._position[LOG]
+        return BackupAnswer(reached, self._stamp, encode(records), len(records), more=more)

@@ -1,0 +1,147 @@
+"""The change feed of a multileader partition: its changes in the order of the log of one leader.
+
+Watches read it, and say with a *position* how far they are. Each leader numbers its writes under an id, its *actor*. A
+*vector* has the last applied number of each actor. *Siblings* are concurrent values of one key.
+
+A position is the vector of everything that the leader had applied. Any other leader can continue from it: it starts at
+the last point of its own log where it had applied no more than that. The position also has the log index of the leader
+that sent it, which itself needs no search. Only changes on the leader's disk are sent: after a crash the same number
+could name another write.
+
+A change has the present record of its key, with all siblings. If the value has been replaced since, it is sent as it
+was where values are plain; otherwise the present record is sent. So the last change of a key in a log has everything
+that the leader knows of it. A client that comes from a leader that knew more gets some changes again: each of two
+leaders may have sent one of two siblings, and only the second one sends both together.
+
+After a move, the feed begins with a *history*: the end of the feed of an old replica, its *source*.
+"""
+
+from collections.abc import Iterator
+
+from kvstore.core.causality import Context, decode, decode_context, descends, encode_context, may_expire
+from kvstore.core.change_feed import ACTOR_KEY, COMMANDS_OF_NEXT, ChangeBatch
+from kvstore.core.errors import NotReady
+from kvstore.core.ids import Index, Millis, NodeId
+from kvstore.core.session_token import LOG
+from kvstore.node.feeds.causal_feeds import CausalFeed
+from kvstore.node.feeds.feed import LogOffset
+from kvstore.node.feeds.feed_history import HISTORY_BYTES_MAX, FeedHistory
+from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.placement.replica_change import ReplicaChange
+from kvstore.replication.multileader.change_sets import Change, decode_commit
+from kvstore.replication.multileader.conflict_policies import SIBLINGS, build_versions, encode_record
+from kvstore.replication.multileader.log import LoggedStep
+
+VECTOR_SENT_KEY = -COMMANDS_OF_NEXT
+"""Entry of a multileader position: how many changes of the next log entry were sent. No actor is negative."""
+ENTRIES_AT_ONCE = 64
+
+
+class VectorFeed(CausalFeed[MultileaderPartition]):
+    """The feed of one leader."""
+
+    def check(self, now: Millis) -> None:
+        """Check that this node can serve the feed. Raises NotReady or MergeFunctionMissing."""
+        super().check(now)
+        if not self.partition.replica.serves_feed_in_merge:
+            self.partition.replica.check_serving()
+
+    @property
+    def end_position(self) -> Context:
+        """The position after all entries on disk."""
+        return self._position(self.end, self.partition.replica.log.at(Index(self.end)).vector)
+
+    def _position(self, index: int, vector: Context) -> Context:
+        return {**vector, LOG: index, ACTOR_KEY: self.partition.replica.log_id}
+
+    # ── the history ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def history_sources(self, change: ReplicaChange) -> list[NodeId]:
+        """Return the old leaders whose feed this one can continue, the leaving ones first."""
+        return sorted(change.before, key=lambda node: node in change.after)
+
+    def continuation(self, history: FeedHistory) -> Context | None:
+        """Return the position in the log that follows a history; None if the log begins later."""
+        log = self.partition.replica.log
+        end = Index(self.end)
+        index = log.find_position(decode_context(history.position), log.step.vector, end)
+        if index is None or index > end:
+            return None
+        return self._position(index, log.at(index).vector)
+
+    def _first_in_log(self) -> Context:
+        self.partition.replica.check_serving()  # a copy must not begin within a merge
+        log = self.partition.replica.log
+        end = Index(self.end)
+        index = min(end, log.floor_for(log.step.vector))
+        if log.step.position - log.at(index).position > HISTORY_BYTES_MAX:
+            index = max(index, log.position_of_last(HISTORY_BYTES_MAX, end))
+        return self._position(index, log.at(index).vector)
+
+    def _has_read(self, position: Context, at: Context) -> bool:
+        if position.get(ACTOR_KEY) == at[ACTOR_KEY]:
+            return _offset_of(position) >= _offset_of(at)
+        vector = {actor: counter for actor, counter in at.items() if actor > ACTOR_KEY}
+        return VECTOR_SENT_KEY not in at and descends(position, vector)
+
+    # ── the log ──────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def offset_in_log(self, position: Context) -> LogOffset | None:
+        log = self.partition.replica.log
+        end = Index(self.end)
+        is_own_position = position.get(ACTOR_KEY) == self.partition.replica.log_id
+        if is_own_position and log.start_index <= position.get(LOG, 0) <= end:
+            return _offset_of(position)
+        if self.partition.replica.is_recovering:  # the entries of a merge all have the vector from before it
+            raise NotReady(f"{self._me} is catching up with the other leaders of this partition")
+        index = log.find_position(position, log.at(end).vector, end)
+        if index is None:
+            return None
+        return LogOffset(index, 0)
+
+    def _log_after(self, index: int, delivered: int) -> Iterator[ChangeBatch]:
+        log = self.partition.replica.log
+        end = self.end
+        vector = log.at(Index(index)).vector
+        while index < end:
+            for number, step in log.after(Index(index), min(ENTRIES_AT_ONCE, end - index)):
+                yield from (self.decoded.get(number) or self._read(number, step, vector))[delivered:]
+                index = number
+                vector = step.vector
+                delivered = 0
+
+    def _read(self, number: Index, step: LoggedStep, before: Context) -> list[ChangeBatch]:
+        """Decode an entry: its writes, then the records merged from another leader's state. Each is a batch."""
+        changes = [change for logged in step.commits for change in decode_commit(logged.data).changes]
+        rows = [(change.key, self._record(change), change.sibling.stamp) for change in changes]
+        rows += [(key, record, self.stamp) for key, record in step.records]
+        begins = self._position(number - 1, before)
+        ends = self._position(number, step.vector)
+        batches = [
+            ChangeBatch(
+                encode_context({**begins, VECTOR_SENT_KEY: nth} if nth < len(rows) else ends),
+                stamp,
+                [self._row(key, self._visible(record, stamp))],
+            )
+            for nth, (key, record, stamp) in enumerate(rows, 1)
+        ]
+        return self.decoded.put(number, batches, sum(len(key) + len(record) for key, record, _ in rows))
+
+    def _visible(self, record: bytes, stamp: int) -> bytes:
+        """Return a record for the feed. A put that is alone in it is shown although it has expired since."""
+        is_alone = may_expire(record) and all(each.stamp == stamp for each in decode(record).siblings)
+        return self.partition.record_for_feed(record, stamp if is_alone else 0)
+
+    def _record(self, change: Change) -> bytes:
+        """Return the present record of the key; or the written value, if a later change has its replacement."""
+        state = self.partition.state
+        sibling = change.sibling
+        is_plain = sibling.value is not None and self.partition.replica.settings.policy is SIBLINGS
+        if is_plain and all(each.dot != sibling.dot for each in state.known(change.key).siblings):
+            return encode_record(build_versions([sibling]))
+        return state.record(change.key)
+
+
+def _offset_of(position: Context) -> LogOffset:
+    """Return where a position is in the log of the leader that sent it."""
+    return LogOffset(position.get(LOG, 0), position.get(VECTOR_SENT_KEY, 0))

@@ -1,0 +1,134 @@
+"""The answers to a client's recent writes, in memory until the client table stores them.
+
+A retry has to get the answer of the first attempt. So whatever applies a write records its answer in the `Window` of
+the client, under the *sequence* with which the client has numbered it. A *stamp* is the timestamp of a command.
+
+Most answers are kept as *runs*: consecutive sequences that were all written, at consecutive stamps. Answers, runs and
+parts are plain tuples, because one may be built for each write, and named tuples take several times as long.
+"""
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from heapq import merge
+from operator import itemgetter
+from typing import Final
+
+from kvstore.core.commands import StampRun, Status
+from kvstore.node.storage.amortized import DeferredFree
+
+Answer = tuple[int, ...]
+"""(status, stamp) or (status, stamp, decided) of one command: `Result` without the object. `decided` is the
+command's own stamp, if the answer has another one.
+"""
+STATUS: Final = 0
+STAMP: Final = 1
+DECIDED: Final = -1
+"""The indexes of these fields in an `Answer`."""
+
+Answers = list[Answer] | StampRun
+"""The answers to one batch, in its order."""
+
+ROW_SEQUENCES = 256
+"""A stored row of answers covers this many sequences."""
+_WRITTEN = Status.WRITTEN.value
+
+Run = tuple[int, int, int]
+"""The sequence of the last operation of a run, the number of its operations, and the stamp of the last one."""
+Part = tuple[int, int, int, int, int]
+"""A run of answers, or one answer: the sequence of the first operation, the number of operations after it, their
+status, and `stamp` and `decided` of the last one.
+"""
+_decided = itemgetter(4)
+
+
+class Recent:
+    """Answers to one client that are not in rows yet."""
+
+    __slots__ = ("replaced", "runs", "single")
+
+    def __init__(self) -> None:
+        self.single: dict[int, Answer] = {}
+        """Answers that are in no run, or were decided after it."""
+        self.replaced: tuple[Part, ...] = ()
+        """Earlier answers to operations in `single`."""
+        self.runs: list[Run] = []
+        """Sequences increase, and so do stamps."""
+
+    def get(self, sequence: int) -> Answer | None:
+        answer = self.single.get(sequence)
+        at = bisect_left(self.runs, (sequence,))
+        if answer is not None or at == len(self.runs):
+            return answer
+        last, count, stamp = self.runs[at]
+        if last - sequence < count:
+            return (_WRITTEN, stamp - last + sequence)
+        return None
+
+    @property
+    def sequence_max(self) -> int:
+        last_of_runs = 0
+        if self.runs:
+            last_of_runs, _, _ = self.runs[-1]
+        return max(last_of_runs, *self.single, 0)
+
+    def parts(self, *, with_runs: bool) -> Iterator[Part]:
+        """Yield the answers to be stored, split where rows end, in the order in which they were decided."""
+        if not self.single:
+            if with_runs:
+                return self._parts_of_runs()
+            return iter(())
+        single = self._parts_of_single()
+        if self.replaced:
+            single = merge(sorted(self.replaced, key=_decided), single, key=_decided)
+        if with_runs:
+            return merge(self._parts_of_runs(), single, key=_decided)
+        return single
+
+    def _parts_of_runs(self) -> Iterator[Part]:
+        for end, count, stamp in self.runs:
+            shift = stamp - end
+            first = end - count + 1
+            while first <= end:
+                last = min(end, first | ROW_SEQUENCES - 1)
+                yield first, last - first, _WRITTEN, last + shift, last + shift
+                first = last + 1
+
+    def _parts_of_single(self) -> Iterator[Part]:
+        for sequence, answer in self.single.items():
+            yield sequence, 0, answer[STATUS], answer[STAMP], answer[DECIDED]
+
+    def free_memory(self, deferred_free: DeferredFree) -> None:
+        """Hand the memory over to be freed. The object must not be used afterwards."""
+        deferred_free.add(self.single)
+        deferred_free.add(self.runs)
+
+
+class Window:
+    """Recent operations of one client."""
+
+    __slots__ = ("recent", "sequence_max")
+
+    def __init__(self, sequence_max: int) -> None:
+        self.sequence_max = sequence_max
+        self.recent = Recent()
+
+    def written(self, first: int, count: int, stamp: int) -> None:
+        """Record operations that were written at consecutive stamps, with sequences larger than all before."""
+        self.sequence_max = last = first + count - 1
+        runs = self.recent.runs
+        if runs:
+            run_last, run_count, run_stamp = runs[-1]
+            if run_last + 1 == first and run_stamp + 1 == stamp:
+                runs[-1] = (last, run_count + count, stamp + count - 1)
+                return
+        runs.append((last, count, stamp + count - 1))
+
+    def record_answer(self, sequence: int, answer: Answer) -> None:
+        """Record the answer to any operation."""
+        single = self.recent.single
+        earlier = single.pop(sequence, None)  # the new answer goes last
+        if earlier is not None and earlier[DECIDED] < answer[DECIDED]:
+            self.recent.replaced += ((sequence, 0, earlier[STATUS], earlier[STAMP], earlier[DECIDED]),)
+        single[sequence] = answer
+        if sequence > self.sequence_max:
+            self.sequence_max = sequence

@@ -1,0 +1,147 @@
+"""Prepares a disk that is an older copy, such as a restored snapshot of the machine, for the start of its node.
+
+When peers prove that its disk lacks acknowledged writes (`rollback.py`), a node starts again under a new id, its
+*incarnation*. The rows still name the earlier one as their *owner*, and by this the server recognizes such a disk. The
+command `kvstore node accept-older` calls `accept`.
+
+`recover_if_older` prepares the replicas on such a disk, before a node opens it. All of them have to recover, as after
+the loss of a disk, but nothing is deleted that may be the last copy:
+
+* Replicas in leader mode keep their log and state, and continue from there. So does the only replica of a partition.
+* Others begin empty. Their old records may have values whose tombstones are removed everywhere; merged with the records
+  of other replicas, such values would reappear. These records are put aside, as a group whose number has the top bit,
+  until the replica has recovered. A multileader replica then applies the writes of that log that no other leader has.
+
+`accept` is for the case that so many disks are older copies that no replica can recover: it accepts a copy permanently.
+Use it for one node at a time, while those with newer logs run: that node votes for them, and the others recover. Two
+that were accepted together could elect one another, and contradict what a third one has committed.
+"""
+
+from kvstore.core.errors import Corruption, ForeignData
+from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, Term, has_same_origin
+from kvstore.core.log_entries import LOG_START, HardState
+from kvstore.core.voter_status import VoterStatus
+from kvstore.node.members.liveness import Identity
+from kvstore.node.metadata.state_machine import MetadataState
+from kvstore.node.storage.peer_disks import load_peer_disks
+from kvstore.placement.ring import Ring
+from kvstore.replication.raft.recovery import VOTE_USED
+from kvstore.storage import entry_log
+from kvstore.storage.disk_history import claim, owner_of
+from kvstore.storage.engine import DiskBatch, Engine, Reader
+from kvstore.storage.entry_log import load_hard_state, put_hard_state
+from kvstore.storage.group_metadata import (
+    BEHIND,
+    GroupMetadata,
+    delete_metadata,
+    kept_number,
+    load_all_metadata,
+    load_metadata,
+    next_data_id,
+    put_metadata,
+)
+from kvstore.storage.keys import deletion_key, hard_state_key, log_key, log_range
+
+_TERMS_SKIPPED = 1 << 32
+"""More terms than can have passed since the copy was made. It is unknown in which of them this node has voted."""
+
+
+def check_rows_owner(engine: Engine, identity: Identity, folder: str) -> None:
+    """Check that rows which another incarnation wrote are not those of another node or cluster.
+
+    `recover_if_older` would continue with them, and Raft cannot tell the logs of two clusters apart. Raises ForeignData
+    or Corruption.
+    """
+    if owner_of(engine) in (0, identity.incarnation):
+        return
+    advice = "put this node's own files there, or start it with an empty data directory"
+    if identity.me in load_peer_disks(engine):  # no node is its own peer
+        raise ForeignData(f"the data file in {folder} belongs to another node than its manifest: {advice}")
+    listed = identity.member_list
+    metadata_replica = load_metadata(engine, METADATA_GROUP)
+    if listed is None or metadata_replica is None:
+        return  # without a list, heartbeats have the timeline of the rows, and the peers refuse them
+    try:
+        timeline = MetadataState(engine, metadata_replica.data_id).now.timeline
+    except Corruption:  # the node will get the metadata from a peer
+        return
+    if timeline and not has_same_origin(timeline, listed.timeline):
+        raise ForeignData(f"the data file in {folder} belongs to another cluster than its manifest: {advice}")
+
+
+def recover_if_older(engine: Engine, incarnation: Incarnation) -> None:
+    """Let all replicas recover if an earlier incarnation of the node wrote the disk.
+
+    Raises Corruption or StorageFull.
+    """
+    if owner_of(engine) in (0, incarnation):
+        return
+    batch = DiskBatch(urgent=True)
+    all_metadata = dict(load_all_metadata(engine))
+    metadata_replica = all_metadata.get(METADATA_GROUP)
+    try:
+        ring = MetadataState(engine, metadata_replica.data_id).now.ring() if metadata_replica is not None else None
+    except Corruption:  # the node will get the metadata from a peer
+        ring = None
+    data_id = next_data_id(engine)
+    for group, group_metadata in all_metadata.items():
+        if group_metadata.voter_status in (VoterStatus.HINTS_ONLY, VoterStatus.KEPT, VoterStatus.EMPTIED):
+            continue
+        if _can_continue(engine, group, ring):
+            put_metadata(batch, group, group_metadata.as_behind())
+            continue
+        if kept_number(group) in all_metadata:  # a second older copy: records since the first one are of no use
+            batch.put(deletion_key(group_metadata.data_id), b"")
+            entry_log.reset(batch, group)
+        else:
+            _move_log(engine, batch, group, kept_number(group))
+            put_metadata(batch, kept_number(group), group_metadata.with_voter_status(VoterStatus.KEPT))
+        put_metadata(batch, group, GroupMetadata(data_id, LOG_START, joined=group_metadata.joined).as_behind())
+        data_id += 1
+    claim(engine, batch, incarnation)
+    engine.commit(batch)
+
+
+def _can_continue(reader: Reader, group: GroupId, ring: Ring | None) -> bool:
+    """Return whether a replica can continue with its state. If the ring lacks the group, a hard state shows leader
+    mode.
+    """
+    place = ring.place_of(group) if ring is not None else None
+    if group == METADATA_GROUP or place is None:
+        return group == METADATA_GROUP or reader.get(hard_state_key(group)) is not None
+    return place.keyspace.settings.mode == "leader" or len(place.partition.replicas) == 1
+
+
+def _move_log(reader: Reader, batch: DiskBatch, group: GroupId, to: GroupId) -> None:
+    for key, row in reader.scan(*log_range(group)):
+        batch.put(log_key(to, entry_log.decode_row(key, row).index), row)
+    entry_log.reset(batch, group)
+
+
+def accept(engine: Engine) -> list[GroupId]:
+    """Accept the content of an older copy permanently. Return its groups, whose replicas vote and serve at once.
+
+    Writes are lost that were only on this disk, and on others with older copies, after these copies were made. Raises
+    Corruption or StorageFull.
+    """
+    batch = DiskBatch(urgent=True)
+    all_metadata = dict(load_all_metadata(engine))
+    accepted = [
+        group
+        for group, group_metadata in all_metadata.items()
+        if group_metadata.voter_status == VoterStatus.RECOVERING and group_metadata.disk == BEHIND
+    ]
+    for group in accepted:
+        kept = all_metadata.get(kept_number(group))
+        if kept is not None:
+            batch.put(deletion_key(all_metadata[group].data_id), b"")
+            entry_log.reset(batch, group)
+            _move_log(engine, batch, kept_number(group), group)
+            delete_metadata(batch, kept_number(group))
+            put_metadata(batch, group, kept.with_voter_status(VoterStatus.VOTER))
+            continue
+        put_metadata(batch, group, all_metadata[group].with_voter_status(VoterStatus.VOTER))
+        put_hard_state(batch, group, HardState(Term(load_hard_state(engine, group).term + _TERMS_SKIPPED), VOTE_USED))
+    if accepted:
+        engine.commit(batch)
+    return accepted
