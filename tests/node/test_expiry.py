@@ -91,6 +91,7 @@ def test_a_value_expires_everywhere_without_requests(cluster: SteppedCluster) ->
     assert all(host.raft.quiesced for host in hosts(cluster)), "it is quiet until the next one"
 
 
+@pytest.mark.detects("expiry-index")
 def test_expired_rows_and_their_index_leave_every_disk(cluster: SteppedCluster) -> None:
     for number in range(50):
         write(cluster, b"%d" % number, 2_000)
@@ -109,6 +110,7 @@ def test_expired_rows_and_their_index_leave_every_disk(cluster: SteppedCluster) 
     assert all(state.expired_rows == 50 for state in states(cluster))
 
 
+@pytest.mark.detects("expired-for-readers")
 def test_a_linearizable_read_never_returns_a_value_that_expired_by_the_clock_of_the_leader(
     cluster: SteppedCluster,
 ) -> None:
@@ -176,6 +178,7 @@ def digests(carts: Carts) -> set[bytes]:
     return {host.state.digest(KEY) for host in found if isinstance(host, LeaderlessPartition)}
 
 
+@pytest.mark.detects("expired-is-deleted")
 def test_without_a_leader_an_expired_value_reads_as_deleted_and_replicas_stay_equal() -> None:
     carts = Carts()
     put(carts, N1, b"short", 1_000)

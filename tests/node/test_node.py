@@ -110,6 +110,7 @@ def test_conditions_hold_or_nothing_is_written(cluster: SteppedCluster) -> None:
     assert values(get(cluster, "n1", b"key")) == [b"3"]
 
 
+@pytest.mark.detects("operations-once")
 def test_a_retry_gets_the_first_answer_and_changes_nothing(cluster: SteppedCluster) -> None:
     write = cluster.put(b"key", b"1", condition=Condition.ABSENT.value)
     first = cluster.answer("n1", write)
@@ -140,6 +141,7 @@ def test_outcome_reports_how_an_operation_ended(cluster: SteppedCluster) -> None
     assert isinstance(unknown, OutcomeFound) and msgspec.msgpack.decode(unknown.outcome) is None
 
 
+@pytest.mark.detects("batches-are-atomic")
 def test_an_atomic_batch_happens_whole_or_not_at_all(cluster: SteppedCluster) -> None:
     group = cluster.group_of(b"a0")
     keys = [key for key in (b"a%d" % i for i in range(200)) if cluster.group_of(key) == group][:3]
@@ -221,6 +223,7 @@ def test_acks_all_is_answered_when_all_replicas_have_the_write(cluster: SteppedC
     assert isinstance(answer, Written) and answer.receipt.on_disk == 3
 
 
+@pytest.mark.detects("all-means-all")
 def test_acks_all_waits_for_a_replica_that_is_down(cluster: SteppedCluster) -> None:
     leader = cluster.leader_of(b"key")
     follower = next(name for name in cluster.names if name != leader)
@@ -243,6 +246,7 @@ def test_acks_leader_answers_when_the_leader_alone_has_it(cluster: SteppedCluste
     assert isinstance(answer, Written) and answer.receipt.on_disk == 1
 
 
+@pytest.mark.detects("wiped-is-noticed")
 def test_a_node_that_lost_its_disk_recovers_before_it_votes(cluster: SteppedCluster) -> None:
     for number in range(20):
         cluster.answer("n1", cluster.put(b"key%d" % number, b"v"))

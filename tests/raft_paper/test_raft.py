@@ -79,6 +79,7 @@ def test_3_3_a_leader_or_candidate_out_of_date_reverts_to_follower(candidate: bo
     assert replicas["n1"].role is Role.FOLLOWER and replicas["n1"].leader == N2
 
 
+@pytest.mark.detects("old-terms-rejected")
 def test_3_3_a_request_with_a_stale_term_is_rejected() -> None:
     """If a server receives a request with a stale term number, it rejects the request."""
     replicas = led_by_n1()
@@ -136,6 +137,7 @@ def test_3_4_a_candidate_increments_its_term_votes_for_itself_and_asks_all() -> 
     assert requested == ["n2", "n3", "n4", "n5"]
 
 
+@pytest.mark.detects("one-vote-a-term")
 def test_3_4_at_most_one_vote_a_term_first_come_first_served() -> None:
     """Each server will vote for at most one candidate in a given term, on a first-come-first-served basis."""
     replicas = cluster()
@@ -283,6 +285,7 @@ def test_3_5_a_follower_commits_only_what_equals_the_leaders_log() -> None:
     assert replicas["n1"].commit == 2
 
 
+@pytest.mark.detects("logs-match")
 def test_3_5_new_entries_are_refused_without_the_one_before() -> None:
     """If the follower does not find an entry with the same index and term, then it refuses the new entries."""
     replicas = cluster()

@@ -2,6 +2,8 @@
 
 from random import Random
 
+import pytest
+
 from kvstore.sim.disk import Disk
 from kvstore.sim.scheduler import SECOND, Scheduler, Trace
 from kvstore.storage.engine import DiskBatch
@@ -34,6 +36,7 @@ class Lab:
         return [int(key[1:]) for key, _ in self.disk.engine.scan(b"r", b"s")]
 
 
+@pytest.mark.detects("fsync-before-word")
 def test_a_batch_is_readable_and_reported_after_its_fsync() -> None:
     lab = Lab()
     lab.disk.write(batch_of(1), 1)
@@ -137,6 +140,7 @@ def both(number: int) -> DiskBatch:
     return batch
 
 
+@pytest.mark.detects("synced-is-kept")
 def test_a_batch_with_an_entry_and_a_row_is_lost_whole() -> None:
     assert survivors(both(1), both(2)) == {"", "l1 v1", "l1 l2 v1 v2"}
 

@@ -58,6 +58,7 @@ def test_empty_payloads_and_large_terms(engine: MemoryEngine) -> None:
     assert load(engine)[-1] == last
 
 
+@pytest.mark.detects("conflicts-go")
 def test_truncating_drops_the_tail_before_the_new_entries_come(engine: MemoryEngine) -> None:
     batch = DiskBatch()
     entry_log.append(batch, GROUP, entries(5, 6, term=2), Index(5))

@@ -12,6 +12,7 @@ KEYS = [bytes([letter]) for letter in b"abcdefghijklmnop"]
 
 
 @pytest.mark.parametrize("seed", range(10))
+@pytest.mark.detects("writes-are-held")
 def test_locked_keys_and_ranges(seed):
     rng, locks = Random(seed), PreparedLocks()
 

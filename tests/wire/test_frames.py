@@ -44,6 +44,7 @@ def test_any_cutting_of_the_stream_gives_the_same_frames(ticks: list[list[Addres
 
 
 @given(st.data())
+@pytest.mark.detects("frames-are-checked")
 def test_any_flipped_bit_is_malformed_or_nothing(data: st.DataObject) -> None:
     """Nothing: a larger length makes the reader wait for more. What never comes out is a frame."""
     frame = bytearray(encode_frame([*ONE, (GroupId(9), TimeoutNow(Term(77)))]))

@@ -35,6 +35,7 @@ def lost(cluster: FakeCluster, name: str, *, happens: bool = True) -> Callable[[
     return serve
 
 
+@pytest.mark.detects("counts-are-not-repeated")
 def test_an_increment_that_may_have_been_applied_is_not_retried() -> None:
     async def scenario(cluster: FakeLeaderlessCluster, db: AsyncClient) -> None:
         visits = db.counter(KEY)

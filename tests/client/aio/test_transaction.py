@@ -41,6 +41,7 @@ STEPS = st.lists(
     steps=STEPS,
     other=st.none() | st.sampled_from(KEYS),
 )
+@pytest.mark.detects("own-writes-are-seen")
 def test_a_transaction_behaves_like_a_private_dict_or_fails(
     before: dict[bytes, bytes], steps: list[Any], other: bytes | None
 ) -> None:

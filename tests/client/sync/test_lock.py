@@ -86,6 +86,7 @@ def test_one_at_a_time_and_the_fence_grows(db: kvstore.Client) -> None:
     assert fences == sorted(set(fences))
 
 
+@pytest.mark.detects("renewals-are-conditional")
 def test_a_lock_lost_in_a_block_raises_unless_the_block_raises(db: kvstore.Client) -> None:
     with pytest.raises(LockLost), db.lock("lost") as lock:
         db.delete("lost")

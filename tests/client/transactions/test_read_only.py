@@ -46,6 +46,7 @@ def test_reads_in_two_keyspaces_are_validated(db):
         read_during_write(db, also="second")
 
 
+@pytest.mark.detects("reads-are-confirmed")
 def test_reads_in_two_groups_are_validated(db):
     moved = db.where(KEYS[1])
     db.hand_over(moved.group, moved.replicas[1].id)

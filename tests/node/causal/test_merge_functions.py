@@ -59,6 +59,7 @@ class Merged(Carts):
         return decode_context(decode_results(self.write(at, b"k", value, context).results)[0].context)
 
 
+@pytest.mark.detects("all-siblings-are-merged")
 def test_readers_get_one_value_and_replace_all_of_it() -> None:
     carts = Merged()
     for name in carts.names:
@@ -104,6 +105,7 @@ def test_writers_without_contexts_never_run_into_the_limit_of_siblings() -> None
     assert carts.read(N2, b"k").values == [b"".join(value + b"\n" for value in written)]
 
 
+@pytest.mark.detects("merged-piles-take-dots", "writers-have-not-seen-the-pile")
 def test_a_write_beside_merged_siblings_replaces_nothing_that_it_has_not_seen() -> None:
     carts = Merged()
     for number in range(SURPLUS_SIBLINGS):

@@ -116,6 +116,7 @@ def test_a_cursor_of_format_level_1_stays_valid_after_the_migration():
     assert changes(cluster, cursor)[0] == [b"after"]
 
 
+@pytest.mark.detects("cursors-await-retention")
 def test_only_the_first_cursor_needs_a_majority():
     for is_first in (True, False):
         cluster = founded()

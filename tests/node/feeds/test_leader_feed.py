@@ -86,12 +86,14 @@ def test_a_prepared_share_has_no_changes_until_its_decision() -> None:
     )
 
 
+@pytest.mark.detects("feeds-are-whole")
 def test_writes_after_a_transaction_keep_their_stamps() -> None:
     last = batch_of(CLIENT, 0, [Command(6, PUT, b"c", b"1")])
     batches = (share(), DecisionQuery(CLIENT, 4), Decision(CLIENT, 3, 0), last)
     assert reported(*batches, answers={5: (8, 0, FIRST), 6: (0, FIRST + 4)}) == [[(b"c", FIRST + 4)]]
 
 
+@pytest.mark.detects("feeds-tell-what-happened")
 def test_a_write_that_a_prepared_transaction_delayed_is_delivered_when_it_is_applied() -> None:
     put = batch_of(CLIENT, 0, [Command(1, PUT, b"a", b"1")])
     assert reported(put, newest={b"a": FIRST + 9}) == [], "it has no answer yet"

@@ -62,6 +62,7 @@ def test_with_two_replicas_of_three_down_a_sloppy_write_has_its_quorum(sloppy: d
     assert five.kept(five.b) == five.kept(five.c) == 1
 
 
+@pytest.mark.detects("strict-is-strict")
 def test_a_strict_write_is_refused_then_and_names_the_reachable_replicas() -> None:
     five = CartsOnFiveNodes(sloppy=True)
     five.lose(five.b, five.c)

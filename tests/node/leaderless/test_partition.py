@@ -75,6 +75,7 @@ def test_a_minority_may_be_down_and_gets_what_it_missed() -> None:
     assert all(carts.records(N3, b"k%d" % n) == carts.records(N1, b"k%d" % n) != b"" for n in range(30))
 
 
+@pytest.mark.detects("trees-differ")
 def test_replicas_that_missed_writes_detect_and_repair_that() -> None:
     carts = Carts()
     for number in range(300):
@@ -202,6 +203,7 @@ def test_an_isolated_node_names_the_reachable_replicas() -> None:
     assert carts.records(N1) == carts.records(N2) == carts.records(N3) != b""
 
 
+@pytest.mark.detects("log-is-replayed")
 def test_everything_is_there_after_all_nodes_crashed() -> None:
     carts = Carts()
     for number in range(50):
@@ -218,6 +220,7 @@ def test_everything_is_there_after_all_nodes_crashed() -> None:
     assert after == before
 
 
+@pytest.mark.detects("log-until-rows")
 def test_the_log_on_disk_begins_where_the_metadata_says() -> None:
     """Otherwise `verify` would report compacted entries of a crashed node as missing."""
     carts = Carts()

@@ -37,6 +37,7 @@ def follower_read(cluster: SteppedCluster, index: int) -> ReadRequest:
     return ReadRequest(GroupId(cluster.group_of(KEY)), [KEY], ReadLevel.FOLLOWER, after=after)
 
 
+@pytest.mark.detects("followers-have-come-so-far")
 def test_a_follower_that_is_cut_off_does_not_answer_a_session_that_has_seen_more(cluster: SteppedCluster) -> None:
     leader = cluster.leader_of(KEY)
     follower = next(name for name in cluster.names if name != leader)
@@ -90,6 +91,7 @@ class Notes:
         return written.receipt.position
 
 
+@pytest.mark.detects("leaders-wait-for-sessions")
 def test_a_leader_that_is_behind_waits_for_what_a_session_has_seen() -> None:
     cluster = SteppedCluster(multileader=MultileaderConfig(retry_ms=20, stuck_ms=100))
     cluster.run(3_000)

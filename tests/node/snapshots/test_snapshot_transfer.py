@@ -122,6 +122,7 @@ def test_a_part_has_the_requested_size_and_at_least_one_row(source: Source) -> N
         assert len(part.data) < 500 + 2 * largest
 
 
+@pytest.mark.detects("image-is-an-instant")
 def test_all_parts_show_the_instant_of_the_first(source: Source) -> None:
     sender = SnapshotStore(source.engine, 300, 100)
     before, parts = bare(source.engine, DATA), []

@@ -56,6 +56,7 @@ ANSWERS: dict[int, Answer] = {
 
 
 @pytest.mark.parametrize("slice_answers", [1, 2, 1_000])
+@pytest.mark.detects("outcomes-on-disk")
 def test_answers_are_the_same_in_memory_in_a_flush_and_in_rows(
     kept: ClientTable, engine: MemoryEngine, slice_answers: int
 ) -> None:

@@ -15,6 +15,7 @@ from tests.support.node.three_nodes import SteppedCluster
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 
 
+@pytest.mark.detects("rollback-is-noticed")
 def test_a_majority_of_older_disks_waits_until_they_are_accepted() -> None:
     cluster = SteppedCluster(single_groups=True)
     cluster.run(3_000)

@@ -57,6 +57,7 @@ def count(amount: int) -> Update:
     return Update(Type.COUNTER, Verb.ADD, (amount,))
 
 
+@pytest.mark.detects("siblings-are-joined")
 def test_concurrent_updates_merge_and_the_next_one_leaves_one_sibling() -> None:
     cluster = CrdtCluster()
     writes = [cluster.update(N1, count(1)), cluster.update(N2, count(10))]
@@ -77,6 +78,7 @@ def test_a_retry_at_a_replica_that_has_the_first_attempt_counts_once() -> None:
     assert cluster.wrote(again).results[0][0] == Status.WRITTEN and cluster.values() == [5] * 3
 
 
+@pytest.mark.detects("tries-do-not-give-way")
 def test_neither_of_two_attempts_replaces_the_other_because_each_contains_more() -> None:
     """n2 had another element when it accepted the second attempt; the first one was replaced meanwhile."""
     cluster = CrdtCluster()
@@ -104,6 +106,7 @@ def test_a_delete_removes_what_was_seen_despite_concurrent_updates() -> None:
     assert cluster.values() == [None] * 3
 
 
+@pytest.mark.detects("removals-have-heard")
 def test_a_replica_that_lacks_what_a_client_saw_does_not_remove_it() -> None:
     cluster = CrdtCluster()
     cluster.update(N1, add("milk", "tea"))
@@ -147,6 +150,7 @@ def test_a_value_that_is_too_large_accepts_only_updates_that_shrink_it() -> None
 
 
 @pytest.mark.parametrize("seed", range(40))
+@pytest.mark.detects("updates-take-dots")
 def test_a_random_run_ends_with_the_sum_of_its_updates(seed: int) -> None:
     """With lost and repeated messages and crashes: acknowledged updates count, and others may."""
     rng, cluster = Random(seed), CrdtCluster(seed)

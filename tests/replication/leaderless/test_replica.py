@@ -23,6 +23,7 @@ KEY = b"k"
 # ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+@pytest.mark.detects("coordinators-disk-counts-later")
 def test_a_write_is_answered_when_enough_disks_have_it() -> None:
     cluster = LeaderlessCluster()
     write = cluster.write(N1, KEY, b"v")
@@ -55,6 +56,7 @@ def test_the_answer_gives_the_context_to_replace_it_with() -> None:
     assert all(table.known(KEY).values == [b"b"] for table in cluster.tables.values())
 
 
+@pytest.mark.detects("stores-merge", "taken-if-alike")
 def test_blind_writes_are_siblings_everywhere() -> None:
     cluster = LeaderlessCluster()
     writes = [cluster.write(N1, KEY, b"a"), cluster.write(N2, KEY, b"b")]
@@ -128,6 +130,7 @@ def test_a_retry_does_not_bring_back_what_was_replaced() -> None:
 
 
 @pytest.mark.parametrize("value", (b"w", None))
+@pytest.mark.detects("reads-ask-r")
 def test_a_late_first_attempt_does_not_bring_back_what_was_replaced(value: bytes | None) -> None:
     """Its coordinator was cut off; the retry elsewhere was seen and replaced, and then the first try gets through."""
     cluster = LeaderlessCluster()
@@ -148,6 +151,7 @@ def test_a_late_first_attempt_does_not_bring_back_what_was_replaced(value: bytes
     assert all([each.value for each in cluster.tables[name].known(KEY).siblings] == [value] for name in (N2, N3))
 
 
+@pytest.mark.detects("damage-is-mended")
 def test_a_damaged_row_is_fetched_again_although_its_operation_is_recorded() -> None:
     cluster = LeaderlessCluster()
     cluster.write(N1, KEY, b"v", sequence=5)
@@ -167,6 +171,7 @@ def test_two_attempts_at_two_independent_coordinators_are_one_sibling() -> None:
     assert len({table.record(KEY) for table in cluster.tables.values()}) == 1
 
 
+@pytest.mark.detects("writes-merge")
 def test_the_number_of_siblings_is_limited() -> None:
     cluster = LeaderlessCluster(siblings_max=3)
     for number in range(3):

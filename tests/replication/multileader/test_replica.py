@@ -40,6 +40,7 @@ def values(cluster: MultileaderCluster, name: NodeId, key: bytes = b"k") -> list
     return cluster.tables[name].known(key).values
 
 
+@pytest.mark.detects("sent-is-on-disk")
 def test_a_write_is_acknowledged_and_sent_only_after_the_fsync_of_its_leader(
     cluster: MultileaderCluster,
 ) -> None:
@@ -110,6 +111,7 @@ def test_a_retry_at_the_same_leader_changes_nothing_and_is_answered(cluster: Mul
     assert len(cluster.tables[N1].known(b"k").siblings) == 1
 
 
+@pytest.mark.detects("writes-follow-reads")
 def test_a_write_waits_for_what_its_client_has_seen_elsewhere(cluster: MultileaderCluster) -> None:
     cluster.write(N2, b"k", b"seen")
     cluster.sync(N2)
@@ -136,6 +138,7 @@ def test_invalid_contexts_are_refused(cluster: MultileaderCluster, context: byte
     assert isinstance(refusal(cluster, 500), InvalidRequest)
 
 
+@pytest.mark.detects("shown-is-on-disk")
 def test_a_read_does_not_return_what_a_crash_can_undo(cluster: MultileaderCluster) -> None:
     cluster.write(N1, b"k", b"v")
     changed, other = cluster.read(N1, b"k"), cluster.read(N1, b"other")
@@ -165,6 +168,7 @@ def test_writes_of_a_dead_leader_that_reached_one_other_leader_reach_the_third(c
     assert values(cluster, N3) == [b"v"]
 
 
+@pytest.mark.detects("causes-first")
 def test_a_slow_leader_needs_no_state_transfer_if_it_has_what_the_log_dropped() -> None:
     cluster = MultileaderCluster(3, messages_max=1)
     cluster.run(1_000)

@@ -178,6 +178,7 @@ def test_a_transfer_begins_again_if_its_source_loses_its_disk_and_recovers_less(
     assert same_rows(cluster) and cluster.found(cluster.read(N3, b"z")).values == [b"new"]
 
 
+@pytest.mark.detects("tombstones-wait")
 def test_a_deleted_value_stays_deleted_if_its_tombstone_is_collected_during_a_state_transfer() -> None:
     """n2 has written the key at the same time as n1 deleted it, and comes back while n3 fetches the state of n1."""
     cluster = MultileaderCluster(4, policy=LAST_WRITER_WINS, log_bytes_max=1)

@@ -17,6 +17,7 @@ def rejection(rejected: int, hint: LogPosition, match: int = 0) -> Received:
     return Received(N2, AppendReply(Term(1), Index(match), Millis(1), Millis(1), Index(rejected), hint))
 
 
+@pytest.mark.detects("follower-acks-its-disk")
 def test_messages_are_limited_in_bytes() -> None:
     cluster = led_by_n1(append_bytes_max=10)
     cluster.propose("n1", "a" * 4, "b" * 4, "c" * 4, "d" * 40)
@@ -31,6 +32,7 @@ def test_followers_get_a_large_commit_without_a_heartbeat(size: int, is_announce
     assert [cluster[name].commit == cluster["n1"].commit for name in ("n2", "n3")] == [is_announced] * 2
 
 
+@pytest.mark.detects("leader-counts-its-disk")
 def test_a_commit_is_also_announced_if_the_leaders_disk_completes_the_majority():
     cluster = led_by_n1(announce_bytes_min=1)
     leader, now = cluster["n1"], cluster.now
@@ -153,6 +155,7 @@ def test_every_message_after_a_lost_one_is_rejected_and_only_the_first_rejection
     assert sent <= 29 + 30 + 3, f"{sent} messages for 30 entries"
 
 
+@pytest.mark.detects("commits-what-matches", "acks-what-matches")
 def test_a_long_divergence_is_found_with_few_probes() -> None:
     cluster = led_by_n1()
     cluster.cut(["n1"], ["n2", "n3"])

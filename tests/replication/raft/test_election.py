@@ -1,5 +1,7 @@
 """Elections beyond the thesis: late replies, recovering and damaged voters, persistence of votes."""
 
+import pytest
+
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import LOG_START, Entry, HardState, LogPosition
 from kvstore.replication.raft.effects import Effects, Received, TimePassed
@@ -37,6 +39,7 @@ def candidate(count: int = 3, term: int = 1) -> RaftCluster:
     return cluster
 
 
+@pytest.mark.detects("campaign-after-disk")
 def test_an_answer_to_an_earlier_campaign_does_not_count() -> None:
     cluster = candidate(term=2)
     receive(cluster, "n1", "n2", VoteReply(Term(1), granted=True))
@@ -85,6 +88,7 @@ def test_a_refusal_from_a_later_term_ends_a_campaign() -> None:
     assert cluster["n1"].hard_state == HardState(Term(7), None) and str(cluster["n1"].role.value) == "follower"
 
 
+@pytest.mark.detects("vote-after-disk", "vote-for-longer-logs")
 def test_a_denied_request_does_not_reset_the_election_timer() -> None:
     """Otherwise a candidate that cannot win would keep the others from campaigning."""
     cluster = RaftCluster(watch=RaftInvariants())

@@ -1,5 +1,7 @@
 """The election timeout, leader stickiness, and the freshness of a follower's data."""
 
+import pytest
+
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Damaged, Received
 from kvstore.replication.raft.messages import Heartbeat
@@ -15,6 +17,7 @@ def led_by_n1() -> RaftCluster:
     return cluster
 
 
+@pytest.mark.detects("voters-are-loyal")
 def test_a_follower_knows_how_fresh_it_is_by_its_own_clock() -> None:
     cluster = led_by_n1()
     cluster.nodes[N2].clock_offset += 1_000_000  # its clock is unrelated to those of others
@@ -48,6 +51,7 @@ def test_a_leader_without_a_lease_confirms_no_freshness() -> None:
     assert cluster["n2"].fresh == before
 
 
+@pytest.mark.detects("freshness-from-echo")
 def test_an_echo_from_before_a_restart_is_ignored() -> None:
     """A machine that restarts counts its clock from zero again; an old echo would seem to come from the future."""
     cluster = led_by_n1()

@@ -63,6 +63,7 @@ def test_a_follower_that_is_down_or_recovering_is_not_chosen() -> None:
     cluster.in_flight.clear()
 
 
+@pytest.mark.detects("lease-given-up")
 def test_no_lease_during_a_transfer_nor_after_timeout_now_was_sent() -> None:
     cluster = led_by_n1()
     node = cluster.nodes[N1]

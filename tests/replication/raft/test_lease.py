@@ -1,5 +1,6 @@
 """Which followers count for the leader: leases, check-quorum, and replicas that lost their disks."""
 
+import pytest
 from msgspec.structs import replace
 
 from kvstore.core.ids import Index, Millis, NodeId, Term
@@ -111,6 +112,7 @@ def test_one_voter_of_two_satisfies_check_quorum() -> None:
     assert cluster["n1"].is_leader
 
 
+@pytest.mark.detects("lease-less-drift")
 def test_a_lease_ends_before_any_voter_can_vote_for_another() -> None:
     """This holds for the shortest election timeout, on a clock that runs a tenth faster."""
     cluster = led_by_n1()
@@ -121,6 +123,7 @@ def test_a_lease_ends_before_any_voter_can_vote_for_another() -> None:
     assert spoke - cluster.settings.lease_ms + voter_ms > spoke
 
 
+@pytest.mark.detects("lease-ends", "lease-within-followers-timeout")
 def test_a_leader_with_a_longer_election_timeout_has_no_lease_when_another_is_elected() -> None:
     """The setting is changed node by node."""
     cluster = led_by_n1()

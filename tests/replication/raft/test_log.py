@@ -185,6 +185,7 @@ def test_eviction_keeps_the_end_within_both_limits_and_all_that_is_not_flushed(u
 @pytest.mark.parametrize(
     ("disk_terms", "evicted"), [((), 0), ((1,), 1), ((1, 1, 2), 3), ((1, 1, 1, 1, 1), 2), ((1, 1, 2, 2), 4)]
 )
+@pytest.mark.detects("evict-only-what-is-readable")
 def test_entries_stay_in_memory_while_only_the_journal_has_them(disk_terms, evicted) -> None:
     written, disk = entries(1, 1, 1, 2, 2, 2), entries(1, *disk_terms)
     evicting = stored_log(written, disk)

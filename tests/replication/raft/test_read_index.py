@@ -1,5 +1,7 @@
 """Linearizable reads: by the lease, by a round, and not at all."""
 
+import pytest
+
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.replication.raft.effects import Received
 from kvstore.replication.raft.messages import HeartbeatReply
@@ -29,6 +31,7 @@ def test_followers_answer_none() -> None:
     assert cluster.nodes[N2].failed == [5]
 
 
+@pytest.mark.detects("reads-ask")
 def test_a_read_waits_for_a_majority() -> None:
     cluster = led_by_n1(5)
     cluster.read("n1", 5)

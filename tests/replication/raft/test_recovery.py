@@ -1,5 +1,7 @@
 """A replica that lost its disk: what it must not do, its queries, and when it is a voter again."""
 
+import pytest
+
 from kvstore.core.ids import Index, Millis, NodeId, Term
 from kvstore.core.log_entries import HardState, LogPosition
 from kvstore.core.voter_status import VoterStatus
@@ -54,6 +56,7 @@ def know_the_terms(cluster: RaftCluster, *terms: int) -> Effects:
     return effects
 
 
+@pytest.mark.detects("recovering-does-not-count")
 def test_a_wiped_replica_recovers_by_itself() -> None:
     cluster = wiped()
     cluster.run(1_500)
@@ -70,6 +73,7 @@ def test_a_wiped_replica_recovers_with_a_snapshot() -> None:
     assert cluster["n3"].voter_status is VoterStatus.VOTER and cluster["n3"].log_start.index == 2
 
 
+@pytest.mark.detects("recovery-asks-terms")
 def test_a_wiped_replica_recovers_while_the_group_is_quiesced() -> None:
     laws = RaftInvariants()
     cluster = RaftCluster(watch=laws)
@@ -93,6 +97,7 @@ def test_two_of_five_come_back_together() -> None:
     assert cluster["n3"].voter_status is cluster["n4"].voter_status is VoterStatus.VOTER
 
 
+@pytest.mark.detects("recovering-does-not-vote")
 def test_a_recovering_replica_does_not_vote() -> None:
     cluster = wiped()
     cluster.now += 1_000
@@ -213,6 +218,7 @@ def reported(upto: int, term: int = 1, *, number: int | None = None) -> tuple[Ra
     )
 
 
+@pytest.mark.detects("recovery-waits-for-entries")
 def test_a_replica_is_a_voter_when_its_disk_has_the_index_that_the_leader_named() -> None:
     cluster, effects = reported(2)
     assert effects.voter_status is None, "it has it in memory only"

@@ -8,7 +8,14 @@ from tests.support import golden
 
 
 @pytest.mark.parametrize("path", golden.scripts("raft"), ids=lambda path: path.stem)
-@pytest.mark.detects("own-term-commits", "learner-wakes-its-group")
+@pytest.mark.detects(
+    "own-term-commits",
+    "learner-wakes-its-group",
+    "lease-after-own-entry",
+    "reads-ask-anew",
+    "reads-after-own-entry",
+    "loyal-after-restart",
+)
 def test_script(path: Path) -> None:
     assert golden.played(path) == path.read_text(encoding="utf-8"), "rewrite it and read the difference"
 

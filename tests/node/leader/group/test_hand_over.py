@@ -87,7 +87,7 @@ def assert_no_leftovers(cluster):
             assert {int.from_bytes(key[1:5], "big") for key in keys} <= known
 
 
-@pytest.mark.detects("adopted-rows-leave-the-source")
+@pytest.mark.detects("adopted-rows-leave-the-source", "seal-on-disk", "adopt-what-is-flushed")
 def test_the_rows_stay_where_they_are(cluster):
     partition = cluster.group_of(KEY)
     data = [node.replicas.partition(partition).data for node in cluster.nodes.values()]
@@ -97,6 +97,7 @@ def test_the_rows_stay_where_they_are(cluster):
     assert_no_leftovers(cluster)
 
 
+@pytest.mark.detects("positions-continue")
 def test_positions_and_stamps_rise_and_a_retry_gets_its_first_answer(cluster):
     for _ in range(30):  # the source's log is longer than the target's
         last = write(cluster, cluster.put(KEY, b"last")).receipt
@@ -108,6 +109,7 @@ def test_positions_and_stamps_rise_and_a_retry_gets_its_first_answer(cluster):
     assert after.index > last.index and after.stamp > last.stamp
 
 
+@pytest.mark.detects("archives-are-whole")
 def test_a_cursor_continues_across_hand_overs_and_restarts(cluster):
     _, cursor = changes(cluster, b"")
     write(cluster, cluster.put(KEY, b"1"))

@@ -1,5 +1,7 @@
 """When a leader may serve a snapshot read: the log must close its timestamp first."""
 
+import pytest
+
 from kvstore.core.hybrid_clock import HybridClock, stamp_at
 from kvstore.core.ids import Millis, Term
 from kvstore.node.leader.group.proposals import AHEAD_MS, IN_USE_MS, WAIT_MS_MAX, ClosedTimestamps
@@ -27,6 +29,7 @@ def test_an_entry_that_a_full_log_refused_is_proposed_again() -> None:
     assert not snapshots.can_serve(as_of, 0, NOW) and snapshots.needs_entry
 
 
+@pytest.mark.detects("told-binds-successors", "snapshots-after-the-log")
 def test_a_new_leader_continues_after_closed_and_written_stamps() -> None:
     clock = HybridClock()
     snapshots = ClosedTimestamps(clock)

@@ -204,6 +204,7 @@ def test_a_transaction_that_is_prepared_after_the_proposal_leaves_the_outcome_op
     assert values(read_all(cluster)) == [None if key == cluster.other_key else b"v" for key in KEYS]
 
 
+@pytest.mark.detects("snapshots-wait-for-writes")
 def test_a_snapshot_waits_for_a_write_in_progress_to_another_partition(cluster):
     read_all(cluster, level=ReadLevel.SNAPSHOT)
     cluster.request(cluster.leader, spanning(cluster, puts(cluster, b"v")))
@@ -226,7 +227,7 @@ def test_only_a_new_snapshot_covers_the_keyspace(cluster, spans):
     assert not covers_keyspace(cluster, spans=spans, as_of=cluster.nodes[cluster.leader].clock.latest)
 
 
-@pytest.mark.detects("covering-snapshots-await-preparations")
+@pytest.mark.detects("covering-snapshots-await-preparations", "covering-snapshots-have-one-log")
 def test_a_snapshot_does_not_cover_a_keyspace_with_a_two_phase_commit(cluster):
     prepare(cluster, cluster.other_key)
     cluster.step(cluster.leader, [])

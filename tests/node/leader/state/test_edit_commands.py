@@ -66,7 +66,7 @@ def draw_log(rng, length):
 
 
 @pytest.mark.parametrize("history", [(0, 0), (3, 60)])
-@pytest.mark.detects("replies-wait-for-their-client", "replies-are-flushed")
+@pytest.mark.detects("replies-wait-for-their-client", "replies-are-flushed", "values-before-index", "redo-after-crash")
 def test_each_edit_applies_once_and_retries_get_its_reply_whatever_crashes(history):
     for seed in range(25):
         rng, replica, reached = Random(seed), Replica(history), 0

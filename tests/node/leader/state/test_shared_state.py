@@ -181,7 +181,14 @@ class Log:
 
 
 @pytest.mark.parametrize("seed", range(12))
-@pytest.mark.detects("partitions-ahead-skip", "opened-by-the-log", "joint-outcome-is-recorded", "all-shares-or-none")
+@pytest.mark.detects(
+    "partitions-ahead-skip",
+    "opened-by-the-log",
+    "joint-outcome-is-recorded",
+    "all-shares-or-none",
+    "group-row-last",
+    "idle-partitions-advance",
+)
 def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None:
     rng = Random(seed)
     log, replica = Log(rng), Replica()

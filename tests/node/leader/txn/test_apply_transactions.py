@@ -135,7 +135,7 @@ def seen(replica: Replica) -> list[object]:
 
 
 @pytest.mark.parametrize("seeds", [range(start, start + 25) for start in range(0, 150, 25)], ids=str)
-@pytest.mark.detects("half-flushed-states-wait")
+@pytest.mark.detects("half-flushed-states-wait", "prepared-on-disk")
 def test_all_replicas_have_the_same_results_and_state(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(state_machine, "PARTS_PER_ROW", 1)  # many slices, to crash in between
     for seed in seeds:

@@ -129,6 +129,7 @@ def bank(cluster: SteppedCluster) -> Iterator[Bank]:
     assert bank.open() == [], "transactions are over some time"
 
 
+@pytest.mark.detects("reads-are-validated")
 def test_one_partition_is_one_entry_and_a_change_in_between_is_a_conflict(bank: Bank) -> None:
     stamp, value, _ = bank.read(bank.a)
     assert value == b"100"
@@ -140,6 +141,7 @@ def test_one_partition_is_one_entry_and_a_change_in_between_is_a_conflict(bank: 
     assert bank.read(bank.a)[1] == b"80"
 
 
+@pytest.mark.detects("prepared-before-decided")
 def test_a_transfer_happens_in_both_partitions_or_in_none(bank: Bank) -> None:
     a, _, as_of = bank.read(bank.a)
     b, _, _ = bank.read(bank.b, as_of)
@@ -153,6 +155,7 @@ def test_a_transfer_happens_in_both_partitions_or_in_none(bank: Bank) -> None:
     assert (bank.read(bank.a)[1], bank.read(bank.b)[1]) == (b"70", b"130")
 
 
+@pytest.mark.detects("one-instant-for-all")
 def test_a_snapshot_shows_all_of_a_transaction_or_nothing_of_it(bank: Bank) -> None:
     before = bank.read(bank.a)[2]
     result = bank.commit(bank.share({}, {bank.a: b"1"}), bank.share({}, {bank.b: b"2"}))
@@ -161,6 +164,7 @@ def test_a_snapshot_shows_all_of_a_transaction_or_nothing_of_it(bank: Bank) -> N
 
 
 @pytest.mark.parametrize("first", ["the same", "another"])
+@pytest.mark.detects("anchor-decides")
 def test_a_transaction_begun_after_a_commit_sees_it_although_its_stamp_is_ahead_of_the_clock(
     bank: Bank, first: str
 ) -> None:
@@ -266,6 +270,7 @@ def test_a_keyspace_is_dropped_in_the_middle_of_a_transaction(bank: Bank, is_anc
     assert bank.read(bank.a)[1] == (b"100" if is_anchor else b"1")
 
 
+@pytest.mark.detects("ranges-are-validated")
 def test_a_range_that_changed_is_a_conflict(bank: Bank) -> None:
     group = GroupId(bank.cluster.group_of(bank.a))
     page = bank.cluster.answer(bank.cluster.names[0], PageRequest(group, b"", level=SNAPSHOT))
@@ -277,6 +282,7 @@ def test_a_range_that_changed_is_a_conflict(bank: Bank) -> None:
     assert bank.commit(msgspec.structs.replace(second, ranges=[seen])).status == Status.CONFLICT
 
 
+@pytest.mark.detects("first-committer-wins")
 def test_the_first_committer_wins_where_only_the_snapshot_counts(bank: Bank) -> None:
     as_of = bank.read(bank.a)[2]
     assert bank.commit(bank.share({}, {bank.a: b"1"}, as_of)).status == Status.WRITTEN

@@ -156,6 +156,7 @@ BAD_ANSWERS = [
 
 
 @pytest.mark.parametrize(("nth", "bad", "failed"), BAD_ANSWERS)
+@pytest.mark.detects("repairs-are-read-late")
 def test_an_invalid_response_does_no_harm(nth: int, bad: TreesCompared | HashesFetched | Pulled, failed: str) -> None:
     """The nth response is replaced: the exchange fails or continues, and the next one repairs everything."""
     cluster = filled(10)
@@ -338,6 +339,7 @@ def test_regular_exchanges_of_many_replicas_begin_at_few_instants() -> None:
     assert len(instants) > 10 and {instant % 1_000 for instant in instants} == {0}
 
 
+@pytest.mark.detects("repeated-repairs-are-checked")
 def test_a_repeated_repair_has_the_present_tag_and_no_record_that_was_removed():
     cluster = filled(0)
     cluster.fill([N1], {key(number): versions_of(1, number + 1) for number in range(2)})

@@ -177,6 +177,7 @@ def test_nothing_is_collected_while_a_replica_is_down(missing: NodeId) -> None:
     assert who_has_it(cluster) == []
 
 
+@pytest.mark.detects("all-agree-to-forget")
 def test_a_replica_with_another_record_prevents_the_collection() -> None:
     cluster = deleted()
     cluster.write(N3, KEY, b"beside", needed=1)
