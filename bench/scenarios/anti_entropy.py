@@ -21,8 +21,8 @@ from bench.load import store_folder
 from kvstore.core.causality import Sibling, Versions, after_write, decode, encode, merged
 from kvstore.core.ids import GroupId, Index, Instant, Millis, NodeId, Term
 from kvstore.core.log_entries import LogPosition
-from kvstore.node.leaderless.merkle_tree import StateTree
-from kvstore.node.leaderless.state import CausalState
+from kvstore.node.causal.merkle_tree import StateTree
+from kvstore.node.causal.state import CausalState
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage, ExchangeResult
 from kvstore.replication.leaderless.anti_entropy.scheduler import Exchanged, ExchangeScheduler

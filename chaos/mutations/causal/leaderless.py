@@ -10,10 +10,9 @@ from chaos.mutations.patching import Rule, replace_with, return_false, return_tr
 from kvstore.core.causality import Context, Dot, Sibling, Versions, after_write
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.node.causal import causal_partition
-from kvstore.node.leaderless import merkle_tree
+from kvstore.node.causal import causal_partition, merkle_tree
+from kvstore.node.causal.state import CausalState
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.node.leaderless.state import CausalState
 from kvstore.node.members.liveness import Identity
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.leaderless import range_reads, replica, writes

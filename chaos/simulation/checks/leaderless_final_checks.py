@@ -20,7 +20,7 @@ from kvstore.core.causality import Versions, decode, encode, may_expire
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.node.causal.causal_partition import CausalPartition
-from kvstore.node.leaderless.merkle_tree import StateTree
+from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests.messages import AdminResult, Answer, Scrubbed, ScrubRequest
 from kvstore.placement.hashing import key_hash, record_digest

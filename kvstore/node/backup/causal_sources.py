@@ -23,10 +23,10 @@ from kvstore.core.ids import NodeId
 from kvstore.core.session_token import LOG, decode_position
 from kvstore.node.backup.sources import LOG_STEPS_MAX, PAGE_BYTES, Source, catching_up
 from kvstore.node.causal.client_records import decode_rows
+from kvstore.node.causal.state import CausalState
 from kvstore.node.feeds.multileader_feed import ENTRIES_AT_ONCE
 from kvstore.node.leaderless.log import read_payload
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.node.leaderless.state import CausalState
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.requests.cluster_requests import BackupPageRequest
 from kvstore.replication.leaderless.messages import Record

@@ -17,9 +17,9 @@ from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.core.log_entries import LogPosition
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry, Merger
 from kvstore.core.text_format import quoted
+from kvstore.node.causal.state import CausalState
 from kvstore.node.feeds.feed_history import FeedHistory
 from kvstore.node.leader.serving.read_results import encode_rows
-from kvstore.node.leaderless.state import CausalState
 from kvstore.node.requests.messages import Answer, Failure
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.orderly_stops import OrderlyStops

@@ -23,11 +23,11 @@ from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.vector_clocks import draw_node_actor
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.causal.causal_partition import PAGE_RECORDS_MAX, CausalPartition, check_response_size
+from kvstore.node.causal.merkle_tree import StateTree
+from kvstore.node.causal.state import CausalState
 from kvstore.node.leader.serving.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, PlainRead
 from kvstore.node.leaderless.log import LogTail
-from kvstore.node.leaderless.merkle_tree import StateTree
 from kvstore.node.leaderless.replica_changes import KNOWS_OF_DEAD, configuration_of, encode_round, fallback_nodes_in
-from kvstore.node.leaderless.state import CausalState
 from kvstore.node.requests.messages import (
     Acks,
     AdminResult,

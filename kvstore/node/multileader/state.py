@@ -1,12 +1,12 @@
 """State and log of one leader of a multileader partition, over the rows of an engine.
 
-Records are stored as in leaderless mode (`kvstore/node/leaderless/state.py`); only the content of the log differs.
+Records are stored as in leaderless mode (`kvstore/node/causal/state.py`); only the content of the log differs.
 """
 
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.node.leaderless.merkle_tree import StateTree
-from kvstore.node.leaderless.state import CausalState
+from kvstore.node.causal.merkle_tree import StateTree
+from kvstore.node.causal.state import CausalState
 from kvstore.replication.merkle import Tree
 from kvstore.replication.multileader.conflict_policies import Policy
 from kvstore.replication.multileader.log import EMPTY_STEP, Log, Numbered, decode_step, replay

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import LogPosition
-from kvstore.node.leaderless.merkle_tree import StateTree
-from kvstore.node.leaderless.state import CausalState
+from kvstore.node.causal.merkle_tree import StateTree
+from kvstore.node.causal.state import CausalState
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.merkle import Tree
 from kvstore.storage.engine import DiskBatch

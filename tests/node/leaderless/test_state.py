@@ -21,9 +21,9 @@ from kvstore.core.causality import (
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.node.leaderless import state as state_module
+from kvstore.node.causal import state as state_module
+from kvstore.node.causal.state import CausalState, Change
 from kvstore.node.leaderless.log import log_payload, read_payload
-from kvstore.node.leaderless.state import CausalState, Change
 from kvstore.node.replicas.raft_group import StateMachine
 from kvstore.node.storage import client_table
 from kvstore.node.storage.client_table import WINDOW_STAMPS

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 
 from kvstore.core.ids import NodeId
-from kvstore.node.leaderless.merkle_tree import StateTree
+from kvstore.node.causal.merkle_tree import StateTree
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.placement.hashing import key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts

@@ -13,7 +13,7 @@ still be read, everything is counted again.
 
 from collections.abc import Collection, Sequence
 
-from kvstore.node.leaderless.state import CausalState, Change
+from kvstore.node.causal.state import CausalState, Change
 from kvstore.placement.hashing import digest_change, key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage
 from kvstore.replication.merkle import Tree
