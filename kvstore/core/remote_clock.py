@@ -17,17 +17,17 @@ class RemoteClock:
     70099
     """
 
-    __slots__ = ("_local_ms", "_reading")
+    __slots__ = ("_observed",)
 
     def __init__(self) -> None:
-        self._reading = 0
-        self._local_ms = 0.0
+        self._observed = (0, 0.0)
+        """The last reading and its local time. They change together, because a client has two threads."""
 
     def observe(self, reading: int, local_ms: float) -> None:
         """Record the reading in a message that arrived at this local time; 0: the node sends none."""
-        self._reading = reading
-        self._local_ms = local_ms
+        self._observed = (reading, local_ms)
 
     def at(self, local_ms: float) -> Millis:
         """Return a time that the node's clock has reached at this local time; 0 if that clock is unknown."""
-        return Millis(self._reading and max(1, int(self._reading + (local_ms - self._local_ms) * RATE_MIN)))
+        reading, observed_ms = self._observed
+        return Millis(reading and max(1, int(reading + (local_ms - observed_ms) * RATE_MIN)))

@@ -36,13 +36,12 @@ from kvstore.core.errors import (
     KeyspaceExists,
     KvError,
     NotConnected,
-    OutcomeUnknown,
     Unavailable,
     WrongMode,
 )
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import MergeConfig, NodeConfig
-from kvstore.node.requests.messages import Answer, CreateKeyspaceRequest, Failure, WriteRequest, Written
+from kvstore.node.requests.messages import Answer, CreateKeyspaceRequest, Failure
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.nodes import HomeCluster
 from kvstore.placement.ring import Ring
@@ -161,7 +160,6 @@ async def fetch_ring(target: Target, *, latest: bool = False) -> Ring:
 
 
 T = TypeVar("T")
-DirectAnswer = Callable[[bytes, int, KvError | None], None]
 OPEN_S_MAX = 30.0
 EMBEDDED_ADDRESS = "embedded:1"
 URL = f"kv://{EMBEDDED_ADDRESS}/"
@@ -185,8 +183,6 @@ class EmbeddedTransport(InProcessAdmin):
         self._writable = False
         self._is_send_scheduled = False
         self._rings = RingFeed(wants_deltas=True)
-        self._direct_writes: set[DirectAnswer] = set()
-        """Callbacks of writes without messages that have no answer yet."""
         self._closing: asyncio.Task[None] | None = None
         register_fork_aware(self)
 
@@ -263,25 +259,6 @@ class EmbeddedTransport(InProcessAdmin):
         """See `kvstore.client.rpc.transport.DirectNode`."""
         return self._open_runtime().read_key(group, key)
 
-    def write(
-        self, group: GroupId, commands: bytes, acks: int, left_ms: int, on_answer: DirectAnswer, alone: bool
-    ) -> None:
-        """See `kvstore.client.rpc.transport.DirectNode`. Writes of several threads share a step and an fsync."""
-        runtime = self._open_runtime()
-
-        def reply(answer: Answer) -> None:
-            self._direct_writes.remove(on_answer)
-            if isinstance(answer, Written):
-                on_answer(answer.results, answer.receipt.stamp, None)
-            else:
-                assert isinstance(answer, Failure), "a write has no other answers"
-                on_answer(b"", 0, answer.error())
-
-        self._direct_writes.add(on_answer)
-        serves_now = alone and not runtime.node.open_requests.requests_open
-        serve = runtime.serve_now if serves_now else runtime.submit_request
-        serve(WriteRequest(group, commands, acks), left_ms, reply)
-
     def _queue_reply(self, number: int, answer: Answer) -> None:
         self._replies.append(encode_reply(number, answer))
         if not self._is_send_scheduled:
@@ -315,8 +292,6 @@ class EmbeddedTransport(InProcessAdmin):
                 await runtime.flush()
             finally:
                 await runtime.close()
-        while self._direct_writes:
-            self._direct_writes.pop()(b"", 0, OutcomeUnknown("the embedded node ended before it answered"))
 
     # ── home cluster ──
 

@@ -107,7 +107,7 @@ def run(config: NodeConfig, frontend: FrontendFactory | None = None) -> int:
 def _within_file_limit(config: NodeConfig) -> NodeConfig:
     """Lower `limits.connections_max`, so that clients cannot take the files that connections to peers need."""
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    per_session = 4 if config.tls.is_enabled else 2  # a gRPC and a framed connection, and both ends of the relay
+    per_session = 5 if config.tls.is_enabled else 3  # gRPC, framed and direct connection, and both ends of the relay
     fitting = max(1, (files - FILES_RESERVED) // per_session)
     if fitting >= config.limits.connections_max:
         return config

@@ -98,6 +98,8 @@ class InlineLoop:
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         return self._loop.run(work)
 
+    run_direct = run
+
     def post(self, work: Callable[[], None]) -> None:
         if not self._loop.is_closed():
             self._loop.call_soon(work)

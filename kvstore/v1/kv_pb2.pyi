@@ -632,18 +632,20 @@ class SessionWelcome(_message.Message):
     def __init__(self, node: _Optional[str] = ..., cluster: _Optional[str] = ..., timeline: _Optional[int] = ..., framed: _Optional[_Union[FramedOffer, _Mapping]] = ...) -> None: ...
 
 class FramedOffer(_message.Message):
-    __slots__ = ("port", "greeting", "ticket", "grpc_port", "tls")
+    __slots__ = ("port", "greeting", "ticket", "grpc_port", "tls", "direct_ticket")
     PORT_FIELD_NUMBER: _ClassVar[int]
     GREETING_FIELD_NUMBER: _ClassVar[int]
     TICKET_FIELD_NUMBER: _ClassVar[int]
     GRPC_PORT_FIELD_NUMBER: _ClassVar[int]
     TLS_FIELD_NUMBER: _ClassVar[int]
+    DIRECT_TICKET_FIELD_NUMBER: _ClassVar[int]
     port: int
     greeting: bytes
     ticket: bytes
     grpc_port: int
     tls: bool
-    def __init__(self, port: _Optional[int] = ..., greeting: _Optional[bytes] = ..., ticket: _Optional[bytes] = ..., grpc_port: _Optional[int] = ..., tls: _Optional[bool] = ...) -> None: ...
+    direct_ticket: bytes
+    def __init__(self, port: _Optional[int] = ..., greeting: _Optional[bytes] = ..., ticket: _Optional[bytes] = ..., grpc_port: _Optional[int] = ..., tls: _Optional[bool] = ..., direct_ticket: _Optional[bytes] = ...) -> None: ...
 
 class Call(_message.Message):
     __slots__ = ("id", "group", "deadline_ms", "write", "read", "page", "outcome", "history", "feed")

@@ -4,6 +4,7 @@
 object of a synchronous class holds the asynchronous one (`_inner`) and the thread with its event loop (`_thread`).
 
 - Most methods call the same method of `_inner`: a coroutine runs on that thread, an object that is returned is wrapped.
+- The coroutines in `DIRECT` begin on the caller's thread instead.
 - Methods that take a function of the application, iterators and context managers run on the caller's thread: their
   body is copied, and only what it awaits runs on the other one.
 - Private methods and those in `INTERNAL` are left out.
@@ -34,19 +35,24 @@ BY_HAND = {"AsyncClient": {"close", "__aenter__", "__aexit__"}}
 FUNCTIONS = {("AsyncLock", "acquire"): "acquire_lock"}
 """Methods that call a function of sync/loop_thread.py instead."""
 DIRECT = {
-    ("AsyncSpace", "get"): """
+    "space": {"get", "read", "exists", "put", "write", "delete", "erase", "resolve", "_read_for_update"},
+    "edits": {
+        "edit", "read_stored", "increment", "append", "swap", "pop", "expire", "persist",
+        "value", "get", "update", "remove", "contains", "add",
+    },
+    "crdt_values": {"add", "add_in_full", "increment", "value", "remove", "assign", "enable", "disable"},
+    "transaction": {"get", "get_for_update", "read", "put", "delete", "add", "value", "commit", "rollback"},
+}  # fmt: skip
+"""By module, the methods that follow the rules of kvstore/client/rpc/direct_calls.py."""
+EXCLUSIVE = {"Session", "Transaction"}
+"""Classes whose direct calls change the object, which therefore gets a runner of its own."""
+EMBEDDED_READ = """
 if {}:
     try:
         return self._inner._read_directly(key, default)
     except KvError:
-        pass""",
-    ("AsyncSpace", "put"): """
-if {} and isinstance(self._thread, LoopThread):
-    put = self._inner._direct_put(key, value)
-    if put is not None:
-        return self._thread.run(put)""",
-}
-"""What methods try first if they have no options and the node runs in this process."""
+        pass"""
+"""What `Space.get` tries first if it has no options and the node runs in this process."""
 BASES = {"AsyncSpace": ["SpaceHandle[V]"]}
 """Base classes that are written by hand."""
 BLOCKS = {"__aenter__": "__enter__", "__aexit__": "__exit__", "__aiter__": "__iter__", "__anext__": "__next__"}
@@ -56,7 +62,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Generic
 from kvstore.client.sync.loop_thread import Handle, acquire_lock
-from kvstore.client.sync.loop_thread import LoopThread
+from kvstore.client.sync.exclusive_runner import exclusive
 from kvstore.client.sync.space_handle import SpaceHandle
 from kvstore.core.errors import ClientClosed, KvError
 """
@@ -142,7 +148,7 @@ class BodyTranslator(ast.NodeTransformer):
         call = self.visit(node.value)
         if called in self._parameters or called.removeprefix("self.") in self._owner.methods:
             return call
-        return expression(f"self._thread.run({ast.unparse(call)})")
+        return expression(self._owner.run(called.removeprefix("self."), ast.unparse(call)))
 
     def visit_Call(self, node: ast.Call) -> ast.AST:
         target, _, name = ast.unparse(node.func).rpartition(".")
@@ -188,9 +194,10 @@ class BodyTranslator(ast.NodeTransformer):
 
 
 class ClassTranslator:
-    def __init__(self, node: ast.ClassDef, lazy_imports: dict[str, str]) -> None:
+    def __init__(self, node: ast.ClassDef, lazy_imports: dict[str, str], module: str = "") -> None:
         """`lazy_imports`, by name: those that methods do themselves, because modules would import each other."""
         self._node, self._lazy_imports = node, lazy_imports
+        self._direct = DIRECT.get(module, ())
         self.methods = {each.name: each for each in functions_of(node)}
 
     def has(self, name: str) -> bool:
@@ -199,14 +206,20 @@ class ClassTranslator:
             return False
         return is_public(name) or "AsyncIterator" in return_type(self.methods[name])
 
+    def run(self, name: str, coroutine: str) -> str:
+        """An expression that runs the coroutine of the method with this name."""
+        return f"self._thread.{'run_direct' if name in self._direct else 'run'}({coroutine})"
+
     def call(self, method: Function, arguments: str) -> str:
         """An expression that calls the method of the inner object."""
         call = f"self._inner.{method.name}" + ("" if "property" in decorators(method) else f"({arguments})")
         if isinstance(method, ast.AsyncFunctionDef):
-            call = f"self._thread.run({call})"
+            call = self.run(method.name, call)
         elif method.name == "close":
             call = "self._thread.post(self._inner.close)"
         wrapper = NAMES.get(re.split(r"\W", return_type(method))[0])
+        if wrapper in EXCLUSIVE:
+            return f"exclusive({wrapper}, {call}, self._thread)"
         return f"{wrapper}({call}, self._thread)" if wrapper else call
 
     def source(self) -> str:
@@ -265,8 +278,8 @@ class ClassTranslator:
             return f"try:\n    return {call}\nexcept StopAsyncIteration:\n    raise StopIteration from None"
         if return_type(method) == "Self":
             return f"{call}\nreturn self"
-        if direct := DIRECT.get((self._node.name, method.name)):
-            return direct.format(" and ".join(direct_conditions(method.args))) + f"\nreturn {call}"
+        if (self._node.name, method.name) == ("AsyncSpace", "get"):
+            return EMBEDDED_READ.format(" and ".join(direct_conditions(method.args))) + f"\nreturn {call}"
         return call if return_type(method) == "None" else f"return {call}"
 
 
@@ -312,7 +325,7 @@ def module_source(name: str, module: ast.Module) -> str:
         elif isinstance(node, ast.Assign | ast.AnnAssign | ast.ClassDef | Function):
             target = node.targets[0] if isinstance(node, ast.Assign) else getattr(node, "target", None)
             head.append(f"from kvstore.client.aio.{name} import {ast.unparse(target) if target else node.name}")
-    classes = "\n".join(ClassTranslator(node, lazy_imports).source() for node in classes_of(module))
+    classes = "\n".join(ClassTranslator(node, lazy_imports, name).source() for node in classes_of(module))
     lazy_imports = {name: line for name, line in lazy_imports.items() if line in classes}
     if lazy_imports:
         head += ["if TYPE_CHECKING:", *(f"    {line}" for line in lazy_imports.values())]

@@ -9,7 +9,7 @@ from pathlib import Path
 import kvstore
 from kvstore.cli.entry_point import make_registry
 from kvstore.cli.registry import Availability
-from kvstore.client.rpc import batching
+from kvstore.client.rpc import in_flight_limit
 from kvstore.core import errors, limits
 from kvstore.core.transaction_messages import DURATION_MS_MAX, OPERATIONS_MAX
 from kvstore.gateway.http.schema import ITEMS_MAX
@@ -33,7 +33,10 @@ SIZES = {
     "one request": [REQUEST],
     "an HTTP request": [f"{HEAD_BYTES_MAX // KIB} KiB", f"{ITEMS_MAX:,}", REQUEST, f"{WAIT_S_MAX:.0f} seconds"],
     "large HTTP bodies in a node's memory": [f"{config.LimitsConfig().queue_bytes_max // MIB} MiB"],
-    "operations in flight of one Python client": [f"{batching.OPERATIONS_MAX:,}", f"{batching.BYTES_MAX // MIB} MiB"],
+    "operations in flight of one Python client": [
+        f"{in_flight_limit.OPERATIONS_MAX:,}",
+        f"{in_flight_limit.BYTES_MAX // MIB} MiB",
+    ],
     "connections of clients to a node": [f"{config.LimitsConfig().connections_max:,}"],
     "element of a CRDT set, register in a map": [f"{limits.ELEMENT_BYTES_MAX // KIB} KiB"],
     "siblings of a key": [f"{SIBLINGS_MAX}", f"{limits.RECORD_BYTES_MAX // MIB} MiB"],

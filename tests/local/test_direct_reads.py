@@ -29,13 +29,13 @@ def db(tmp_path: Path) -> Iterator[Database]:
 def requests(db: Database, monkeypatch: pytest.MonkeyPatch) -> list[object]:
     """Everything that the application's thread gives to the event loop from now on."""
     made: list[object] = []
-    run = db._thread.run
+    run = db._thread.run_direct
 
     def counted(work: Any) -> Any:
         made.append(work)
         return run(work)
 
-    monkeypatch.setattr(db._thread, "run", counted)
+    monkeypatch.setattr(db._thread, "run_direct", counted)
     return made
 
 

@@ -20,8 +20,7 @@ from kvstore.client.keys import Key, encode_key
 from kvstore.client.method_hints import takes_no_value
 from kvstore.client.options import Ttl, ttl_ms_of
 from kvstore.client.records import Written
-from kvstore.client.rpc.bulk import acquire_capacity
-from kvstore.client.rpc.request_batch import OPERATION_BYTES
+from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
 from kvstore.client.rpc.retry_policy import delay_s
 from kvstore.client.rpc.write_requests import SingleWrites, UnretriableWrites
 from kvstore.core.causality import Versions, encode_context
@@ -92,13 +91,9 @@ class CrdtLocation(NamedTuple):
         batcher = view._runtime.batchers.writes(
             route, view._options.write_mode(route.info), full=full, batch_type=request_type
         )
-        data = encode(update)
-        await acquire_capacity(view._runtime, route, 1, len(stored) + len(data) + OPERATION_BYTES, deadline)
-        written = batcher.add(_UPDATE, stored, data, 0, 0, deadline, seen)
-        if not route.is_causal and update.rewrites_collection:
-            batcher.seal_batch_of(stored, UPDATES_PER_BATCH)
+        batch_max = UPDATES_PER_BATCH if not route.is_causal and update.rewrites_collection else CALL_OPERATIONS_MAX
         try:
-            return await written
+            return await batcher.submit(_UPDATE, stored, encode(update), 0, 0, deadline, seen, 0, batch_max)
         except PreconditionFailed as error:
             raise PreconditionFailed(describe_bounds(stored, update), **error.facts) from None
 
@@ -121,10 +116,8 @@ class CrdtLocation(NamedTuple):
             )
         writes = view._runtime.batchers.writes(route, view._options.write_mode(route.info))
         reads = view._runtime.batchers.snapshot_reads(route, 0)
-        weight = len(stored) + OPERATION_BYTES + route.value_bytes
         for tries in count(1):
-            await acquire_capacity(view._runtime, route, 1, weight, deadline)
-            row, receipt = await reads.add(stored, deadline, weight)  # its stamp is the leader's present time
+            row, receipt = await reads.submit(stored, deadline)  # its stamp is the leader's present time
             assert not isinstance(row, Versions), "there is a leader"
             now_ms = wall_of(Stamp(receipt.stamp))
             expires = row.expires // EXPIRY_STEP_MS * EXPIRY_STEP_MS if row is not None else 0
@@ -135,10 +128,10 @@ class CrdtLocation(NamedTuple):
             check_size(route, stored, data)
             terms = (Condition.ABSENT, 0) if row is None else (Condition.STAMP, row.stamp)
             left_ms = min(max(0, expires - now_ms), TTL_MS_MAX)
-            await acquire_capacity(view._runtime, route, 1, len(stored) + len(data) + OPERATION_BYTES, deadline)
             try:
-                version = await writes.add(_PUT, stored, data, *terms, deadline, b"", left_ms)
+                version = await writes.submit(_PUT, stored, data, *terms, deadline, b"", left_ms)
             except PreconditionFailed as error:
+                await view._runtime.direct_calls.move_to_loop()
                 await sleep(delay_s(error, tries, "", view._runtime.rng))
                 continue
             assert version is not None, "a put that succeeds has a version"

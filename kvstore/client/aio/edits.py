@@ -12,8 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 from kvstore.client.aio.view import KeyspaceView, check_size
 from kvstore.client.keys import Key, encode_key_part
 from kvstore.client.options import Ttl, expires_ms_of, ttl_ms_of
-from kvstore.client.rpc.bulk import acquire_capacity
-from kvstore.client.rpc.request_batch import OPERATION_BYTES
+from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
 from kvstore.client.rpc.routing import Route
 from kvstore.core import edits, typed_values
 from kvstore.core.commands import EDIT_OVERHEAD_BYTES, EDITS_LEVEL, Kind, StoredValue, edits_unavailable
@@ -71,16 +70,14 @@ class AsyncEditableSpace(KeyspaceView[V]):
         runtime = self._runtime
         while True:
             batcher = runtime.batchers.writes(route, self._options.write_mode(route.info))
-            await acquire_capacity(runtime, route, 1, len(key) + len(data) + OPERATION_BYTES, deadline)
-            answer = batcher.add(_EDIT, key, data, 0, 0, deadline, b"", ttl_ms)
-            if edits.returns_string(edit):
-                batcher.seal_batch_of(key)
-            reply = await answer
+            batch_max = 1 if edits.returns_string(edit) else CALL_OPERATIONS_MAX
+            reply = await batcher.submit(_EDIT, key, data, 0, 0, deadline, b"", ttl_ms, batch_max)
             try:
                 return edits.decode_reply(reply, key)
             except Overloaded:  # the log has recorded this refusal, so the next attempt needs a new operation id
                 if runtime.clock() + BUSY_DELAY_S >= deadline:
                     raise
+            await runtime.direct_calls.move_to_loop()
             await sleep(BUSY_DELAY_S * runtime.rng.random())
 
     async def read_stored(self, key: Key, *, for_update: bool = False, timeout: Timeout = None) -> StoredValue | None:
@@ -94,9 +91,7 @@ class AsyncEditableSpace(KeyspaceView[V]):
         batcher = await self._read_batcher(deadline, self._options)
         if batcher.route.is_causal:
             raise edits_unavailable(batcher.route.info.mode)
-        weight = len(key) + OPERATION_BYTES + batcher.route.value_bytes
-        await acquire_capacity(self._runtime, batcher.route, 1, weight, deadline)
-        row: StoredValue | None = await batcher.add(key, deadline, weight)
+        row: StoredValue | None = await batcher.submit(key, deadline)
         return row
 
     @overload

@@ -68,11 +68,10 @@ from kvstore.client.options import (
 )
 from kvstore.client.records import KeyspaceInfo, Outcome, Partition, Record, Sibling, Written
 from kvstore.client.results import WhyNotGc
-from kvstore.client.rpc.bulk import Bulk, WriteColumns, acquire_capacity, in_slices, wait_for_capacity
+from kvstore.client.rpc.bulk import Bulk, WriteColumns, in_slices
 from kvstore.client.rpc.connection_pool import call_admin
 from kvstore.client.rpc.read_requests import OperationReference, PageRow, find_outcome
 from kvstore.client.rpc.replica_reads import read_replicas
-from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.scan import ScanCursor, read_history
 from kvstore.client.rpc.session_state import SessionTracker
 from kvstore.client.siblings import is_present
@@ -166,11 +165,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
             condition, stamp, seen, ttl_ms = terms
         elif context is not None:
             seen = context_of(batcher.route, data, context)
-        weight = len(data) + len(encoded) + OPERATION_BYTES
-        if not self._runtime.in_flight_limit.try_acquire(1, weight):
-            await wait_for_capacity(self._runtime, batcher.route, 1, weight, deadline)
         try:
-            version = await batcher.add(_PUT, data, encoded, condition, stamp, deadline, seen, ttl_ms)
+            version = await batcher.submit(_PUT, data, encoded, condition, stamp, deadline, seen, ttl_ms)
         except PreconditionFailed as error:
             raise await self._add_current_record(error, key, deadline) from None
         assert version is not None, "a put that succeeds has a version"
@@ -236,11 +232,9 @@ class AsyncSpace(AsyncEditableSpace[V]):
                 if known.is_deleted:
                     return False
                 terms = WriteCondition(context=encode_context(known.context))
-        await acquire_capacity(self._runtime, batcher.route, 1, len(data) + OPERATION_BYTES, deadline)
         try:
-            return (
-                await batcher.add(_DELETE, data, b"", terms.condition, terms.stamp, deadline, terms.context) is not None
-            )
+            version = await batcher.submit(_DELETE, data, b"", terms.condition, terms.stamp, deadline, terms.context)
+            return version is not None
         except PreconditionFailed as error:
             raise await self._add_current_record(error, key, deadline) from None
 
@@ -360,9 +354,8 @@ class AsyncSpace(AsyncEditableSpace[V]):
     ) -> Written:
         data = self._stored_key(key)
         batcher = await self._write_batcher(deadline, options, full=True)
-        await acquire_capacity(self._runtime, batcher.route, 1, len(data) + len(encoded) + OPERATION_BYTES, deadline)
         try:
-            written: Written = await batcher.add(
+            written: Written = await batcher.submit(
                 kind, data, encoded, terms.condition, terms.stamp, deadline, terms.context, terms.ttl_ms
             )
         except PreconditionFailed as error:
@@ -458,10 +451,7 @@ class AsyncSpace(AsyncEditableSpace[V]):
             batcher = None
         if batcher is None or not batcher.version.is_current:
             batcher = await self._read_batcher(deadline, options)
-        weight = len(data) + OPERATION_BYTES + batcher.route.value_bytes
-        if not self._runtime.in_flight_limit.try_acquire(1, weight):
-            await wait_for_capacity(self._runtime, batcher.route, 1, weight, deadline)
-        row = await batcher.add(data, deadline, weight)
+        row = await batcher.submit(data, deadline)
         if row is None:
             return default
         if isinstance(row, Versions):

@@ -2,12 +2,10 @@
 batches and watches.
 """
 
-from asyncio import Future, get_running_loop
 from collections.abc import Mapping
 from contextlib import AbstractContextManager
 from functools import partial
 from math import inf
-from threading import Lock
 from typing import Any, Final, Generic, TypeVar
 
 from kvstore.client import codecs
@@ -15,21 +13,18 @@ from kvstore.client.codecs import Codec
 from kvstore.client.deadlines import block_deadline, seconds_of
 from kvstore.client.deadlines import timeout as time_limit
 from kvstore.client.keys import Key, encode_key_part, stored_key
-from kvstore.client.options import ConflictResolution, Options, ReplicaCount, WriteMode, check_limit
+from kvstore.client.options import ConflictResolution, Options, ReplicaCount, check_limit
 from kvstore.client.records import Receipt, Record, expiry_time
 from kvstore.client.rpc.batching import ReadBatcher, WriteBatcher
-from kvstore.client.rpc.bulk import Bulk, acquire_capacity, in_slices
+from kvstore.client.rpc.bulk import Bulk, in_slices
 from kvstore.client.rpc.connection_pool import find_route
 from kvstore.client.rpc.read_requests import PageRow, Row
-from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range, ScanCursor
-from kvstore.client.rpc.transport import DirectNode
-from kvstore.client.rpc.write_requests import SingleWrites
 from kvstore.client.siblings import record_of, resolve_value
 from kvstore.core.causality import Versions
-from kvstore.core.commands import EDITS_LEVEL, PutBatch, StampRun, StoredVersion, decode_response, encode
+from kvstore.core.commands import EDITS_LEVEL, StoredVersion
 from kvstore.core.errors import (
     CodecError,
     DeadlineExceeded,
@@ -37,7 +32,6 @@ from kvstore.core.errors import (
     KvError,
     NotReady,
     NotYetAvailable,
-    OutcomeUnknown,
     PreconditionFailed,
     ValueTooLarge,
     reason_of,
@@ -47,112 +41,6 @@ from kvstore.core.limits import KEY_BYTES_MAX
 from kvstore.core.ranges import range_after
 from kvstore.core.typed_values import MARK, escape_marked, to_plain_value, type_of
 from kvstore.core.versions import Version
-
-
-class DirectPut:
-    """A put to a node in this process, for a thread that waits for it. It is a `PendingOperation`, and a `LoopCall`.
-
-    The first attempt goes to the node without a batch, a task or a message. If it fails, the dispatcher continues
-    as after the failed attempt of a batch: with the same operation id, deadline and rules for retries.
-    """
-
-    __slots__ = (
-        "_batch",
-        "_deadline",
-        "_group",
-        "_key",
-        "_mode",
-        "_node",
-        "_result",
-        "_route",
-        "_runtime",
-        "_started_at",
-        "_value",
-        "done",
-        "finished",
-        "first",
-    )  # fmt: skip
-
-    def __init__(
-        self,
-        runtime: ClientRuntime,
-        node: DirectNode,
-        route: Route,
-        mode: WriteMode,
-        key: bytes,
-        value: bytes,
-        deadline: float,
-    ) -> None:
-        self._runtime, self._node, self._route, self._mode = runtime, node, route, mode
-        self._group = route.group_of(key)
-        self._key, self._value, self._deadline = key, value, deadline
-        self.first, self.finished = 0, False
-        self._started_at = 0.0
-        self._result: Version | None = None
-        self._batch: Future[Version | None] | None = None
-        """The result, if the first attempt failed."""
-        self.done = Lock()
-        self.done.acquire()
-        runtime.direct_puts.add(self)
-
-    def start(self) -> None:
-        """Make the first attempt. Runs on the event loop."""
-        ids = self._runtime.operation_ids
-        self._started_at = self._runtime.clock()
-        ids.allocate(1, self)
-        commands = encode(PutBatch(ids.client, ids.answered_below(), self.first, [self._key], [self._value], []))
-        left_ms = max(1, int((self._deadline - self._started_at) * 1000))
-        alone = len(self._runtime.direct_puts) == 1
-        try:
-            self._node.write(self._group, commands, self._mode.acks, left_ms, self._on_answer, alone)
-        except KvError as error:
-            self._resume(error)
-
-    def _on_answer(self, results: bytes, stamp: int, error: KvError | None) -> None:
-        answers = None if error is not None else decode_response(results)
-        if not isinstance(answers, StampRun):
-            self._resume(error or OutcomeUnknown("the result of the write needs another request"))
-            return
-        self._result = Version(self._route.timeline, self._group, Stamp(answers.first))
-        if stamp > self._runtime.latest_stamp:
-            self._runtime.latest_stamp = stamp
-        self._finish()
-
-    def _resume(self, error: KvError) -> None:
-        """Let the dispatcher continue after this error."""
-        runtime = self._runtime
-        batch = SingleWrites(self._route, self._group, self._deadline, self._mode, runtime.operation_ids, full=False)
-        batch.resume([self._key], [self._value], self.first)
-        batch.size = len(self._key) + len(self._value) + OPERATION_BYTES
-        batch.first_sent = self._started_at
-        self._batch = batch.create_future(get_running_loop())
-        self._batch.add_done_callback(self._on_batch_done)
-        runtime.dispatcher.resume(batch, error)
-
-    def _on_batch_done(self, batch: "Future[Version | None]") -> None:
-        if not batch.cancelled():
-            batch.exception()  # so that asyncio does not log it if the thread has stopped waiting
-        self._finish()
-
-    def _finish(self) -> None:
-        self.finished = True
-        self._runtime.direct_puts.discard(self)
-        self.done.release()
-
-    def cancel(self) -> None:
-        """Stop waiting. The write may still take effect."""
-        if self._batch is not None:
-            self._batch.cancel()
-
-    def discard(self) -> None:
-        self._runtime.direct_puts.discard(self)
-
-    def result(self) -> Version:
-        """Return the version, or raise the error of the write."""
-        version = self._result if self._batch is None else self._batch.result()
-        assert version is not None, "a put that succeeds has a version"
-        return version
-
 
 V = TypeVar("V")
 D = TypeVar("D")
@@ -187,9 +75,11 @@ class KeyspaceView(Generic[V]):
         ClientClosed.
         """
         runtime = self._runtime
-        if runtime.closed or not runtime.cluster_map.is_known:
+        route = runtime.cluster_map.used_routes.get(self._keyspace)
+        if route is None or runtime.closed:
+            await runtime.direct_calls.move_to_loop()
             await runtime.ready(deadline)
-        route = await find_route(runtime, self._keyspace, deadline)
+            route = await find_route(runtime, self._keyspace, deadline)
         if route.info.mode not in SERVED_MODES:
             raise NotYetAvailable(f"keyspace {self._keyspace!r} is in mode {route.info.mode}, unknown to this client")
         if self._options.session is not None:
@@ -230,21 +120,6 @@ class KeyspaceView(Generic[V]):
         value = node.read_key(batcher.route.group_of(stored), stored)
         return default if value is None else self._decode(stored, value)
 
-    def _direct_put(self, key: Key, value: V) -> DirectPut | None:
-        """Return a put to a node in this process; None if it needs a request. May run on any thread.
-
-        Raises the errors of invalid keys and values.
-        """
-        node, batcher = self._runtime.direct_node, self._default_write_batcher
-        if node is None or batcher is None or not batcher.is_plain or not batcher.version.is_current:
-            return None
-        stored, encoded = self._stored_key(key), self._encode(value)
-        now, until = self._runtime.clock(), block_deadline.get()
-        if len(encoded) > batcher.value_bytes_max or until <= now:
-            return None
-        deadline = min(now + self._options.timeout_s, until)
-        return DirectPut(self._runtime, node, batcher.route, batcher.mode, stored, encoded, deadline)
-
     # --- reads --------------------------------------------------------------------------------------------------------
 
     async def _read_row_with_receipt(
@@ -252,9 +127,7 @@ class KeyspaceView(Generic[V]):
     ) -> tuple[Route, Row | None, Receipt]:
         """Read a key and return its row with the receipt."""
         batcher = await self._read_batcher(deadline, options, full=True)
-        weight = len(stored) + OPERATION_BYTES + batcher.route.value_bytes
-        await acquire_capacity(self._runtime, batcher.route, 1, weight, deadline)
-        row, receipt = await batcher.add(stored, deadline, weight)
+        row, receipt = await batcher.submit(stored, deadline)
         return batcher.route, row, receipt
 
     async def _read_siblings(self, stored: bytes, deadline: float) -> tuple[Versions, Receipt]:

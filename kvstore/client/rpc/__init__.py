@@ -2,10 +2,11 @@
 
 the whole     `runtime`: creates the other components, closes them, and resets them after a fork
 batches       `request_batch`, `write_requests`, `read_requests`; `batching` fills them
-sending       `dispatcher`, `connection_pool`, `connection`
-decisions     `routing`, `retry_policy`, `request_timeouts`
+sending       `dispatcher`, `connection_pool`, `connection`, `in_flight_limit`
+direct calls  `direct_calls`, `direct_channel`: the calling thread of a synchronous client does the I/O
+decisions     `routing`, `retry_policy`, `request_timeouts`, `write_attempts`
 transports    `transport` (the interface), `grpc_transport`, `framed_transport`
-other calls   `bulk`, `scan`, `long_polls`
+other calls   `bulk`, `scan`, `long_polls`, `replica_reads`
 sessions      `session_state`
 after a fork  `pure_python_channel`
 """

@@ -3,17 +3,19 @@
 There is one batcher for each keyspace and mode (`options.ReadMode`, `WriteMode`); callers look it up once and keep it.
 Adding an operation costs a hash, a future and five list entries; all other costs arise once per batch.
 
-`InFlightLimit` bounds the number and size of outstanding operations, so that memory stays bounded under overload.
+`submit` is the entry for calls of one operation. On a calling thread it sends a batch of its own (`direct_calls.py`).
 """
 
-from asyncio import AbstractEventLoop, Future
-from collections import defaultdict, deque
-from collections.abc import Callable
+from asyncio import Future
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from mmh3 import mmh3_x64_128_utupledigest
 
 from kvstore.client.options import ReadMode, WriteMode
+from kvstore.client.rpc.in_flight_limit import acquire_capacity
 from kvstore.client.rpc.read_requests import FullRow, SingleReads, reads_may_span
 from kvstore.client.rpc.request_batch import (
     CALL_BYTES_MAX,
@@ -23,7 +25,6 @@ from kvstore.client.rpc.request_batch import (
 )
 from kvstore.client.rpc.routing import Route, RouteVersion
 from kvstore.client.rpc.write_requests import SingleWrites, writes_may_span
-from kvstore.core.errors import KvError
 from kvstore.core.ids import GroupId
 from kvstore.v1 import kv_pb2 as pb
 
@@ -47,6 +48,7 @@ class Batcher:
 
     __slots__ = (
         "_create_future",
+        "_direct",
         "_full",
         "_groups",
         "_may_span",
@@ -63,6 +65,7 @@ class Batcher:
         self._groups = route.targets_for(may_span)
         self._full, self._may_span = full, may_span
         self._open_batches: dict[GroupId, Any] = {}
+        self._direct = runtime.direct_calls
 
     def make_room(self, operations: int, bytes_max: int) -> None:
         """Seal the batches that have no room for this many operations, or this size already. So the keys of one
@@ -83,6 +86,10 @@ class Batcher:
                 batch.callers = batch.callers or []
                 batch.callers.append(futures)
 
+    async def _add_after_waiting(self, weight: int, deadline: float, add: "Callable[[], Future[R]]") -> R:
+        await acquire_capacity(self._runtime, self.route, 1, weight, deadline)
+        return await add()
+
 
 class WriteBatcher(Batcher, Generic[R]):
     """Batches single writes to one keyspace that use the same mode."""
@@ -98,6 +105,34 @@ class WriteBatcher(Batcher, Generic[R]):
         self.is_plain = not route.is_causal and mode == WriteMode(mode.acks)
         """Whether its writes have no other options than `acks`."""
 
+    def submit(
+        self,
+        kind: int,
+        key: bytes,
+        value: bytes,
+        condition: int,
+        stamp: int,
+        deadline: float,
+        context: bytes = b"",
+        ttl_ms: int = 0,
+        operations_max: int = CALL_OPERATIONS_MAX,
+    ) -> Awaitable[R]:
+        """Send a write, within the in-flight limit. The result is that of `add`, and must be awaited at once."""
+        route, weight = self.route, len(key) + len(value) + OPERATION_BYTES
+        if self._direct.thread and self._direct.is_current():
+            ids = self._runtime.operation_ids
+            batch = self._batch_type(route, route.group_of(key), deadline, self.mode, ids, self._full)
+            if kind or condition or ttl_ms or context:
+                batch.set_next_fields(kind, condition, stamp, context, ttl_ms)
+            batch.keys.append(key)
+            batch.values.append(value)
+            batch.size = weight
+            return self._direct.call(batch)
+        if route.is_valid and self._runtime.in_flight_limit.try_acquire(1, weight):
+            return self.add(kind, key, value, condition, stamp, deadline, context, ttl_ms, operations_max)
+        add = partial(self.add, kind, key, value, condition, stamp, deadline, context, ttl_ms, operations_max)
+        return self._add_after_waiting(weight, deadline, add)
+
     def add(
         self,
         kind: int,
@@ -108,10 +143,12 @@ class WriteBatcher(Batcher, Generic[R]):
         deadline: float,
         context: bytes = b"",
         ttl_ms: int = 0,
+        operations_max: int = CALL_OPERATIONS_MAX,
     ) -> "Future[R]":
         """Add a write. The caller has acquired its size from the in-flight limit.
 
-        The future gets a Version, or None if there was nothing to delete; with `full` it gets Written.
+        The future gets a Version, or None if there was nothing to delete; with `full` it gets Written. The batch
+        takes no more writes if it now has `operations_max`.
         """
         partition = mmh3_x64_128_utupledigest(key)[0] >> self._shift
         group = self._groups[partition]
@@ -121,10 +158,8 @@ class WriteBatcher(Batcher, Generic[R]):
             batch.open_batches, batch.may_span = self._open_batches, self._may_span
             self._open_batches[group] = batch
             self._runtime.dispatcher.enqueue(batch)
-        if kind or condition or ttl_ms:
-            batch.special_fields[len(batch.keys)] = (kind, condition, stamp, context, ttl_ms)
-        elif context:
-            batch.contexts[len(batch.keys)] = context
+        if kind or condition or ttl_ms or context:
+            batch.set_next_fields(kind, condition, stamp, context, ttl_ms)
         batch.keys.append(key)
         batch.partitions.append(partition)
         batch.values.append(value)
@@ -135,15 +170,9 @@ class WriteBatcher(Batcher, Generic[R]):
             batch.deadline = deadline
             self._runtime.dispatcher.wake_by(deadline)
         batch.size = size = batch.size + len(key) + len(value) + OPERATION_BYTES
-        if size >= CALL_BYTES_MAX or len(batch.keys) >= CALL_OPERATIONS_MAX:
+        if size >= CALL_BYTES_MAX or len(batch.keys) >= operations_max:
             batch.seal()
         return future
-
-    def seal_batch_of(self, key: bytes, operations: int = 1) -> None:
-        """Add no more writes to the batch that has just got this key, if it has that many."""
-        batch = self._open_batches.get(self._groups[self.route.partition_of(key)])
-        if batch is not None and len(batch.keys) >= operations:
-            batch.seal()
 
 
 class ReadBatcher(Batcher, Generic[R]):
@@ -156,6 +185,19 @@ class ReadBatcher(Batcher, Generic[R]):
         self._mode = mode
         self.reads_latest = not route.is_causal and mode == LATEST
         """Whether its reads are linearizable and have no other options."""
+
+    def submit(self, key: bytes, deadline: float) -> Awaitable[R]:
+        """Send a read, within the in-flight limit. The result is that of `add`, and must be awaited at once."""
+        route = self.route
+        weight = len(key) + OPERATION_BYTES + route.value_bytes
+        if self._direct.thread and self._direct.is_current():
+            batch = SingleReads(route, route.group_of(key), deadline, self._mode, self._full)
+            batch.keys.append(key)
+            batch.size = weight
+            return self._direct.call(batch)
+        if route.is_valid and self._runtime.in_flight_limit.try_acquire(1, weight):
+            return self.add(key, deadline, weight)
+        return self._add_after_waiting(weight, deadline, partial(self.add, key, deadline, weight))
 
     def add(self, key: bytes, deadline: float, weight: int) -> "Future[R]":
         """Add a read. The caller has acquired `weight` bytes from the in-flight limit.
@@ -185,7 +227,10 @@ class ReadBatcher(Batcher, Generic[R]):
 
 
 class Batchers:
-    """All batchers of a client, created on first use. Those of a session are kept in the session."""
+    """All batchers of a client, created on first use. Those of a session are kept in the session.
+
+    The event loop and a calling thread may use the tables at the same time, so they iterate over copies.
+    """
 
     def __init__(self, runtime: "ClientRuntime") -> None:
         self._runtime = runtime
@@ -216,9 +261,9 @@ class Batchers:
         batcher: ReadBatcher[Any] | None = kept.get((route.version, mode, full))
         if batcher is None:
             _remove_outdated(kept)
-            readers = [key for key in kept if key[0] is route.version and isinstance(key[1], ReadMode)]
+            readers = [key for key in list(kept) if key[0] is route.version and isinstance(key[1], ReadMode)]
             if len(readers) >= READ_BATCHERS_MAX:
-                del kept[readers[0]]
+                kept.pop(readers[0], None)
             batcher = ReadBatcher(self._runtime, route, mode, full, not full and mode.session is None)
             kept[route.version, mode, full] = batcher
         return batcher
@@ -231,7 +276,7 @@ class Batchers:
         batcher = self._snapshot_reads.get((route, as_of))
         if batcher is None:
             if len(self._snapshot_reads) >= SNAPSHOT_BATCHERS_MAX:
-                del self._snapshot_reads[next(iter(self._snapshot_reads))]
+                self._snapshot_reads.pop(next(iter(list(self._snapshot_reads))), None)
             mode = ReadMode(pb.READ_LEVEL_SNAPSHOT, as_of=as_of)
             batcher = self._snapshot_reads[route, as_of] = ReadBatcher(self._runtime, route, mode, True, True)
         return batcher
@@ -239,117 +284,6 @@ class Batchers:
 
 def _remove_outdated(batchers: dict[Any, Any]) -> None:
     """Remove the batchers of keyspaces that were dropped or altered."""
-    for key in [key for key in batchers if not key[0].is_current]:
-        del batchers[key]
-
-
-# ── in-flight limit ───────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-OPERATIONS_MAX = 10_000
-BYTES_MAX = 64 << 20
-
-
-class InFlightLimit:
-    """A semaphore for operations and bytes. Callers that would exceed the limit wait in order of arrival."""
-
-    __slots__ = ("_bytes_max", "_operations_max", "_waiters", "bytes_free", "operations_free")
-
-    def __init__(self, operations_max: int = OPERATIONS_MAX, bytes_max: int = BYTES_MAX) -> None:
-        self._operations_max, self._bytes_max = operations_max, bytes_max
-        self.clear()
-
-    def clear(self) -> None:
-        """Reset the limit: nothing is in flight and no caller waits."""
-        self.operations_free, self.bytes_free = self._operations_max, self._bytes_max
-        self._waiters: deque[tuple[int, int, float, Future[None]]] = deque()
-
-    def try_acquire(self, operations: int, size: int) -> bool:
-        """Acquire capacity if it is available without waiting. Returns whether it was."""
-        operations_free, bytes_free = self.operations_free - operations, self.bytes_free - size
-        if self._waiters or ((operations_free < 0 or bytes_free < 0) and not self._fits(operations, size)):
-            return False
-        self.operations_free, self.bytes_free = operations_free, bytes_free
-        return True
-
-    def acquire_now(self, operations: int, size: int) -> None:
-        """Acquire capacity unconditionally: for operations in flight that are sent in another form."""
-        self.operations_free -= operations
-        self.bytes_free -= size
-
-    def try_acquire_reserve(self, operations: int, size: int) -> bool:
-        """Acquire capacity ahead of waiting callers, up to twice the limit: for operations that must not wait for
-        those in flight. Returns whether it was acquired.
-        """
-        if self.operations_free - operations < -self._operations_max or self.bytes_free - size < -self._bytes_max:
-            return False
-        self.acquire_now(operations, size)
-        return True
-
-    def is_over_half(self, operations: int, size: int) -> bool:
-        """Return whether this is more than half of the limit."""
-        return 2 * operations > self._operations_max or 2 * size > self._bytes_max
-
-    def _fits(self, operations: int, size: int) -> bool:
-        """Return whether this fits now. Operations larger than the whole limit fit when nothing else is in flight."""
-        if self.operations_free == self._operations_max:
-            return True
-        return self.operations_free >= operations and self.bytes_free >= size
-
-    async def acquire(self, operations: int, size: int, deadline: float, loop: AbstractEventLoop) -> None:
-        """Wait in line and acquire capacity. Raises the error that is given to `expire` or `close`."""
-        turn: Future[None] = loop.create_future()
-        self._waiters.append((operations, size, deadline, turn))
-        try:
-            await turn
-        except BaseException:
-            if turn.done() and not turn.cancelled() and turn.exception() is None:
-                self.release(operations, size)  # cancelled after the capacity was acquired
-            else:
-                self._wake_waiters()
-            raise
-
-    def release(self, operations: int, size: int) -> None:
-        """Release capacity."""
-        self.operations_free += operations
-        self.bytes_free += size
-        assert self.operations_free <= self._operations_max, "more was released than acquired"
-        if self._waiters:
-            self._wake_waiters()
-
-    def _wake_waiters(self) -> None:
-        while self._waiters:
-            operations, size, _, turn = self._waiters[0]
-            if not turn.done():
-                if not self._fits(operations, size):
-                    return
-                self.acquire_now(operations, size)
-                turn.set_result(None)
-            self._waiters.popleft()
-
-    @property
-    def waiter_count(self) -> int:
-        return len(self._waiters)
-
-    def expire(self, now: float, error: Callable[[], KvError]) -> None:
-        """Fail the waiting callers whose deadline has passed."""
-        for _, _, deadline, turn in self._waiters:
-            if deadline <= now and not turn.done():
-                turn.set_exception(error())
-
-    def earliest_deadline(self, otherwise: float) -> float:
-        """Return the earliest deadline of the waiting callers."""
-        return min((deadline for _, _, deadline, turn in self._waiters if not turn.done()), default=otherwise)
-
-    def close(self, error: Callable[[], KvError]) -> None:
-        """Fail all waiting callers."""
-        for _, _, _, turn in self._waiters:
-            if not turn.done():
-                turn.set_exception(error())
-        self._waiters.clear()
-
-    def __repr__(self) -> str:
-        return (
-            f"<InFlightLimit {self.operations_free} operations, {self.bytes_free} bytes free, "
-            f"{self.waiter_count} waiting>"
-        )
+    for key in list(batchers):
+        if not key[0].is_current:
+            batchers.pop(key, None)

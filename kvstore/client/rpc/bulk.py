@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
 
 from kvstore.client.options import ReadMode, WriteMode
+from kvstore.client.rpc.in_flight_limit import acquire_capacity
 from kvstore.client.rpc.read_requests import MultiGetCall, Row, reads_may_span
 from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, CALL_OPERATIONS_MAX, OPERATION_BYTES, READ_BYTES_MAX
 from kvstore.client.rpc.routing import Route
@@ -16,12 +17,10 @@ from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.write_requests import BulkWriteCall, SpecialFields, select_fields, writes_may_span
 from kvstore.core.commands import alternative_to_atomic
 from kvstore.core.errors import (
-    ClientClosed,
     DeadlineExceeded,
     InvalidRequest,
     KvError,
     RequestTooLarge,
-    UnknownKeyspace,
 )
 from kvstore.core.ids import GroupId
 from kvstore.core.limits import REQUEST_BYTES_MAX
@@ -101,50 +100,6 @@ async def in_slices(runtime: ClientRuntime, items: Sequence[T], deadline: float)
             if runtime.clock() >= deadline:
                 raise DeadlineExceeded(TOO_MANY_KEYS)
         yield items[start : start + SLICE]
-
-
-async def acquire_capacity(runtime: ClientRuntime, route: Route, operations: int, size: int, deadline: float) -> None:
-    """Acquire capacity from the in-flight limit, waiting if necessary. Raises the errors of `wait_for_capacity`."""
-    if not route.is_valid:
-        raise invalid_route_error(runtime, route)
-    if not runtime.in_flight_limit.try_acquire(operations, size):
-        await wait_for_capacity(runtime, route, operations, size, deadline)
-
-
-async def wait_for_capacity(runtime: ClientRuntime, route: Route, operations: int, size: int, deadline: float) -> None:
-    """Wait for capacity and acquire it. Raises DeadlineExceeded, ClientClosed or UnknownKeyspace."""
-    limit = runtime.in_flight_limit
-    if not (_may_pass(runtime, route) and limit.try_acquire_reserve(operations, size)):
-        route.waiting_callers += 1
-        try:
-            await limit.acquire(operations, size, deadline, runtime.loop)
-        finally:
-            route.waiting_callers -= 1
-    if not route.is_valid:
-        runtime.in_flight_limit.release(operations, size)
-        raise invalid_route_error(runtime, route)
-
-
-def _may_pass(runtime: ClientRuntime, route: Route) -> bool:
-    """Return whether a keyspace may use the reserve, because another one, which may be unavailable, fills the limit.
-
-    That one has the oldest call. But so may any keyspace when a burst begins: the first that has to wait is therefore
-    the one that has most of the limit.
-    """
-    calls = (each for each in runtime.dispatcher.pending if each.counts_towards_limit)
-    if route.waiting_callers or (oldest := next(calls, None)) is None or oldest.route is route:
-        return False
-    if runtime.in_flight_limit.waiter_count:
-        return oldest.route.waiting_callers > 0  # if not, it is the turn of those that wait
-    own = [each for each in calls if each.route is route]
-    return not runtime.in_flight_limit.is_over_half(sum(each.count for each in own), sum(each.size for each in own))
-
-
-def invalid_route_error(runtime: ClientRuntime, route: Route) -> KvError:
-    """Return the error for a route that is no longer valid."""
-    if runtime.closed:
-        return ClientClosed()
-    return UnknownKeyspace(f"keyspace {route.info.name!r} was dropped", name=route.info.name)
 
 
 class Bulk:

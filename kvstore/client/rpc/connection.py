@@ -16,10 +16,11 @@ import logging
 from asyncio import TimerHandle
 from copy import copy
 from enum import Enum
-from itertools import islice
+from itertools import count, islice
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvstore.client.rpc.direct_channel import DirectChannel, HasDirectChannel
 from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, RequestBatch
 from kvstore.client.rpc.transport import DirectNode, NetworkTransport, Transport, decode_error
 from kvstore.client.rpc.write_attempts import SlowCoordinator, attempt_s
@@ -98,9 +99,11 @@ class NodeConnection:
         self.connecting_since = -inf
         """When the last attempt to connect began."""
         self.transport: Transport | None = None
+        self.direct_channel: DirectChannel | None = None
+        """That of the transport, if it has one."""
         self._queued: list[RequestBatch] = []
         self._runtime, self._loop, self._clock = runtime, runtime.loop, runtime.clock
-        self._next_call = 0
+        self._call_ids = count(1)
         self._flush_due = False
         self._gather_timer: TimerHandle | None = None
 
@@ -117,6 +120,8 @@ class NodeConnection:
             self._runtime.direct_node = self.transport
         elif isinstance(self.transport, NetworkTransport):
             self.transport.follow_attempt(self._waited_s)
+        if isinstance(self.transport, HasDirectChannel):
+            self.direct_channel = self.transport.direct_channel
         self.state, self.is_silent, self.connecting_since = ConnectionState.CONNECTING, False, self._clock()
         self.transport.open(self._hello(), self)
 
@@ -181,7 +186,7 @@ class NodeConnection:
         if self._gather_timer is not None:
             self._stop_gathering()
         request, size, now, taken = pb.SessionRequest(), 0, self._clock(), 0
-        calls, first_call = request.calls, self._next_call
+        calls = request.calls
         for batch in self._queued:
             if size >= _REQUEST_BYTES_SENT_MAX:
                 break
@@ -190,31 +195,40 @@ class NodeConnection:
             if batch.state is DONE or not batch.prune():
                 self._runtime.dispatcher.finish(batch)
                 continue
-            self._next_call = number = self._next_call + 1
-            left_ms = int((max(batch.deadlines) - now) * 1000)
-            call = calls.add()
-            call.id, call.group = number, batch.group
-            call.deadline_ms = left_ms if 0 < left_ms < _DEADLINE_MS_MAX else 1 if left_ms <= 0 else _DEADLINE_MS_MAX
             try:
-                batch.fill(call)
+                self.encode_call(batch, calls.add(), now)
             except (ValueError, OverflowError) as error:  # it would block all later batches
                 del calls[-1]
                 self._runtime.dispatcher.fail(batch, InvalidRequest(f"the call cannot be encoded: {error}"))
                 continue
-            batch.state, batch.call_id, batch.node = SENT, number, self.node
-            batch.first_sent, batch.last_sent = batch.first_sent or now, now
-            if batch.route.is_causal:
-                if batch.is_write:
-                    self._time_attempt(batch, call, now)
-                else:
-                    self._runtime.slow_writes.add_requirement(now, call)
-            self.in_flight[number] = batch
+            self.expect_reply(batch)
             size += batch.size
         del self._queued[:taken]
-        if self._next_call != first_call:
+        if calls:
             transport.send(request)
         if self._queued and transport.writable and not self._flush_due:  # the request was full, and is written already
             self._flush_soon()
+
+    def encode_call(self, batch: RequestBatch, call: pb.Call, now: float) -> None:
+        """Encode an attempt of a batch, on any thread. Raises ValueError or OverflowError."""
+        call.id = batch.call_id = next(self._call_ids)
+        call.group = batch.group
+        left_ms = int((max(batch.deadlines) - now) * 1000)
+        call.deadline_ms = left_ms if 0 < left_ms < _DEADLINE_MS_MAX else 1 if left_ms <= 0 else _DEADLINE_MS_MAX
+        batch.fill(call)
+        batch.node = self.node
+        batch.first_sent = batch.first_sent or now
+        batch.last_sent = now
+        if batch.route.is_causal:
+            if batch.is_write:
+                self._time_attempt(batch, call, now)
+            else:
+                self._runtime.slow_writes.add_requirement(now, call)
+
+    def expect_reply(self, batch: RequestBatch) -> None:
+        """Count an encoded batch as in flight."""
+        batch.state, batch.connection = SENT, self
+        self.in_flight[batch.call_id] = batch
 
     def _time_attempt(self, batch: RequestBatch, call: pb.Call, now: float) -> None:
         """Set the age of a write, and when this attempt expires. If no timeout would send it to another node, or its
@@ -264,9 +278,20 @@ class NodeConnection:
         """Note that the node responded."""
         self.last_message_at, self.is_silent = self._clock(), False
 
-    def on_reply(self, reply: pb.SessionReply) -> None:
+    def on_message(self, reply: pb.SessionReply) -> None:
+        """Note that a message has arrived, on any thread."""
         self.last_message_at, self.is_silent = self._clock(), False
         self._node_clock.observe(reply.clock_ms, self.last_message_at * 1000)
+
+    def on_answered(self, batch: RequestBatch, answer: pb.Reply) -> None:
+        """Measure how long an answer in the last message took, on any thread."""
+        if batch.expires_at:
+            self._on_attempt_answered(batch, answer)
+        if not batch.call_id % _LATENCY_SAMPLE_INTERVAL and not batch.poll_s:
+            self.latency.add_sample(self.last_message_at - batch.last_sent)
+
+    def on_reply(self, reply: pb.SessionReply) -> None:
+        self.on_message(reply)
         if reply.HasField("refused"):
             self.disconnect(decode_error(reply.refused))
             return
@@ -280,10 +305,7 @@ class NodeConnection:
             if batch is None:
                 self._on_late_response(answer)
                 continue
-            if batch.expires_at:
-                self._on_attempt_answered(batch, answer)
-            if not batch.call_id % _LATENCY_SAMPLE_INTERVAL and not batch.poll_s:
-                self.latency.add_sample(self.last_message_at - batch.last_sent)
+            self.on_answered(batch, answer)
             answered(batch, answer)
         if self._queued and not self._flush_due:  # after the awaiters have queued their next operations
             self._flush_soon()
@@ -331,6 +353,7 @@ class NodeConnection:
         self.is_refused = foreign or (self.state is ConnectionState.CONNECTING and not error.retryable)
         self._waited_s = self._clock() - self.connecting_since if self.state is ConnectionState.CONNECTING else 0.0
         self.transport, self.state, self.error, self.is_silent = None, ConnectionState.DOWN, error, False
+        self.direct_channel = None
         self.failures += 1
         for batch in in_flight:
             _release(batch)
@@ -343,6 +366,7 @@ class NodeConnection:
         """Close the transport. The caller must fail the pending batches."""
         self._stop_gathering()
         transport, self.transport = self.transport, None
+        self.direct_channel = None
         self.state, self.retry_at = ConnectionState.DOWN, inf
         self._queued, self.in_flight, self._hedged = [], {}, {}
         if transport is not None:

@@ -122,9 +122,9 @@ class ConnectionPool:
         if self._cluster_map.only_node:
             return self._first_usable([self._connection_to(self._cluster_map.only_node)])
         if not batch.any_replica:
-            first = self._by_node.get(self._cluster_map.preferred_node(batch.group))
-            if first is not None and first.state is OPEN and not first.is_silent and first.node not in batch.avoid:
-                if batch.route.is_causal and first.slowness.diverts(self._clock(), is_write=batch.is_write):
+            first = self._responsive(self._cluster_map.preferred_node(batch.group))
+            if first is not None and first.node not in batch.avoid:
+                if self._is_too_slow(first, batch):
                     return self._faster_replica(batch, first) or first
                 return first
         order = self._cluster_map.nodes_to_try(
@@ -134,6 +134,23 @@ class ConnectionPool:
         if isinstance(batch.last_error, NotConnected):  # connected nodes know more about the cause
             candidates.sort(key=lambda one: one is None or one.state is not ConnectionState.OPEN)
         return self._first_usable(candidates)
+
+    def find_open(self, batch: RequestBatch) -> NodeConnection | None:
+        """Return the first choice of `find` for a new batch, if it is open and healthy. May run on any thread."""
+        cluster_map = self._cluster_map
+        if cluster_map.only_node:
+            return self._responsive(cluster_map.only_node)
+        if batch.any_replica:
+            return self._responsive(cluster_map.nodes_to_try(batch.group, any_replica=True, avoid=(), rng=self._rng)[0])
+        first = self._responsive(cluster_map.preferred_node(batch.group))
+        return None if first is None or self._is_too_slow(first, batch) else first
+
+    def _responsive(self, node: str) -> NodeConnection | None:
+        known = self._by_node.get(node)
+        return known if known is not None and known.state is OPEN and not known.is_silent else None
+
+    def _is_too_slow(self, connection: NodeConnection, batch: RequestBatch) -> bool:
+        return batch.route.is_causal and connection.slowness.diverts(self._clock(), is_write=batch.is_write)
 
     def _faster_replica(self, batch: RequestBatch, slow: NodeConnection) -> NodeConnection | None:
         """Return the first replica that is not known to be as slow, silent or unreachable."""

@@ -10,6 +10,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from kvstore.client.rpc.connection import NodeConnection
+from kvstore.client.rpc.direct_channel import DirectChannel
 from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, WAITING, RequestBatch
 from kvstore.client.rpc.request_timeouts import TIMEOUT_S_MIN, DeadlineTimer
 from kvstore.client.rpc.retry_policy import (
@@ -17,6 +18,7 @@ from kvstore.client.rpc.retry_policy import (
     TOO_OLD,
     Fail,
     as_unknown_outcome,
+    closed_error,
     expired_error,
     interrupted_error,
     more_informative,
@@ -24,7 +26,6 @@ from kvstore.client.rpc.retry_policy import (
 )
 from kvstore.client.rpc.transport import decode_error, with_address
 from kvstore.core.errors import (
-    ClientClosed,
     ClockTooFarAhead,
     Corruption,
     DeadlineExceeded,
@@ -38,7 +39,6 @@ from kvstore.core.errors import (
     NotLeader,
     NotReady,
     OperationExpired,
-    OutcomeUnknown,
     Overloaded,
     PermissionDenied,
     QuorumNotMet,
@@ -85,15 +85,30 @@ class RequestDispatcher:
             self.deadline_timer.wake_by(batch.deadline)
         self.send(batch)
 
-    def resume(self, batch: RequestBatch, error: KvError) -> None:
-        """Take over a batch after an attempt that was made without the dispatcher and failed with this error."""
+    def adopt(
+        self, batch: RequestBatch, connection: NodeConnection, channel: DirectChannel, reply: pb.SessionReply | None
+    ) -> None:
+        """Take over a batch that a calling thread has sent on this channel, and the reply if it has arrived."""
         if self._runtime.closed:
-            batch.fail(_closed_error(not error.definite))
+            batch.fail(closed_error(batch.is_write))
             return
         self.pending[batch] = None
         self._in_flight_limit.acquire_now(batch.count, batch.size)
         self.wake_by(batch.deadline)
-        self.on_failure(batch, error)
+        if connection.direct_channel is not channel:  # the session has ended meanwhile
+            if reply is not None and reply.replies:
+                self.on_response(batch, reply.replies[0])
+            else:
+                self._interrupt(batch, connection.error or NotConnected("the connection was closed"))
+            return
+        connection.expect_reply(batch)
+        self._runtime.timeout_monitor.timer.wake_by(batch.last_sent + TIMEOUT_S_MIN)
+        if reply is not None:
+            connection.on_reply(reply)
+            return
+        channel.read_late_reply()
+        if not self._cluster_map.only_node and self._cluster_map.leader_of(batch.group) not in ("", batch.node):
+            self._redirect(batch)  # it has missed `on_new_leaders`
 
     def enqueue_parts(self, batch: RequestBatch, parts: Sequence[RequestBatch]) -> None:
         """Send batches that have taken over operations of another one."""
@@ -103,7 +118,7 @@ class RequestDispatcher:
             self.enqueue(part)
 
     def send(self, batch: RequestBatch) -> None:
-        """Begin an attempt: queue a batch at the connection to its node. Every attempt passes here."""
+        """Begin an attempt: queue a batch at the connection to its node. All but direct attempts pass here."""
         if batch.state is DONE:  # it failed while it was queued
             return
         if not batch.route.is_valid:
@@ -150,8 +165,8 @@ class RequestDispatcher:
         runtime, receipt = self._runtime, reply.receipt
         runtime.timeout_monitor.budget.deposit()
         stamp, served_by = receipt.stamp, receipt.node
-        if stamp > runtime.latest_stamp:
-            runtime.latest_stamp = stamp
+        if stamp > runtime.dispatched_stamp:
+            runtime.dispatched_stamp = stamp
         if batch.proves_leader and served_by and self._cluster_map.set_leader(batch.group, served_by):
             self.on_new_leaders([batch.group])
 
@@ -169,7 +184,7 @@ class RequestDispatcher:
         _withdraw(batch)
         self.finish(batch)
         self._runtime.timeout_monitor.budget.deposit()
-        self._runtime.latest_stamp = max(self._runtime.latest_stamp, reply.receipt.stamp)
+        self._runtime.dispatched_stamp = max(self._runtime.dispatched_stamp, reply.receipt.stamp)
 
     def finish(self, batch: RequestBatch) -> None:
         """End a batch: its futures are resolved or cancelled."""
@@ -181,6 +196,8 @@ class RequestDispatcher:
         del self.pending[batch]
         if batch.open_batches is not None:
             batch.seal()
+        if batch.is_write:
+            self._runtime.operation_ids.drop_answered()  # a calling thread cannot
         if batch.counts_towards_limit:
             self._in_flight_limit.release(batch.count, batch.size)
 
@@ -346,7 +363,7 @@ class RequestDispatcher:
     def close(self) -> None:
         """Fail the pending batches."""
         for batch in list(self.pending):
-            self.fail(batch, _closed_error(batch.is_write and (batch.state is SENT or batch.maybe_applied)))
+            self.fail(batch, closed_error(batch.is_write and (batch.state is SENT or batch.maybe_applied)))
         self.deadline_timer.stop()
 
 
@@ -357,10 +374,6 @@ def _parts_that_may_succeed(batch: RequestBatch, error: KvError) -> Sequence[Req
         return batch.split()
     is_perhaps_one_row = isinstance(error, Corruption | QuorumNotMet)
     return batch.split_by_caller() if is_perhaps_one_row else ()
-
-
-def _closed_error(maybe_applied: bool) -> KvError:
-    return OutcomeUnknown("the client was closed while the write was in flight") if maybe_applied else ClientClosed()
 
 
 def _withdraw(batch: RequestBatch) -> None:

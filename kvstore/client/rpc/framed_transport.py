@@ -12,6 +12,7 @@ from functools import partial
 from ssl import SSLContext
 from typing import Final, cast
 
+from kvstore.client.rpc.direct_channel import CONNECT_S_MAX, STALLED_S, DirectChannel, DirectEndpoint
 from kvstore.client.rpc.grpc_transport import GrpcTransport
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import KvError, NotConnected
@@ -20,8 +21,6 @@ from kvstore.tls.certificates import Certificates
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
 
-CONNECT_S_MAX: Final = 5.0
-"""Seconds for the framed endpoint to accept the connection and send its greeting."""
 LAST_REPLIES_S: Final = 0.25
 """Seconds for which replies may still arrive on the framed connection after the gRPC stream has ended."""
 TCP_OPTIONS: Final = {
@@ -35,8 +34,6 @@ TCP_OPTIONS: Final = {
 """Set where the platform has them. If the network drops only this connection, it ends after 12 s, as one of gRPC."""
 TRANSFER_BYTES_MIN: Final = 8 << 10
 """With this many unacknowledged bytes, a connection is still sending."""
-STALLED_S: Final = 1.0
-"""A transfer has stalled if it has not advanced for this many seconds."""
 
 log = logging.getLogger("kvstore.client")
 
@@ -53,6 +50,8 @@ class FramedTransport(GrpcTransport):
         self._ticket = b""
         self._framed: _FramedConnection | None = None
         """The same connection, after the session has moved to it."""
+        self.direct_channel = DirectChannel(self.on_reply, self.on_framed_lost)
+        self._direct_endpoint: DirectEndpoint | None = None
         self._is_ending = False
         self._closing: asyncio.Task[None] | None = None
 
@@ -69,7 +68,7 @@ class FramedTransport(GrpcTransport):
         return not (framed.is_blocked or self._is_ending or framed.transport.is_closing())
 
     def is_transferring(self) -> bool:
-        return self._framed is not None and self._framed.is_transferring()
+        return self._framed is not None and (self._framed.is_transferring() or self.direct_channel.is_transferring())
 
     def open(self, hello: pb.SessionHello, listener: Listener) -> None:
         self._client = listener
@@ -88,6 +87,7 @@ class FramedTransport(GrpcTransport):
             self._connecting.cancel()
         if self._connection is not None:
             self._connection.transport.abort()
+        await self.direct_channel.close()
         await super().close()
         if self._connecting is not None:
             await asyncio.wait([self._connecting])
@@ -118,6 +118,8 @@ class FramedTransport(GrpcTransport):
             log.debug("port %d of %s: %r; the session stays with gRPC", offer.port, host, error)
             return
         self._connection, self._ticket = connection, offer.ticket
+        if offer.direct_ticket and (peer := connection.transport.get_extra_info("peername")):
+            self._direct_endpoint = DirectEndpoint(peer, host.strip("[]"), tls, offer, TCP_OPTIONS)
         self.on_writable()
 
     def _move(self, connection: "_FramedConnection") -> None:
@@ -125,11 +127,12 @@ class FramedTransport(GrpcTransport):
             connection.transport.write(self._ticket)
             super().send(pb.SessionRequest(moves=True))
             self._framed = connection
+            self.direct_channel.endpoint = self._direct_endpoint
 
     # --- events of both connections -----------------------------------------------------------------------------------
 
     def on_reply(self, reply: pb.SessionReply) -> None:
-        """Handle a message of the gRPC stream. The framed connection passes its messages to the client itself."""
+        """Handle a message of the gRPC stream or the direct channel. The framed connection calls the client itself."""
         if self._connecting is None and self._client is not None and reply.welcome.HasField("framed"):
             self._connecting = asyncio.get_running_loop().create_task(self._connect(reply.welcome.framed))
         if self._client is not None:

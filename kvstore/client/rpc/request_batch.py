@@ -174,6 +174,10 @@ class RequestBatch:
         """Encode the operations into the call."""
         raise NotImplementedError
 
+    def is_ended_by(self, reply: pb.Reply) -> bool:
+        """Return whether `settle` will send no further batch for this reply."""
+        return True
+
     def settle(self, reply: pb.Reply) -> None:
         """Resolve the futures from a reply. Raises MalformedFrame if the reply does not match the call."""
         raise NotImplementedError

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from random import Random
 
 from kvstore.core.errors import (
+    ClientClosed,
     ClockTooFarAhead,
     Corruption,
     DeadlineExceeded,
@@ -129,6 +130,11 @@ def interrupted_error(is_write: bool, why: str, node: str) -> KvError:
     else NotConnected.
     """
     return OutcomeUnknown(why, node=node) if is_write else NotConnected(why, node=node)
+
+
+def closed_error(maybe_applied: bool) -> KvError:
+    """Return the error of an operation that was pending when its client was closed."""
+    return OutcomeUnknown("the client was closed while the write was in flight") if maybe_applied else ClientClosed()
 
 
 def expired_error(*, sent: bool, maybe_applied: bool, is_connected: bool, last: KvError | None) -> KvError:

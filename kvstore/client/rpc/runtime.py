@@ -35,9 +35,11 @@ from weakref import WeakSet, WeakValueDictionary
 from kvstore.client.config import Target
 from kvstore.client.deadlines import MACHINE, block_deadline
 from kvstore.client.green_threads import green_library
-from kvstore.client.rpc.batching import BYTES_MAX, OPERATIONS_MAX, Batchers, InFlightLimit
+from kvstore.client.rpc.batching import Batchers
 from kvstore.client.rpc.connection_pool import ConnectionPool, RingUpdater
+from kvstore.client.rpc.direct_calls import DirectCalls
 from kvstore.client.rpc.dispatcher import RequestDispatcher
+from kvstore.client.rpc.in_flight_limit import BYTES_MAX, OPERATIONS_MAX, InFlightLimit
 from kvstore.client.rpc.request_timeouts import TimeoutMonitor
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.client.rpc.transport import DirectNode, Transport
@@ -120,23 +122,22 @@ class ClientRuntime:
         operations_max: int = OPERATIONS_MAX,
         bytes_max: int = BYTES_MAX,
     ) -> None:
-        self.operation_ids = OperationIdAllocator(client)
+        self.direct_calls = DirectCalls(self)
+        self.operation_ids = OperationIdAllocator(client, self.direct_calls.is_current)
         self.cluster_map = ClusterMap(self.operation_ids.client)
         self.in_flight_limit = InFlightLimit(operations_max, bytes_max)
         self.clock, self.rng = clock, rng or Random()
         """The only sources of time and randomness of this client, so that a simulation is deterministic."""
         self.direct_node: DirectNode | None = None
-        """The node, if it runs in this process: it serves most reads and writes of single keys without messages."""
-        self.direct_puts: set[object] = set()
-        """Puts to that node, each with a thread that waits for it. Threads add theirs."""
+        """The node, if it runs in this process: it serves most reads of single keys without messages."""
         self.describe_process = _describe_process
         """Returns the text by which others recognize this process, for example as the holder of a lock."""
         self.target: Target | None = None
         """The addresses, TLS files and login of this client; None if other processes cannot connect in that way."""
         self.closed = False
         self.slow_writes = SlowWrites()
-        self.latest_stamp = 0
-        """The largest stamp in any receipt. A snapshot that begins now must include it."""
+        self.dispatched_stamp = 0
+        """The largest stamp in the receipts that the dispatcher has received."""
         self.scan_bytes = 0
         """The size of the pages of all partitions that the last scan received in about a second; 0: not known."""
         self.before_close: dict[Callable[[], None], None] = {}
@@ -148,6 +149,11 @@ class ClientRuntime:
         self._running = False
         register_fork_aware(self)
 
+    @property
+    def latest_stamp(self) -> int:
+        """The largest stamp in any receipt. A snapshot that begins now must include it."""
+        return max(self.dispatched_stamp, self.direct_calls.latest_stamp)
+
     def on_fork(self) -> None:
         """Reset the client in a forked child: the next call connects anew, with a new client id. Pending requests
         belong to the parent.
@@ -156,6 +162,7 @@ class ClientRuntime:
         for route in self.cluster_map.used_routes.values():
             route.invalidate()  # so that views look up a new route
         self.operation_ids.reset()
+        self.direct_calls.thread = 0
         before, self.cluster_map = self.cluster_map, ClusterMap(self.operation_ids.client)
         self.cluster_map.zone, self.cluster_map.local = before.zone, before.local
         self.cluster_map.only_node = before.only_node
@@ -190,7 +197,7 @@ class ClientRuntime:
         """Raise RuntimeError outside the event loop that used the client first, unless the client is closed."""
         if not self._running or (self._thread == get_ident() and self.loop.is_running()):
             return  # without `_get_running_loop`, which makes a system call
-        if not self.closed and self.loop is not _get_running_loop():
+        if not self.closed and not self.direct_calls.is_current() and self.loop is not _get_running_loop():
             raise RuntimeError(WRONG_LOOP) from None
 
     async def ready(self, deadline: float, keeps_trying: bool = True) -> None:

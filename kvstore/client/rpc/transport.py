@@ -96,27 +96,11 @@ class NetworkTransport(Protocol):
 
 @runtime_checkable
 class DirectNode(Protocol):
-    """The transport to a node in this process, which also serves requests for single keys without messages."""
+    """The transport to a node in this process, which also serves reads of single keys without messages."""
 
     def read_key(self, group: GroupId, key: bytes) -> bytes | None:
         """Return the value that a linearizable read returns; None if the key does not exist. Raises KvError if a
         request is necessary. May be called on any thread.
-        """
-        ...
-
-    def write(
-        self,
-        group: GroupId,
-        commands: bytes,
-        acks: int,
-        left_ms: int,
-        on_answer: Callable[[bytes, int, KvError | None], None],
-        alone: bool,
-    ) -> None:
-        """Submit a batch on the event loop. `on_answer` is called once, perhaps before this returns: with the results
-        and the stamp of the receipt, or with an error. `alone`: no other thread waits for a write.
-
-        Raises KvError if nothing was submitted.
         """
         ...
 

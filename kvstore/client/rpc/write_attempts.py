@@ -89,10 +89,11 @@ class SlowWrites:
 
     def add_requirement(self, now: float, call: pb.Call) -> None:
         """Let a read wait for these writes, unless it has a session or too little time."""
-        if call.group not in self._positions:
+        slow = self._positions.get(call.group)
+        if slow is None:
             return
-        position, until = self._positions[call.group]
+        position, until = slow
         if now >= until:
-            del self._positions[call.group]
+            self._positions.pop(call.group, None)
         elif call.HasField("read") and not call.read.after and call.deadline_ms > WAITING_READ_MS_MIN:
             call.read.after = position

@@ -7,8 +7,9 @@ An operation id is a random client id and such a number. Each batch also has the
 """
 
 from collections import deque
-from collections.abc import Iterable, Sequence
-from itertools import repeat
+from collections.abc import Callable, Iterable, Sequence
+from itertools import count as count_from
+from itertools import islice, repeat
 from operator import attrgetter
 from os import urandom
 from typing import Final, Protocol, Self, TypeVar
@@ -49,6 +50,8 @@ from kvstore.v1 import kv_pb2 as pb
 # ── operation ids ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
 _PRUNE_ABOVE_MIN: Final = 16
+NO_NUMBER: Final = 1 << 64
+"""Larger than every operation number."""
 
 
 class PendingOperation(Protocol):
@@ -63,21 +66,29 @@ class PendingOperation(Protocol):
 class OperationIdAllocator:
     """Allocates operation ids. Client ids are unique: 63 random bits.
 
+    The event loop and one calling thread may use it at the same time, without a lock (`direct_calls.py`). Each records
+    a lower bound of its numbers before it draws them, so the other one never reports them as answered.
+
     >>> ids = OperationIdAllocator(ClientId(7))
     >>> ids.allocate(3), ids.allocate(1)
     (1, 4)
     """
 
-    __slots__ = ("_prune_above", "_unanswered", "client", "last")
+    __slots__ = ("_is_direct", "_numbers", "_prune_above", "_unanswered", "client", "direct_first", "last")
 
-    def __init__(self, client: ClientId | None = None) -> None:
+    def __init__(self, client: ClientId | None = None, is_direct: Callable[[], bool] = lambda: False) -> None:
+        """`is_direct` returns whether it runs on a calling thread."""
+        self._is_direct = is_direct
         self.reset(client)
 
     def reset(self, client: ClientId | None = None) -> None:
         """Restart the numbers with this client id, by default with a new random one."""
         self.client = ClientId(int.from_bytes(urandom(8)) >> 1) if client is None else client
         self.last = 0
-        """The last allocated number."""
+        """The last number that one of the threads has allocated."""
+        self.direct_first = NO_NUMBER
+        """A lower bound of the numbers of the direct call. Its thread resets this when the call returns."""
+        self._numbers = count_from(1)
         self._unanswered: deque[PendingOperation] = deque()
         self._prune_above = _PRUNE_ABOVE_MIN
 
@@ -85,14 +96,24 @@ class OperationIdAllocator:
         """Allocate `count` consecutive numbers and return the first. They count as unanswered until the request
         `waiting` is `finished`; its `first` is set.
         """
-        first = self.last + 1
-        self.last += count
-        if waiting is not None:
-            waiting.first = first
+        if self._is_direct():
+            self.direct_first = min(self.direct_first, self.last + 1)
+        elif waiting is not None:
+            waiting.first = self.last + 1
             if len(self._unanswered) > self._prune_above:
                 self.drop_finished()
             self._unanswered.append(waiting)
+        self.last = last = next(islice(self._numbers, count - 1, None))  # one atomic step
+        first = last - count + 1
+        if waiting is not None:
+            waiting.first = first
         return first
+
+    def drop_answered(self) -> None:
+        """Drop the finished requests before the first unfinished one."""
+        waiting = self._unanswered
+        while waiting and waiting[0].finished:
+            waiting.popleft()
 
     def drop_finished(self) -> None:
         """Drop the finished requests. Behind an open transaction or a slow write their values would pile up."""
@@ -105,10 +126,17 @@ class OperationIdAllocator:
 
     def answered_below(self) -> int:
         """Return the smallest unanswered number. Smaller ones are never retried, so nodes can drop their results."""
+        smallest = min(self.last + 1, self.direct_first)
         waiting = self._unanswered
-        while waiting and waiting[0].finished:
-            waiting.popleft()
-        return waiting[0].first if waiting else self.last + 1
+        if not waiting:
+            return smallest
+        if not self._is_direct():
+            self.drop_answered()
+            return min(smallest, waiting[0].first) if waiting else smallest
+        first = next((each.first for each in waiting.copy() if not each.finished), smallest)
+        if waiting is not self._unanswered:  # a request may have finished because it was split
+            return self.answered_below()
+        return min(smallest, first)
 
 
 # ── requests ──────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -188,10 +216,12 @@ class WriteCall(KeysBatch):
         first = self.operation_ids.allocate(len(self.keys), self)
         self._numbers = range(first, first + len(self.keys))
 
-    def resume(self, keys: list[bytes], values: list[bytes], first: int) -> None:
-        """Take over puts that were sent before with the operation numbers from `first` on."""
-        self.keys, self.values, self.first = keys, values, first
-        self._numbers = range(first, first + len(keys))
+    def set_next_fields(self, kind: int, condition: int, stamp: int, context: bytes, ttl_ms: int) -> None:
+        """Set the fields of the write whose key is appended next."""
+        if kind or condition or ttl_ms:
+            self.special_fields[len(self.keys)] = (kind, condition, stamp, context, ttl_ms)
+        else:
+            self.contexts[len(self.keys)] = context
 
     @property
     def acks(self) -> int:  # type: ignore[override]  # it is never set

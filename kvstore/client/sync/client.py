@@ -76,7 +76,7 @@ class Client(BaseClient):
             )
         except KvError as error:
             raise without_internals(error) from error.__cause__
-        self._begin(inner, LoopThread(inner.close))
+        self._begin(inner, LoopThread(inner.close, inner._runtime))
 
     def _begin(self, inner: AsyncClient, thread: Runner) -> None:
         """A method, so that tests can hand in another client, and a loop without a thread."""

@@ -50,7 +50,7 @@ class Counter(CrdtHandle):
         it is not retried after an attempt that may have been executed, because another node might count it twice. Then
         it raises OutcomeUnknown, QuorumNotMet or DeadlineExceeded: check with `outcome(error)`.
         """
-        return self._thread.run(self._inner.add(amount, at_least=at_least, at_most=at_most, timeout=timeout))
+        return self._thread.run_direct(self._inner.add(amount, at_least=at_least, at_most=at_most, timeout=timeout))
 
     def increment(
         self, amount: int = 1, *, at_least: int | None = None, at_most: int | None = None, timeout: Timeout = None
@@ -62,11 +62,13 @@ class Counter(CrdtHandle):
         This needs a keyspace with a leader; others raise WrongMode. It reads the counter and writes it if it has not
         changed, and otherwise repeats. So on a busy key use `add`, or `increment` of the space.
         """
-        return self._thread.run(self._inner.increment(amount, at_least=at_least, at_most=at_most, timeout=timeout))
+        return self._thread.run_direct(
+            self._inner.increment(amount, at_least=at_least, at_most=at_most, timeout=timeout)
+        )
 
     def value(self, *, timeout: Timeout = None) -> int:
         """Return the sum; 0 if the counter does not exist."""
-        return self._thread.run(self._inner.value(timeout=timeout))
+        return self._thread.run_direct(self._inner.value(timeout=timeout))
 
 
 class Set(CrdtHandle):
@@ -79,7 +81,7 @@ class Set(CrdtHandle):
 
         db.set("cart:42").add("milk", "tea")
         """
-        return self._thread.run(self._inner.add(*elements, timeout=timeout))
+        return self._thread.run_direct(self._inner.add(*elements, timeout=timeout))
 
     def add_in_full(self, *elements: Element, timeout: Timeout = None) -> Written:
         """Add elements like `add`, and return version, operation id and receipt.
@@ -87,15 +89,15 @@ class Set(CrdtHandle):
         written = db.set("cart:42").add_in_full("milk")
         written.receipt.on_disk
         """
-        return self._thread.run(self._inner.add_in_full(*elements, timeout=timeout))
+        return self._thread.run_direct(self._inner.add_in_full(*elements, timeout=timeout))
 
     def remove(self, *elements: Element, timeout: Timeout = None) -> bool:
         """Remove elements, in a single write. Returns whether any of them was in the set."""
-        return self._thread.run(self._inner.remove(*elements, timeout=timeout))
+        return self._thread.run_direct(self._inner.remove(*elements, timeout=timeout))
 
     def value(self, *, timeout: Timeout = None) -> frozenset[Element]:
         """Return all elements."""
-        return self._thread.run(self._inner.value(timeout=timeout))
+        return self._thread.run_direct(self._inner.value(timeout=timeout))
 
 
 class Register(CrdtHandle):
@@ -108,11 +110,11 @@ class Register(CrdtHandle):
 
         db.map("user:1").register("name").assign("Ada")
         """
-        return self._thread.run(self._inner.assign(value, timeout=timeout))
+        return self._thread.run_direct(self._inner.assign(value, timeout=timeout))
 
     def value(self, *, timeout: Timeout = None) -> Scalar | None:
         """Return the value; None if nothing was assigned."""
-        return self._thread.run(self._inner.value(timeout=timeout))
+        return self._thread.run_direct(self._inner.value(timeout=timeout))
 
 
 class MultiRegister(CrdtHandle):
@@ -122,11 +124,11 @@ class MultiRegister(CrdtHandle):
 
     def assign(self, value: Scalar, *, timeout: Timeout = None) -> Version:
         """Replace all current values by one."""
-        return self._thread.run(self._inner.assign(value, timeout=timeout))
+        return self._thread.run_direct(self._inner.assign(value, timeout=timeout))
 
     def value(self, *, timeout: Timeout = None) -> list[Scalar]:
         """Return the values, oldest first; normally there is one."""
-        return self._thread.run(self._inner.value(timeout=timeout))
+        return self._thread.run_direct(self._inner.value(timeout=timeout))
 
 
 class Flag(CrdtHandle):
@@ -139,14 +141,14 @@ class Flag(CrdtHandle):
 
         db.flag("dark-mode").enable()
         """
-        return self._thread.run(self._inner.enable(timeout=timeout))
+        return self._thread.run_direct(self._inner.enable(timeout=timeout))
 
     def disable(self, *, timeout: Timeout = None) -> bool:
         """Disable the flag. Returns whether it was enabled."""
-        return self._thread.run(self._inner.disable(timeout=timeout))
+        return self._thread.run_direct(self._inner.disable(timeout=timeout))
 
     def value(self, *, timeout: Timeout = None) -> bool:
-        return self._thread.run(self._inner.value(timeout=timeout))
+        return self._thread.run_direct(self._inner.value(timeout=timeout))
 
 
 class Maximum(CrdtHandle):
@@ -159,11 +161,11 @@ class Maximum(CrdtHandle):
 
         db.maximum("highscore").assign(9000)
         """
-        return self._thread.run(self._inner.assign(number, timeout=timeout))
+        return self._thread.run_direct(self._inner.assign(number, timeout=timeout))
 
     def value(self, *, timeout: Timeout = None) -> float | None:
         """Return the number; None if nothing was assigned."""
-        return self._thread.run(self._inner.value(timeout=timeout))
+        return self._thread.run_direct(self._inner.value(timeout=timeout))
 
 
 class Minimum(Maximum):
@@ -224,11 +226,11 @@ class Map(Fields):
 
     def remove(self, *names: str, timeout: Timeout = None) -> bool:
         """Remove fields with their content, in a single write. Returns whether any of them existed."""
-        return self._thread.run(self._inner.remove(*names, timeout=timeout))
+        return self._thread.run_direct(self._inner.remove(*names, timeout=timeout))
 
     def value(self, *, timeout: Timeout = None) -> dict[str, Any]:
         """Return all fields by name."""
-        return self._thread.run(self._inner.value(timeout=timeout))
+        return self._thread.run_direct(self._inner.value(timeout=timeout))
 
 
 class Field(Set, Fields):

@@ -43,14 +43,14 @@ class EditableSpace(Handle, Generic[V]):
         `ttl` takes the place of the keyspace's default ttl: it applies to a key that the edit creates, and to one that
         an `Assign` replaces without a time of its own or `keeps_expiry`.
         """
-        return self._thread.run(self._inner.edit(key, edit, ttl=ttl, timeout=timeout))
+        return self._thread.run_direct(self._inner.edit(key, edit, ttl=ttl, timeout=timeout))
 
     def read_stored(self, key: Key, *, for_update: bool = False, timeout: Timeout = None) -> StoredValue | None:
         """Return a value as it is stored, with its stamp and its expiry in milliseconds since 1970 (0: never).
 
         `kvstore.core.typed_values` decodes it. `for_update` applies to transactions, as in `get_for_update`.
         """
-        return self._thread.run(self._inner.read_stored(key, for_update=for_update, timeout=timeout))
+        return self._thread.run_direct(self._inner.read_stored(key, for_update=for_update, timeout=timeout))
 
     @overload
     def increment(self, key: Key, amount: int = 1, *, ttl: Ttl | None = None, timeout: Timeout = None) -> int: ...
@@ -68,19 +68,19 @@ class EditableSpace(Handle, Generic[V]):
         A key that does not exist counts as 0, and gets the `ttl`. If `amount` is an int, the value must be an integer
         of 64 bits. Raises NotANumber or NumberOutOfRange.
         """
-        return self._thread.run(self._inner.increment(key, amount, ttl=ttl, timeout=timeout))
+        return self._thread.run_direct(self._inner.increment(key, amount, ttl=ttl, timeout=timeout))
 
     def append(self, key: Key, value: Data, *, timeout: Timeout = None) -> int:
         """Append to a value, or create it. Returns the new length in bytes. The key keeps its expiry."""
-        return self._thread.run(self._inner.append(key, value, timeout=timeout))
+        return self._thread.run_direct(self._inner.append(key, value, timeout=timeout))
 
     def swap(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: Timeout = None) -> V | None:
         """Write a value like `put`, and return the previous one; None if the key did not exist."""
-        return self._thread.run(self._inner.swap(key, value, ttl=ttl, timeout=timeout))
+        return self._thread.run_direct(self._inner.swap(key, value, ttl=ttl, timeout=timeout))
 
     def pop(self, key: Key, default: D | None = None, *, timeout: Timeout = None) -> V | D | None:
         """Delete a key and return its value, or `default`. Of several concurrent calls only one gets the value."""
-        return self._thread.run(self._inner.pop(key, default, timeout=timeout))
+        return self._thread.run_direct(self._inner.pop(key, default, timeout=timeout))
 
     def expire(
         self,
@@ -99,11 +99,11 @@ class EditableSpace(Handle, Generic[V]):
         `at` is a datetime with a time zone, or seconds since 1970; a time in the past deletes the key. `only` is
         `persistent` (the value has no expiry), `expiring` (it has one), `later` or `earlier` (than its expiry).
         """
-        return self._thread.run(self._inner.expire(key, ttl, at=at, only=only, timeout=timeout))
+        return self._thread.run_direct(self._inner.expire(key, ttl, at=at, only=only, timeout=timeout))
 
     def persist(self, key: Key, *, timeout: Timeout = None) -> bool:
         """Remove the expiry of a value. Returns whether it had one."""
-        return self._thread.run(self._inner.persist(key, timeout=timeout))
+        return self._thread.run_direct(self._inner.persist(key, timeout=timeout))
 
     def documents(self, prefix: Key, kind: type[D]) -> "Documents[D]":
         """Return the documents below a prefix: `db.documents("users/", User).find(name="Ada")`."""
@@ -133,19 +133,19 @@ class Hash(Container):
 
     def value(self, *, timeout: Timeout = None) -> dict[bytes, bytes]:
         """Return all fields; none if the key does not exist."""
-        return self._thread.run(self._inner.value(timeout=timeout))
+        return self._thread.run_direct(self._inner.value(timeout=timeout))
 
     def get(self, name: Data, *, timeout: Timeout = None) -> bytes | None:
         """Return the value of one field; None if it does not exist."""
-        return self._thread.run(self._inner.get(name, timeout=timeout))
+        return self._thread.run_direct(self._inner.get(name, timeout=timeout))
 
     def update(self, fields: Mapping[Any, Data], *, if_absent: bool = False, timeout: Timeout = None) -> int:
         """Write fields; with `if_absent` only those that do not exist. Returns the number of new ones."""
-        return self._thread.run(self._inner.update(dict(fields), if_absent=if_absent, timeout=timeout))
+        return self._thread.run_direct(self._inner.update(dict(fields), if_absent=if_absent, timeout=timeout))
 
     def remove(self, *names: Data, timeout: Timeout = None) -> int:
         """Delete fields. Returns the number of those that existed."""
-        return self._thread.run(self._inner.remove(*names, timeout=timeout))
+        return self._thread.run_direct(self._inner.remove(*names, timeout=timeout))
 
     @overload
     def increment(self, name: Data, amount: int = 1, *, timeout: Timeout = None) -> int: ...
@@ -155,7 +155,7 @@ class Hash(Container):
 
     def increment(self, name: Data, amount: float = 1, *, timeout: Timeout = None) -> float:
         """Add to a field as `increment` of a space adds to a key, and return the sum."""
-        return self._thread.run(self._inner.increment(name, amount, timeout=timeout))
+        return self._thread.run_direct(self._inner.increment(name, amount, timeout=timeout))
 
 
 class Members(Container):
@@ -165,16 +165,16 @@ class Members(Container):
 
     def value(self, *, timeout: Timeout = None) -> set[bytes]:
         """Return all members; none if the key does not exist."""
-        return self._thread.run(self._inner.value(timeout=timeout))
+        return self._thread.run_direct(self._inner.value(timeout=timeout))
 
     def contains(self, member: Data, *, timeout: Timeout = None) -> bool:
         """Return whether the set has a member."""
-        return self._thread.run(self._inner.contains(member, timeout=timeout))
+        return self._thread.run_direct(self._inner.contains(member, timeout=timeout))
 
     def add(self, *members: Data, timeout: Timeout = None) -> int:
         """Add members. Returns the number of new ones."""
-        return self._thread.run(self._inner.add(*members, timeout=timeout))
+        return self._thread.run_direct(self._inner.add(*members, timeout=timeout))
 
     def remove(self, *members: Data, timeout: Timeout = None) -> int:
         """Remove members. Returns the number of those that existed."""
-        return self._thread.run(self._inner.remove(*members, timeout=timeout))
+        return self._thread.run_direct(self._inner.remove(*members, timeout=timeout))

@@ -8,17 +8,19 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from threading import Lock, Thread, current_thread
+from contextlib import suppress
+from contextvars import Context, copy_context
+from threading import Lock, Thread, current_thread, get_ident
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 from weakref import WeakSet, finalize
 
 from kvstore.client.green_threads import GreenLoopThread, green_library
-from kvstore.client.rpc.runtime import never_finalize, register_fork_aware
+from kvstore.client.rpc.runtime import ClientRuntime, never_finalize, register_fork_aware
+from kvstore.client.rpc.write_requests import NO_NUMBER
 from kvstore.core.errors import ClientClosed, KvError, OutcomeUnknown
 from kvstore.system.processes import call_in_forked_child
 
 T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 Last = Callable[[], Coroutine[Any, Any, None]]
 COLLECTED_S_MAX = 3.0
 """Seconds for which the finalizer of a client waits for its loop. It waits, so that the folder of an embedded database
@@ -35,6 +37,10 @@ class Runner(Protocol):
         """Run a coroutine over there and return its result. Context variables go with it."""
         ...
 
+    def run_direct(self, work: Coroutine[Any, Any, T]) -> T:
+        """Like `run`, for a coroutine that may begin on the calling thread (`rpc/direct_calls.py`)."""
+        ...
+
     def post(self, work: Callable[[], None]) -> None:
         """Do something small over there, some time; nothing if it has ended."""
         ...
@@ -49,7 +55,7 @@ def fast_loop() -> asyncio.AbstractEventLoop:
     try:
         import uvloop
     except (ImportError, RuntimeError):  # once the main thread has ended, its import cannot register for the exit
-        return asyncio.new_event_loop()
+        return asyncio.SelectorEventLoop()  # the default of Windows cannot watch a direct channel
     return uvloop.new_event_loop()
 
 
@@ -60,47 +66,25 @@ def without_internals(error: KvError) -> KvError:
     return error if sys.flags.dev_mode else error.with_traceback(None)
 
 
-class LoopCall(Protocol[T_co]):
-    """Work on the event loop for which another thread waits."""
-
-    @property
-    def done(self) -> Lock:
-        """Locked until the work has ended."""
-        ...
-
-    def start(self) -> None:
-        """Start it. Runs on the loop, in the context of the caller."""
-        ...
-
-    def cancel(self) -> None:
-        """Cancel it. Runs on the loop, after `start`."""
-        ...
-
-    def discard(self) -> None:
-        """Release what it holds, because it will not be started."""
-        ...
-
-    def result(self) -> T_co:
-        """Return the result, or raise its error."""
-        ...
-
-
 class _CoroutineCall(Generic[T]):
-    """A coroutine as a call.
+    """A coroutine on the event loop, for which another thread waits at the lock `done`.
 
     `asyncio.run_coroutine_threadsafe` does the same with two futures and a condition, and takes twice as long.
     """
 
-    __slots__ = ("_task", "_work", "done")
+    __slots__ = ("_context", "_task", "_work", "done")
 
-    def __init__(self, work: Coroutine[Any, Any, T], new_lock: Callable[[], Lock] = Lock) -> None:
+    def __init__(
+        self, work: Coroutine[Any, Any, T], new_lock: Callable[[], Lock] = Lock, context: Context | None = None
+    ) -> None:
+        self._context = context
         self._work = work
         self._task: asyncio.Task[T] | None = None
         self.done = new_lock()
         self.done.acquire()
 
     def start(self) -> None:
-        self._task = asyncio.get_running_loop().create_task(self._work)
+        self._task = asyncio.get_running_loop().create_task(self._work, context=self._context)
         self._task.add_done_callback(self._on_done)
 
     def _on_done(self, task: "asyncio.Task[T]") -> None:
@@ -127,6 +111,11 @@ class _CoroutineCall(Generic[T]):
             self._task = None  # its error refers to the caller's frames, and they refer to this call and its values
 
 
+def _has_direct_calls() -> bool:
+    """Green threads would gain little from direct calls. These also rely on operations that the GIL makes atomic."""
+    return green_library() is None and getattr(sys, "_is_gil_enabled", lambda: True)()
+
+
 class _RunningLoop:
     """An event loop on a thread of its own. `last` runs on it at the end."""
 
@@ -147,6 +136,7 @@ class _RunningLoop:
             self.loop = fast_loop()
         self.thread.start()
         self.thread_id = self.thread.ident
+        self.has_direct_calls = _has_direct_calls()
         _running.add(self)
 
     def _run(self) -> None:
@@ -186,8 +176,11 @@ class LoopThread:
     May be used from any thread but its own. In a forked process it starts again.
     """
 
-    def __init__(self, last: Last) -> None:
+    def __init__(self, last: Last, runtime: ClientRuntime) -> None:
         """`last` is run at the end. It must not refer to this."""
+        self._runtime = runtime
+        self._single_calls: dict[object, None] = {}
+        """The coroutines of the threads that are in `run_direct`."""
         self._last = last
         self._lock = Lock()
         self._running: _RunningLoop | None = None
@@ -206,21 +199,54 @@ class LoopThread:
                 self._finalizer.atexit = False  # `stop_all` does that, in an order that applications can know
             return self._running
 
-    def run(self, work: Coroutine[Any, Any, T] | LoopCall[T]) -> T:
-        """Run a coroutine or a call on the loop and return its result; Ctrl-C cancels it. It gets the caller's context
-        variables.
+    def run_direct(self, work: Coroutine[Any, Any, T]) -> T:
+        """Like `run`, but begin on this thread if no other one makes such a call. Concurrent calls are faster on the
+        loop, where they share messages.
+        """
+        running, calls = self._running, self._single_calls
+        if running is None or self._stopped or not running.has_direct_calls or running.get_ident() == running.thread_id:
+            return self.run(work)
+        is_alone = False
+        try:
+            calls[work] = None
+            is_alone = len(calls) == 1
+            return self._begin_here(work) if is_alone else self.run(work)
+        finally:  # it calls no function, so no signal handler runs in it
+            if is_alone:
+                self._runtime.operation_ids.direct_first = NO_NUMBER
+            del calls[work]
+
+    def _begin_here(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine until it returns. If it suspends itself instead, the loop continues it."""
+        direct_calls, context = self._runtime.direct_calls, copy_context()
+        try:
+            direct_calls.thread = get_ident()
+            awaited = context.run(work.send, None)
+        except StopIteration as returned:
+            result: T = returned.value
+            return result
+        except KvError as error:
+            raise _error_for_caller(error) from error.__cause__
+        finally:
+            direct_calls.thread = 0
+        assert awaited is None, "a direct call moves to the loop before it waits for a future"
+        return self.run(work, context)
+
+    def run(self, work: Coroutine[Any, Any, T], context: Context | None = None) -> T:
+        """Run a coroutine on the loop and return its result; Ctrl-C cancels it. It gets the caller's context variables,
+        or the `context` in which it has begun.
         """
         try:
             running = self._running if self._running is not None and not self._stopped else self._started()
             if running.get_ident() == running.thread_id:
                 raise RuntimeError("a synchronous client cannot be used on its own event loop")
-        except BaseException:
-            if isinstance(work, Coroutine):
-                work.close()
-            else:
-                work.discard()
+        except BaseException as error:
+            if context is not None:  # it raises OutcomeUnknown instead if it has sent a write
+                with suppress(StopIteration):
+                    context.run(work.throw, error)
+            work.close()
             raise
-        call = _CoroutineCall(work, running.new_lock) if isinstance(work, Coroutine) else work
+        call = _CoroutineCall(work, running.new_lock, context)
         try:
             running.loop.call_soon_threadsafe(call.start)
             call.done.acquire()  # a signal handler may raise here
@@ -254,6 +280,7 @@ class LoopThread:
         if self._finalizer is not None:
             self._finalizer.detach()
         self._running = self._finalizer = None
+        self._single_calls = {}
 
 
 _threads: "WeakSet[LoopThread]" = WeakSet()

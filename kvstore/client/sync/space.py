@@ -37,8 +37,8 @@ from kvstore.client.sync.batch import Batch
 from kvstore.client.sync.conflicts import Conflicts
 from kvstore.client.sync.crdt_values import Counter, Flag, Map, Maximum, Minimum, MultiRegister, Register, Set
 from kvstore.client.sync.edits import EditableSpace
+from kvstore.client.sync.exclusive_runner import exclusive
 from kvstore.client.sync.lock import Lock
-from kvstore.client.sync.loop_thread import LoopThread
 from kvstore.client.sync.space_handle import SpaceHandle
 from kvstore.client.sync.transaction import Transaction
 from kvstore.client.sync.watch import Watch
@@ -108,22 +108,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         WrongMode, Unavailable and others. After DeadlineExceeded or QuorumNotMet the write may have taken effect: check
         with `outcome(error)`.
         """
-        if (
-            self._inner._runtime.direct_node is not None
-            and if_absent is False
-            and (if_version is None)
-            and (context is None)
-            and (ttl is None)
-            and (acks is None)
-            and (write is None)
-            and (sloppy is None)
-            and (timeout is None)
-            and isinstance(self._thread, LoopThread)
-        ):
-            put = self._inner._direct_put(key, value)
-            if put is not None:
-                return self._thread.run(put)
-        return self._thread.run(
+        return self._thread.run_direct(
             self._inner.put(
                 key,
                 value,
@@ -157,7 +142,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         written = db.write("user:1", b"Ada", acks="all")
         written.version, written.operation, written.receipt.on_disk
         """
-        return self._thread.run(
+        return self._thread.run_direct(
             self._inner.write(
                 key,
                 value,
@@ -192,7 +177,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         Without a single leader and without a `context`, the key is read first, and the versions found are deleted. A
         value that the read did not find remains. Raises the errors of `put`.
         """
-        return self._thread.run(
+        return self._thread.run_direct(
             self._inner.delete(
                 key, if_version=if_version, context=context, acks=acks, write=write, sloppy=sloppy, timeout=timeout
             )
@@ -213,7 +198,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
 
         If a key of a leaderless keyspace does not exist, no write is sent, and the receipt is that of the read.
         """
-        return self._thread.run(
+        return self._thread.run_direct(
             self._inner.erase(
                 key, if_version=if_version, context=context, acks=acks, write=write, sloppy=sloppy, timeout=timeout
             )
@@ -236,7 +221,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
 
         Values that were written after the record was read remain as siblings. Raises the errors of `put`.
         """
-        return self._thread.run(
+        return self._thread.run_direct(
             self._inner.resolve(record, value, ttl=ttl, write=write, sloppy=sloppy, timeout=timeout)
         )
 
@@ -268,7 +253,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         result replaces all of them. Values that are written concurrently remain as siblings.
         """
         with time_limit_of(self._inner, timeout):
-            record, value = self._thread.run(self._inner._read_for_update(key, read=read, resolver=resolver))
+            record, value = self._thread.run_direct(self._inner._read_for_update(key, read=read, resolver=resolver))
             if isinstance(record.version, CausalVersion):
                 value = change(value)
                 self.put(key, value, context=record, ttl=ttl, acks=acks, write=write, sloppy=sloppy)
@@ -374,7 +359,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
                 return self._inner._read_directly(key, default)
             except KvError:
                 pass
-        return self._thread.run(
+        return self._thread.run_direct(
             self._inner.get(
                 key,
                 default,
@@ -405,7 +390,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         In a leaderless keyspace the record has all siblings, and a version even if the key does not exist. `put(…,
         context=record)` replaces exactly what was read.
         """
-        return self._thread.run(
+        return self._thread.run_direct(
             self._inner.read(
                 key, consistency=consistency, read=read, timeout=timeout, max_staleness=max_staleness, as_of=as_of
             )
@@ -422,7 +407,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         as_of: AsOf | None = None,
     ) -> bool:
         """Return whether a key exists. The value is transferred, too, so this is not cheaper than `get`."""
-        return self._thread.run(
+        return self._thread.run_direct(
             self._inner.exists(
                 key, consistency=consistency, read=read, timeout=timeout, max_staleness=max_staleness, as_of=as_of
             )
@@ -715,7 +700,9 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         transaction has at most 10,000 operations (keys read, ranges read, keys written) and 16 MiB; `tx.remaining()`
         returns what is left.
         """
-        return Transaction(self._inner.transaction(strategy=strategy, level=level, timeout=timeout), self._thread)
+        return exclusive(
+            Transaction, self._inner.transaction(strategy=strategy, level=level, timeout=timeout), self._thread
+        )
 
     def run_transaction(
         self,
@@ -737,8 +724,8 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         """
         earlier = FIRST_ATTEMPT
         for tries in count():
-            tx: Transaction[V] = Transaction(
-                self._inner.begin_transaction(strategy, level, timeout, earlier), self._thread
+            tx: Transaction[V] = exclusive(
+                Transaction, self._inner.begin_transaction(strategy, level, timeout, earlier), self._thread
             )
             try:
                 with tx:
@@ -1025,7 +1012,7 @@ class Space(EditableSpace[V], SpaceHandle[V]):
         """
         from kvstore.client.sync.session import Session
 
-        return Session(self._inner.session(token), self._thread)
+        return exclusive(Session, self._inner.session(token), self._thread)
 
     def info(self, *, timeout: float | str | None = None) -> KeyspaceInfo:
         """Return the settings of this keyspace: mode, replicas, limits, default options."""

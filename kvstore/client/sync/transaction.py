@@ -51,7 +51,7 @@ class TransactionSpace(EditableSpace[V]):
         A pessimistic transaction waits while another one writes the key; after the `timeout` it raises
         DeadlineExceeded.
         """
-        return self._thread.run(self._inner.get(key, default, timeout=timeout))
+        return self._thread.run_direct(self._inner.get(key, default, timeout=timeout))
 
     @overload
     def get_for_update(self, key: Key, default: None = None, *, timeout: float | str | None = None) -> V | None: ...
@@ -66,19 +66,19 @@ class TransactionSpace(EditableSpace[V]):
         A pessimistic transaction takes an exclusive lock. Use this method before a `put`: if two transactions share a
         lock for reading, they cannot both write.
         """
-        return self._thread.run(self._inner.get_for_update(key, default, timeout=timeout))
+        return self._thread.run_direct(self._inner.get_for_update(key, default, timeout=timeout))
 
     def read(self, key: Key, *, timeout: float | str | None = None) -> Record[V]:
         """Read a key like `get`, and return a record. A value that this transaction has written has no version yet."""
-        return self._thread.run(self._inner.read(key, timeout=timeout))
+        return self._thread.run_direct(self._inner.read(key, timeout=timeout))
 
     def put(self, key: Key, value: V, *, ttl: Ttl | None = None, timeout: float | str | None = None) -> None:
         """Write a value at the commit. Its `ttl` starts then."""
-        self._thread.run(self._inner.put(key, value, ttl=ttl, timeout=timeout))
+        self._thread.run_direct(self._inner.put(key, value, ttl=ttl, timeout=timeout))
 
     def delete(self, key: Key, *, timeout: float | str | None = None) -> None:
         """Delete a key at the commit, if it exists."""
-        self._thread.run(self._inner.delete(key, timeout=timeout))
+        self._thread.run_direct(self._inner.delete(key, timeout=timeout))
 
     def counter(self, key: Key) -> "TransactionCounter":
         """Return a counter. Adding to it does not read it, so transactions that only add do not conflict.
@@ -158,13 +158,13 @@ class TransactionCounter(Handle):
 
     def add(self, amount: int = 1, *, timeout: float | str | None = None) -> None:
         """Add an integer, which may be negative, at the commit."""
-        self._thread.run(self._inner.add(amount, timeout=timeout))
+        self._thread.run_direct(self._inner.add(amount, timeout=timeout))
 
     def value(self, *, timeout: float | str | None = None) -> int:
         """Return the sum as seen by the transaction; 0 if the counter does not exist. Raises WrongType if the key is
         no counter.
         """
-        return self._thread.run(self._inner.value(timeout=timeout))
+        return self._thread.run_direct(self._inner.value(timeout=timeout))
 
 
 class Transaction(TransactionSpace[V]):
@@ -220,11 +220,11 @@ class Transaction(TransactionSpace[V]):
         written), and TransactionExpired, ValueTooLarge, WrongType, Unavailable. In these cases nothing was written.
         After DeadlineExceeded and OutcomeUnknown the commit may have taken effect: check with `outcome(error)`.
         """
-        self._thread.run(self._inner.commit(timeout=timeout))
+        self._thread.run_direct(self._inner.commit(timeout=timeout))
 
     def rollback(self) -> None:
         """Discard all changes. No effect if the transaction has ended."""
-        self._thread.run(self._inner.rollback())
+        self._thread.run_direct(self._inner.rollback())
 
     def __enter__(self) -> Self:
         return self

@@ -1,13 +1,14 @@
 """One attempt of a transaction: reads rows, acquires locks, and commits or rolls back."""
 
 from asyncio import Future, TimerHandle, gather, wait
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from kvstore.client.options import Acks, WriteMode
-from kvstore.client.rpc.bulk import acquire_capacity, cancel_all
-from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, OPERATION_BYTES, copy_error
+from kvstore.client.rpc.bulk import cancel_all
+from kvstore.client.rpc.in_flight_limit import acquire_capacity
+from kvstore.client.rpc.request_batch import CALL_BYTES_MAX, OPERATION_BYTES, RequestBatch, copy_error
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import Range
@@ -143,6 +144,7 @@ class Attempt:
         """The error that ended it."""
         self._commit: Future[Any] | None = None
         """The pending commit, once it may have been sent."""
+        self._commits_directly = False
         self._operation: OpenOperation | None = None
         self._locked: dict[GroupId, Route] = {}
         self._exclusive: set[RoutedKey] = set()
@@ -173,6 +175,10 @@ class Attempt:
     def is_open(self) -> bool:
         has_failed = self._error is not None or self.read_write_set.refusal is not None
         return not self.end_state and not has_failed and self.runtime.clock() < self.expires_at
+
+    def takes_no_locks(self) -> bool:
+        """Return whether it may run on a calling thread: the event loop releases locks on its own."""
+        return self.strategy is not _PESSIMISTIC
 
     def check(self, route: Route | None = None) -> None:
         """Raise an error if the transaction cannot continue: InvalidRequest, TransactionExpired, WrongMode or the
@@ -234,6 +240,8 @@ class Attempt:
             return apply_own_write(key, None, own)
         is_checked = exclusive or self.is_serializable
         locks = is_checked and self.strategy is _PESSIMISTIC
+        if locks and self.runtime.direct_calls.is_current():  # the keyspace has just chosen the strategy
+            await self.runtime.direct_calls.move_to_loop()
         if locks and not exclusive:
             exclusive = (route.info.name, key) in self._written
         try:
@@ -286,13 +294,17 @@ class Attempt:
         if self.expires_at < deadline:
             deadline = self.expires_at
         try:
-            await self.acquire_capacity(route, weight, deadline)
             row: Any
             if locks:
+                await self.acquire_capacity(route, weight, deadline)
                 (row,), stamp = await self._lock(route, key, deadline, weight, exclusive)
             else:  # batched with all other reads of the same snapshot
                 batcher = runtime.batchers.snapshot_reads(route, self.as_of)
-                row, receipt = await batcher.add(key, deadline, weight)
+                if self._locked:
+                    await self.acquire_capacity(route, weight, deadline)
+                    row, receipt = await batcher.add(key, deadline, weight)
+                else:
+                    row, receipt = await batcher.submit(key, deadline)
                 stamp = receipt.stamp
         finally:
             if is_first:
@@ -331,7 +343,9 @@ class Attempt:
         target = None if is_contended else route.common_target((group,))
         if target is None:
             return lock_key(runtime, route, key, lock, weight, deadline, left_s)
-        batch = runtime.batchers.open_batches(LockBatch).get(target) or LockBatch(runtime, route, target, deadline)
+        batch = runtime.batchers.open_batches(LockBatch).get(target)
+        if batch is None:
+            batch = LockBatch(runtime, route, target, deadline).open()
         return batch.add((key, lock, left_s), weight, deadline)
 
     def _lock_request(self, exclusive: bool, keys: KeyRange | None = None) -> tuple[LockRequest, float]:
@@ -440,7 +454,7 @@ class Attempt:
                 self.end_state = "was not committed"
             raise
         except BaseException:  # cancelled
-            if self._commit is None and self._operation is not None:  # nothing was sent
+            if self._commit is None and self._operation is not None and not self._commits_directly:  # nothing was sent
                 self.end_state = "was not committed"
             raise
         finally:
@@ -477,26 +491,41 @@ class Attempt:
         for group in [group for group in self._locked if group not in shares]:  # of reads that were cancelled
             release_locks(runtime, self._locked.pop(group), group, OperationId(ids.client, sequence))
         route, _ = next(iter(self.read_write_set.writes))
-        await self.acquire_capacity(route, size, deadline)
-        self._commit = self._send_commit(route, shares, size, deadline)
-        if self._locked:  # a cancellation must not reach the commit; `shield` would log its error in Python 3.14
-            await wait((self._commit,))
-        result = await self._commit
+        if runtime.direct_calls.is_current():
+            result = await self._commit_directly(route, shares, size, deadline)
+        else:
+            await self.acquire_capacity(route, size, deadline)
+            self._commit = self._send_commit(route, shares, size, deadline)
+            if self._locked:  # a cancellation must not reach the commit; `shield` would log its error in Python 3.14
+                await wait((self._commit,))
+            result = await self._commit
         if result.status != _WRITTEN:
             raise error_of_result(result, list(shares.values()))
+
+    def _commit_directly(self, route: Route, shares: Shares, size: int, deadline: float) -> Awaitable[Result]:
+        """Send the commit from the calling thread, in the form that `_send_commit` would choose."""
+        acks = self._mode_of(route).acks
+        target = _batch_target(route, shares, size, acks)
+        request: RequestBatch
+        if target is None:
+            request = commit_request(route, shares, deadline, acks)
+        else:
+            request = Commits(self.runtime, route, target, deadline, acks).with_only(shares)
+        request.size = size
+        self._commits_directly = True
+        return self.runtime.direct_calls.call(request)
 
     def _send_commit(self, route: Route, shares: Shares, size: int, deadline: float) -> "Future[Result]":
         """Add the commit to the batch of its Raft group, or send it in a call of its own."""
         runtime, acks = self.runtime, self._mode_of(route).acks
-        is_alone = size >= CALL_BYTES_MAX or acks == _ALL or route.info.acks == Acks.ALL
-        target = None if is_alone else route.common_target(shares)
+        target = _batch_target(route, shares, size, acks)
         if target is not None:
             batch: Commits | None = runtime.batchers.open_batches(Commits).get(target)
             if batch is not None and batch.size + size > CALL_BYTES_MAX:  # a node's queue may take no more
                 batch.seal()
                 batch = None
             if batch is None:
-                batch = Commits(runtime, route, target, deadline, acks)
+                batch = Commits(runtime, route, target, deadline, acks).open()
             return batch.add(shares, size, deadline)
         request = commit_request(route, shares, deadline, acks)
         request.size = size
@@ -507,11 +536,9 @@ class Attempt:
     async def _write_one(self, route: Route, command: Command, condition: int, stamp: int, deadline: float) -> None:
         """Commit a transaction with a single key as a compare-and-set, which is batched with other writes."""
         runtime, key, value = self.runtime, command.key, command.value
-        weight = len(key) + len(value) + OPERATION_BYTES
-        await acquire_capacity(runtime, route, 1, weight, deadline)
         batcher = runtime.batchers.writes(route, self._mode_of(route))
         try:
-            await batcher.add(command.kind, key, value, condition, stamp, deadline, b"", command.ttl_ms)
+            await batcher.submit(command.kind, key, value, condition, stamp, deadline, b"", command.ttl_ms)
         except PreconditionFailed:
             raise conflict_error(key) from None
 
@@ -569,6 +596,12 @@ class Attempt:
         if self._timer is not None:
             self.runtime.before_close.pop(self._on_client_close, None)
             self._timer.cancel()
+
+
+def _batch_target(route: Route, shares: Shares, size: int, acks: int) -> GroupId | None:
+    """Return the target of the `Commits` that may carry a commit; None if it needs a call of its own."""
+    is_alone = size >= CALL_BYTES_MAX or acks == _ALL or route.info.acks == Acks.ALL
+    return None if is_alone else route.common_target(shares)
 
 
 def snapshot_gone(key: bytes) -> TransactionConflict:

@@ -16,7 +16,7 @@ from itertools import count
 from math import inf
 from typing import Final
 
-from kvstore.client.rpc.bulk import acquire_capacity
+from kvstore.client.rpc.in_flight_limit import acquire_capacity
 from kvstore.client.rpc.request_batch import OPERATION_BYTES
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime

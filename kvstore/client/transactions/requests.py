@@ -10,7 +10,7 @@ single partition, or of a group that carries the whole keyspace (`node/leader/se
 
 from asyncio import Future, gather
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, TypeVar
 
 from kvstore.client.options import ReadMode
 from kvstore.client.rpc.batching import LATEST, ReadBatcher
@@ -97,14 +97,22 @@ class SharedCall(RequestBatch, Generic[T]):
     spans = proves_leader = True
     bytes_max: ClassVar[int]
 
-    def __init__(
-        self, runtime: ClientRuntime, route: Route, target: GroupId, deadline: float, open_batches: dict[GroupId, Any]
-    ) -> None:
-        """Open the batch of a target (`Route.common_target`), and queue it."""
+    def __init__(self, runtime: ClientRuntime, route: Route, target: GroupId, deadline: float) -> None:
+        """`target` is from `Route.common_target`."""
         super().__init__(route, target, deadline)
         self._runtime, self._operations = runtime, list[T]()
-        self.open_batches, open_batches[target] = open_batches, self
-        runtime.dispatcher.enqueue(self)
+
+    def open(self) -> Self:
+        """Make it the open batch of its target, and queue it."""
+        self.open_batches = self._runtime.batchers.open_batches(type(self))
+        self.open_batches[self.group] = self
+        self._runtime.dispatcher.enqueue(self)
+        return self
+
+    def with_only(self, operation: T) -> Self:
+        """Make it a complete batch of one operation, which has no future yet."""
+        self._operations.append(operation)
+        return self
 
     def add(self, operation: T, size: int, deadline: float) -> Future[Any]:
         """Add an operation. The caller has acquired its size from the in-flight limit."""
@@ -158,9 +166,6 @@ class LockBatch(SharedCall[tuple[bytes, LockRequest, float]]):
     __slots__ = ()
 
     bytes_max = LOCK_BATCH_BYTES_MAX
-
-    def __init__(self, runtime: ClientRuntime, route: Route, target: GroupId, deadline: float) -> None:
-        super().__init__(runtime, route, target, deadline, runtime.batchers.open_batches(LockBatch))
 
     def fill(self, call: pb.Call) -> None:
         keys, locks, _ = zip(*self._operations, strict=True)
@@ -276,11 +281,14 @@ class Commits(SharedCall[Shares]):
 
     def __init__(self, runtime: ClientRuntime, route: Route, target: GroupId, deadline: float, acks: int) -> None:
         self._acks = acks
-        super().__init__(runtime, route, target, deadline, runtime.batchers.open_batches(Commits))
+        super().__init__(runtime, route, target, deadline)
 
     def fill(self, call: pb.Call) -> None:
         call.write.commands = encode(CommitBatch(self._operations))
         call.write.acks = self._acks  # type: ignore[assignment]  # the number of an enum; the stub wants the enum
+
+    def is_ended_by(self, reply: pb.Reply) -> bool:
+        return None not in decode_commit_results(reply.results)
 
     def settle(self, reply: pb.Reply) -> None:
         self._set_results(decode_commit_results(reply.results))
@@ -305,6 +313,7 @@ async def validate_reads(attempt: "Attempt", deadline: float) -> None:
         return
     if attempt.reads_snapshot and _is_ordered_by_one_log(attempt):
         return
+    await attempt.runtime.direct_calls.move_to_loop()
     await _compare(attempt, deadline, LATEST)
     if read.ranges or 0 in read.checks.values():
         try:

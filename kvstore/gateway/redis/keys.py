@@ -17,7 +17,7 @@ from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace, begin_attempt
 from kvstore.client.options import Options, TransactionLevel, TransactionStrategy
 from kvstore.client.rpc.batching import LATEST
-from kvstore.client.rpc.bulk import acquire_capacity
+from kvstore.client.rpc.in_flight_limit import acquire_capacity
 from kvstore.client.rpc.read_requests import MultiGetCall, reads_may_span
 from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX, OPERATION_BYTES, RequestBatch
 from kvstore.client.rpc.routing import Route

@@ -341,6 +341,9 @@ class Metrics:
         self.steps = Count("kvstore_steps", "Steps of the node.", self.registry)
         self.sessions = self._counter("kvstore_sessions", "Client sessions opened.")
         self.framed_sessions = self._counter("kvstore_framed_sessions", "Sessions that moved to the framed endpoint.")
+        self.direct_connections = self._counter(
+            "kvstore_direct_connections", "Direct connections that synchronous clients have opened."
+        )
         self.login_failures = self._counter("kvstore_login_failures", "Logins that failed, by method.", ["method"])
         for method in ("password", "token", "certificate"):
             self.login_failures.labels(method)

@@ -40,6 +40,8 @@ class FramedEndpoint:
         self._servers: list[asyncio.Server | TlsListener] = []
         self._is_encrypted = False
         self._sessions: dict[bytes, ServerSession] = {}
+        self._direct_sessions: dict[bytes, ServerSession] = {}
+        """The sessions by their tickets, and by their direct tickets."""
 
     async def open(self, host: str, port: int, grpc_port: int, tls: NodeTls | None = None) -> None:
         """Listen on the addresses of the host; with port 0, on a port of the kernel's choice. Raises OSError if no
@@ -60,15 +62,30 @@ class FramedEndpoint:
         """See `kvstore.server.sessions.session.FramedOffers`."""
         if not self.port:
             return None
-        ticket = secrets.token_bytes(TOKEN_BYTES)
-        self._sessions[ticket] = session
-        return pb.FramedOffer(
-            port=self.port, greeting=self.greeting, ticket=ticket, grpc_port=self._grpc_port, tls=self._is_encrypted
+        offer = pb.FramedOffer(
+            port=self.port,
+            greeting=self.greeting,
+            ticket=secrets.token_bytes(TOKEN_BYTES),
+            direct_ticket=secrets.token_bytes(TOKEN_BYTES),
+            grpc_port=self._grpc_port,
+            tls=self._is_encrypted,
         )
+        self._sessions[offer.ticket] = self._direct_sessions[offer.direct_ticket] = session
+        return offer
 
-    def withdraw(self, ticket: bytes) -> ServerSession | None:
-        """Make a ticket invalid. Return its session, if it was valid."""
-        return self._sessions.pop(ticket, None)
+    def withdraw(self, offer: pb.FramedOffer) -> None:
+        """Make the tickets of an offer invalid."""
+        self._sessions.pop(offer.ticket, None)
+        del self._direct_sessions[offer.direct_ticket]
+
+    def admit(self, ticket: bytes, connection: "FramedConnection") -> ServerSession | None:
+        """Give a connection to the session of its ticket. Return the session that reads it; None if there is none."""
+        if ticket in self._direct_sessions:
+            return self._direct_sessions[ticket].open_direct(connection)
+        session = self._sessions.pop(ticket, None)
+        if session is not None:
+            session.attach(connection)
+        return session
 
     def close(self) -> None:
         """Stop listening and close all connections."""
@@ -129,13 +146,11 @@ class FramedConnection(asyncio.Protocol):
         ticket = self._reader.take_token()
         if ticket is None:
             return
-        self._session = self._endpoint.withdraw(ticket)
+        self._abort_timer.cancel()
+        self._endpoint.strangers.remove("framed", self._address)
+        self._session = self._endpoint.admit(ticket, self)
         if self._session is None:
             self.abort()
-        else:
-            self._abort_timer.cancel()
-            self._endpoint.strangers.remove("framed", self._address)
-            self._session.attach(self)
 
     def _pass_requests(self) -> None:
         """Pass the complete messages to the session. Stop reading if it takes none now."""

@@ -1,6 +1,7 @@
 """Session of one client: calls come in, replies go out, many of each per message.
 
 A session begins on a gRPC stream and may move to a framed TCP connection. The replies of a step leave in one message.
+The direct connection of a synchronous client is served by a second `ServerSession`, without handshake and rings.
 
 A client that does not read its replies cannot fill the node's memory. Above one limit of unread replies, no further
 message of that client is read. Above a higher limit (per client, or for all clients together), its reads are answered
@@ -90,8 +91,8 @@ class FramedOffers(Protocol):
         """Return an offer with a ticket for the session; None if the endpoint is not open."""
         ...
 
-    def withdraw(self, ticket: bytes) -> object:
-        """Make a ticket invalid."""
+    def withdraw(self, offer: pb.FramedOffer) -> None:
+        """Make the tickets of an offer invalid."""
         ...
 
 
@@ -99,7 +100,14 @@ class ServerSession:
     """Submits the calls of a client to the node, and queues the replies until its stream can take them."""
 
     def __init__(
-        self, runtime: "NodeRuntime", stream: SessionStream, offers: FramedOffers | None, caller: Caller, share: Share
+        self,
+        runtime: "NodeRuntime",
+        stream: SessionStream,
+        offers: FramedOffers | None,
+        caller: Caller,
+        share: Share,
+        *,
+        is_direct: bool = False,
     ) -> None:
         self._runtime, self._offers, self._caller, self._share = runtime, offers, caller, share
         self._calls: deque[tuple[pb.Call, float]] = deque()
@@ -110,7 +118,9 @@ class ServerSession:
         """The gRPC stream, then the framed connection."""
         self.stream = stream
         """The stream that carries the messages now."""
-        self._ticket = b""
+        self._offer: pb.FramedOffer | None = None
+        self._direct: ServerSession | None = None
+        """Serves the direct connection."""
         self._wants_to_move = False
         self._replies: deque[tuple[int, int, Answer]] = deque()
         """Replies that wait to be written: size in bytes, id of the call, and response."""
@@ -121,7 +131,8 @@ class ServerSession:
         self._writing_bytes = 0
         self._all_unread_bytes_max = runtime.config.limits.queue_bytes_max
         self._is_flush_due = False
-        self._is_welcomed = False
+        self._is_direct = is_direct
+        self._is_welcomed = is_direct
         self._welcome: pb.SessionWelcome | None = None
         """The welcome, until it is sent."""
         self._rings = RingFeed(wants_deltas=False)
@@ -134,7 +145,8 @@ class ServerSession:
             name: runtime.metrics.request_seconds.labels(name)
             for name in ("write", "read", "page", "history", "outcome")
         }
-        runtime.metrics.sessions.inc()
+        if not is_direct:
+            runtime.metrics.sessions.inc()
         runtime.watch_ring(self._on_ring)
         runtime.gate.watch(self._on_access_change)
 
@@ -217,7 +229,7 @@ class ServerSession:
         offer = self._offers.offer(self) if self._offers is not None and request.hello.wants_framed else None
         if offer is not None:
             welcome.framed.CopyFrom(offer)
-            self._ticket = offer.ticket
+            self._offer = offer
         self._rings.wants_deltas = request.hello.wants_ring_deltas
         self._is_welcomed, self._welcome, self._must_send_ring = True, welcome, True
         self.flush()
@@ -236,6 +248,16 @@ class ServerSession:
             self._runtime.metrics.framed_sessions.inc()
             self.flush()
             self._runtime.loop.call_soon(self.stream.resume_reading)
+
+    def open_direct(self, stream: SessionStream) -> "ServerSession | None":
+        """Serve a direct connection, in place of an earlier one. Return None if this session is ending."""
+        if self._is_ending:
+            return None
+        if self._direct is not None:
+            self._direct.close("another direct connection has replaced it")
+        self._runtime.metrics.direct_connections.inc()
+        self._direct = ServerSession(self._runtime, stream, None, self._caller, self._share, is_direct=True)
+        return self._direct
 
     # ── replies ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -267,7 +289,7 @@ class ServerSession:
         self._runtime.unread_bytes += size
 
     def _on_ring(self) -> None:
-        if not self._is_welcomed:
+        if not self._is_welcomed or self._is_direct:
             return
         keyspaces = 0 if self._rings.wants_deltas else len(self._runtime.node.replicas.metadata.keyspaces)
         extra_intervals = keyspaces // KEYSPACES_PER_INTERVAL
@@ -334,6 +356,8 @@ class ServerSession:
         """Accept no more calls, write the queued replies and the refusal, then close."""
         if not self._is_ending:
             self._is_ending, self._refusal = True, refusal
+            if self._direct is not None:
+                self._direct.end(refusal)
             self.flush()
 
     def close(self, broken: str = "") -> None:
@@ -346,8 +370,10 @@ class ServerSession:
         self._calls.clear()
         if self._lock_requests:
             self._runtime.submit(RequestsAbandoned(tuple(self._lock_requests.values())))
-        if self._offers is not None:
-            self._offers.withdraw(self._ticket)
+        if self._offers is not None and self._offer is not None:
+            self._offers.withdraw(self._offer)
+        if self._direct is not None:
+            self._direct.close(broken)
         self._count_unread(-self._unread_bytes)
         self._replies.clear()
         for stream in self._streams:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.client.rpc.batching import InFlightLimit
+from kvstore.client.rpc.in_flight_limit import InFlightLimit
 from kvstore.core.errors import ClientClosed, DeadlineExceeded, KvError
 from kvstore.testing import SimCluster
 from tests.support.client.virtual_time import run, turns

@@ -1,11 +1,10 @@
-"""Puts to an embedded database bypass messages, and keep all guarantees of requests."""
+"""Puts to an embedded database keep all guarantees of requests."""
 
 import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -14,13 +13,11 @@ from kvstore.core.errors import (
     ClientClosed,
     DeadlineExceeded,
     EmptyKey,
-    KvError,
     OutcomeUnknown,
-    Overloaded,
     PreconditionFailed,
     ValueTooLarge,
 )
-from kvstore.local.embedded import Database, EmbeddedTransport
+from kvstore.local.embedded import Database
 from kvstore.local.process import wait_until
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.storage.journal import Journal
@@ -60,10 +57,8 @@ def runtime_of(db: Database) -> NodeRuntime:
     return runtime
 
 
-def test_a_put_starts_no_task_and_is_on_disk(db: Database, disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
-    with monkeypatch.context() as patched:
-        patched.setattr("kvstore.client.sync.loop_thread._CoroutineCall", None)
-        version = db.put("key", b"value")
+def test_a_put_is_on_disk(db: Database, disk: Disk) -> None:
+    version = db.put("key", b"value")
     assert disk.syncs == 1 and db.read("key").version == version
     assert db.put("key", b"next", if_version=version) > version
     with pytest.raises(PreconditionFailed):
@@ -103,28 +98,6 @@ def test_a_slow_disk_delays_neither_deadlines_nor_other_requests(db: Database, d
     assert late.value.key == b"key"
     hung.set()
     assert wait_until(lambda: db.outcome(late.value).written, 20) and db.get("key") == b"value"
-
-
-def test_a_failed_attempt_is_repeated_with_its_operation_id(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One attempt wrote nothing, another one wrote: the key changes once."""
-    write = EmbeddedTransport.write
-
-    def refused(link: EmbeddedTransport, *arguments: Any) -> None:
-        arguments[4](b"", 0, Overloaded("try again", retry_after_ms=1))
-
-    def interrupted(link: EmbeddedTransport, *arguments: Any) -> None:
-        on_answer = arguments[4]
-
-        def lose(results: bytes, stamp: int, error: KvError | None) -> None:
-            on_answer(b"", 0, OutcomeUnknown("the answer was lost"))
-
-        write(link, *arguments[:4], lose, arguments[5])
-
-    for attempt in (refused, interrupted):
-        monkeypatch.setattr(EmbeddedTransport, "write", attempt)
-        version = db.put("key", attempt.__name__.encode())
-        assert [record.version for record in db.history("key", limit=1)] == [version]
-    assert [record.value for record in db.history("key")] == [b"interrupted", b"refused"]
 
 
 def test_a_database_that_is_closed_answers_every_put(db: Database, disk: Disk) -> None:

@@ -1,0 +1,274 @@
+"""Direct channel: a second framed connection of a session, on which a calling thread blocks (`direct_calls.py`).
+
+It carries one call at a time, and no rings. The event loop opens it, and reads the replies for which the calling thread
+has stopped waiting. `FramedOffer` in kv.proto has the protocol.
+
+One thread at a time owns the socket: the one that has taken it out of a list, which is atomic. Only the owner closes
+it, so no thread can use a descriptor that belongs to another file by now.
+"""
+
+import asyncio
+import logging
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from math import inf
+from ssl import SSLContext, SSLWantReadError
+from time import monotonic
+from traceback import walk_tb
+from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
+
+from kvstore.core.errors import KvError, NotConnected
+from kvstore.system.sockets import set_tcp_options
+from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.client_messages import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
+
+WAIT_S: Final = 0.05
+"""Seconds for which a calling thread waits for a reply. That is less than any timeout of `request_timeouts.py`."""
+OPEN_AFTER_CALLS: Final = 4
+"""The channel is opened after this many calls that could have used it: a short script gains nothing from it."""
+CONNECT_S_MAX: Final = 5.0
+"""Seconds for the framed endpoint to accept a connection and send its greeting."""
+RECONNECT_S: Final = 5.0
+"""Seconds after a failure to connect in which no other attempt is made."""
+IDLE_S: Final = 1.0
+"""After this many seconds without a call, the socket is checked before it is used: a proxy may have closed it."""
+STALLED_S: Final = 1.0
+"""A transfer has stalled if it has not advanced for this many seconds."""
+_RECEIVE_BYTES: Final = 32 << 10
+
+log = logging.getLogger("kvstore.client")
+
+
+class DirectEndpoint(NamedTuple):
+    """Where the framed connection of the session leads, and how it was made."""
+
+    address: tuple[Any, ...]
+    """The socket address: two fields for IPv4, four for IPv6."""
+    host: str
+    """The name that the certificate must have."""
+    tls: SSLContext | None
+    offer: pb.FramedOffer
+    tcp_options: dict[str, int]
+
+
+class DirectChannel:
+    """`is_ready` and `exchange` are for the calling thread, everything else is for the event loop."""
+
+    def __init__(self, on_reply: Callable[[pb.SessionReply], None], on_lost: Callable[[KvError], None]) -> None:
+        """The functions get a late reply, or the reason why it will not come."""
+        self._on_reply = on_reply
+        self._on_lost = on_lost
+        self.endpoint: DirectEndpoint | None = None
+        """None until the session has a framed connection, and with a node that offers no direct one."""
+        self._idle: list[_Socket] = []
+        self._unanswered: list[_Socket] = []
+        """The socket, from the end of `exchange` until `read_late_reply`."""
+        self._task: asyncio.Task[None] | None = None
+        """Owns the socket while it connects, or reads a late reply."""
+        self._missed_calls = 0
+        self._retry_at = -inf
+        self._advanced_at = -inf
+        self._is_closed = False
+
+    # --- on the calling thread ----------------------------------------------------------------------------------------
+
+    @property
+    def is_ready(self) -> bool:
+        return bool(self._idle)
+
+    def exchange(self, request: pb.SessionRequest) -> pb.SessionReply | None:
+        """Send a request and return the reply. After None, `read_late_reply` must follow.
+
+        Raises NotConnected if the node cannot have received the whole request.
+        """
+        try:
+            owned = self._idle.pop()
+        except IndexError:
+            raise NotConnected("the direct connection is closed") from None
+        try:
+            owned.send(request)
+            reply = owned.wait_for_reply()
+        except BaseException:  # also Ctrl-C, after which a part of a frame may be missing
+            owned.socket.close()
+            raise
+        (self._unanswered if reply is None else self._idle).append(owned)
+        if self._is_closed:
+            self._close_unowned()
+        return reply
+
+    # --- on the event loop --------------------------------------------------------------------------------------------
+
+    def on_missed(self) -> None:
+        """Count a call that found the channel not ready, and connect if that is due."""
+        self._missed_calls += 1
+        is_in_use = self.is_ready or (self._task is not None and not self._task.done())
+        if self.endpoint is None or self._is_closed or is_in_use:
+            return
+        if socket.socket.__module__ != "socket":  # a socket of gevent or eventlet cannot change its thread
+            return
+        if self._missed_calls >= OPEN_AFTER_CALLS and monotonic() >= self._retry_at:
+            self._close_unowned()
+            self._task = asyncio.create_task(self._connect(self.endpoint))
+
+    async def _connect(self, endpoint: DirectEndpoint) -> None:
+        try:
+            async with asyncio.timeout(CONNECT_S_MAX):
+                self._idle.append(await _Socket.connect(endpoint))
+        except OSError as error:
+            log.debug("no direct connection to %s: %r", endpoint.host, error)
+            self._retry_at = monotonic() + RECONNECT_S
+
+    def read_late_reply(self) -> None:
+        """Keep waiting for the reply that `exchange` has not returned."""
+        if self._unanswered:
+            self._task = asyncio.create_task(self._read_late_reply())
+
+    async def _read_late_reply(self) -> None:
+        owned = self._unanswered.pop()
+        try:
+            owned.socket.setblocking(False)
+            while (reply := owned.reader.take_message()) is None:
+                if owned.reader.buffer:
+                    self._advanced_at = monotonic()
+                await owned.when_readable(owned.receive)
+        except (OSError, KvError) as error:
+            owned.socket.close()
+            self._on_lost(error if isinstance(error, KvError) else NotConnected("the connection was closed"))
+        except BaseException:
+            owned.socket.close()
+            raise
+        else:
+            self._advanced_at = -inf
+            owned.socket.settimeout(WAIT_S)
+            self._idle.append(owned)
+            self._on_reply(reply)
+
+    def is_transferring(self) -> bool:
+        """Return whether a late reply is partly received, and has not stalled."""
+        return monotonic() - self._advanced_at < STALLED_S
+
+    async def close(self) -> None:
+        self._is_closed = True
+        if self._task is not None and self._task.cancel():
+            await asyncio.wait([self._task])
+        self._close_unowned()
+
+    def _close_unowned(self) -> None:
+        for place in (self._idle, self._unanswered):
+            with suppress(IndexError):
+                place.pop().socket.close()
+
+
+@runtime_checkable
+class HasDirectChannel(Protocol):
+    """A transport that calling threads can use."""
+
+    direct_channel: DirectChannel
+
+
+class _Socket:
+    """A socket with its received bytes. It blocks for `WAIT_S` at most, and not at all while the event loop owns it."""
+
+    def __init__(self, family: int) -> None:
+        self.socket = socket.socket(family)
+        self.reader = SessionFrameReader(pb.SessionReply, RESPONSE_BYTES_MAX)
+        self._sent_at = -inf
+
+    @classmethod
+    async def connect(cls, endpoint: DirectEndpoint) -> "_Socket":
+        """Connect, check the greeting and send the ticket. Raises OSError."""
+        new = cls(socket.AF_INET if len(endpoint.address) == 2 else socket.AF_INET6)
+        try:
+            await new._handshake(endpoint)
+        except BaseException:
+            new.socket.close()
+            raise
+        return new
+
+    async def _handshake(self, endpoint: DirectEndpoint) -> None:
+        loop = asyncio.get_running_loop()
+        self.socket.setblocking(False)
+        set_tcp_options(self.socket, endpoint.tcp_options)
+        with suppress(BlockingIOError):  # uvloop's `sock_connect` may start threads, with which forked children crash
+            self.socket.connect(endpoint.address)
+        await self._wait(loop.add_writer, loop.remove_writer)
+        self.socket.getpeername()  # raises if the attempt has failed
+        if endpoint.tls is not None:
+            secure = endpoint.tls.wrap_socket(self.socket, server_hostname=endpoint.host, do_handshake_on_connect=False)
+            self.socket = secure
+            await self.when_readable(secure.do_handshake)
+        while (greeting := self.reader.take_token()) is None:
+            await self.when_readable(self.receive)
+        if greeting != endpoint.offer.greeting:
+            raise ConnectionError("it belongs to another process")
+        self.socket.sendall(endpoint.offer.direct_ticket)
+        self.socket.settimeout(WAIT_S)
+
+    def send(self, request: pb.SessionRequest) -> None:
+        """Send a request. Raises NotConnected."""
+        now = monotonic()
+        try:
+            if now - self._sent_at > IDLE_S:
+                self._check_open()
+            self.socket.sendall(encode_session_frame(request))
+        except OSError as error:
+            if _is_from_signal_handler(error):
+                raise
+            raise NotConnected(f"the direct connection failed: {error}") from error
+        self._sent_at = now
+
+    def _check_open(self) -> None:
+        self.socket.setblocking(False)
+        try:
+            self.receive()
+        except (BlockingIOError, SSLWantReadError):
+            self.socket.settimeout(WAIT_S)
+        else:
+            raise ConnectionError("the node has ended the session")
+
+    def wait_for_reply(self) -> pb.SessionReply | None:
+        """Return the reply; None if it is late or the connection has failed, which the next `receive` then reports."""
+        try:
+            while True:
+                self.receive()
+                reply = self.reader.take_message()
+                if reply is not None or monotonic() - self._sent_at > WAIT_S:
+                    return reply
+        except OSError as error:
+            if _is_from_signal_handler(error):
+                raise
+            return None
+        except KvError:
+            with suppress(OSError):
+                self.socket.shutdown(socket.SHUT_RDWR)
+            return None
+
+    def receive(self) -> None:
+        """Add received bytes to the reader. Raises OSError."""
+        data = self.socket.recv(_RECEIVE_BYTES)
+        if not data:
+            raise ConnectionError("the connection was closed")
+        self.reader.buffer += data
+
+    async def when_readable(self, step: Callable[[], None]) -> None:
+        """Repeat a step until it no longer lacks input."""
+        loop = asyncio.get_running_loop()
+        while True:
+            try:
+                return step()
+            except (BlockingIOError, SSLWantReadError):
+                await self._wait(loop.add_reader, loop.remove_reader)
+
+    async def _wait(self, watch: Callable[[int, Callable[[], None]], None], unwatch: Callable[[int], object]) -> None:
+        ready = asyncio.Event()
+        watch(self.socket.fileno(), ready.set)
+        try:
+            await ready.wait()
+        finally:
+            unwatch(self.socket.fileno())
+
+
+def _is_from_signal_handler(error: OSError) -> bool:
+    """Return whether the application has raised an error. Handlers of SIGALRM often raise TimeoutError."""
+    return any(frame.f_globals.get("__name__") not in (__name__, "ssl") for frame, _ in walk_tb(error.__traceback__))

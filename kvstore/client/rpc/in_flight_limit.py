@@ -1,0 +1,166 @@
+"""In-flight limit: bounds the number and size of outstanding operations, and so the memory under overload."""
+
+from asyncio import AbstractEventLoop, Future
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from kvstore.client.rpc.routing import Route
+from kvstore.core.errors import ClientClosed, KvError, UnknownKeyspace
+
+if TYPE_CHECKING:
+    from kvstore.client.rpc.runtime import ClientRuntime
+
+OPERATIONS_MAX = 10_000
+BYTES_MAX = 64 << 20
+
+
+class InFlightLimit:
+    """A semaphore for operations and bytes. Callers that would exceed the limit wait in order of arrival."""
+
+    __slots__ = ("_bytes_max", "_operations_max", "_waiters", "bytes_free", "operations_free")
+
+    def __init__(self, operations_max: int = OPERATIONS_MAX, bytes_max: int = BYTES_MAX) -> None:
+        self._operations_max, self._bytes_max = operations_max, bytes_max
+        self.clear()
+
+    def clear(self) -> None:
+        """Reset the limit: nothing is in flight and no caller waits."""
+        self.operations_free, self.bytes_free = self._operations_max, self._bytes_max
+        self._waiters: deque[tuple[int, int, float, Future[None]]] = deque()
+
+    def try_acquire(self, operations: int, size: int) -> bool:
+        """Acquire capacity if it is available without waiting. Returns whether it was."""
+        operations_free, bytes_free = self.operations_free - operations, self.bytes_free - size
+        if self._waiters or ((operations_free < 0 or bytes_free < 0) and not self._fits(operations, size)):
+            return False
+        self.operations_free, self.bytes_free = operations_free, bytes_free
+        return True
+
+    def acquire_now(self, operations: int, size: int) -> None:
+        """Acquire capacity unconditionally: for operations in flight that are sent in another form."""
+        self.operations_free -= operations
+        self.bytes_free -= size
+
+    def try_acquire_reserve(self, operations: int, size: int) -> bool:
+        """Acquire capacity ahead of waiting callers, up to twice the limit: for operations that must not wait for
+        those in flight. Returns whether it was acquired.
+        """
+        if self.operations_free - operations < -self._operations_max or self.bytes_free - size < -self._bytes_max:
+            return False
+        self.acquire_now(operations, size)
+        return True
+
+    def is_over_half(self, operations: int, size: int) -> bool:
+        """Return whether this is more than half of the limit."""
+        return 2 * operations > self._operations_max or 2 * size > self._bytes_max
+
+    def _fits(self, operations: int, size: int) -> bool:
+        """Return whether this fits now. Operations larger than the whole limit fit when nothing else is in flight."""
+        if self.operations_free == self._operations_max:
+            return True
+        return self.operations_free >= operations and self.bytes_free >= size
+
+    async def acquire(self, operations: int, size: int, deadline: float, loop: AbstractEventLoop) -> None:
+        """Wait in line and acquire capacity. Raises the error that is given to `expire` or `close`."""
+        turn: Future[None] = loop.create_future()
+        self._waiters.append((operations, size, deadline, turn))
+        try:
+            await turn
+        except BaseException:
+            if turn.done() and not turn.cancelled() and turn.exception() is None:
+                self.release(operations, size)  # cancelled after the capacity was acquired
+            else:
+                self._wake_waiters()
+            raise
+
+    def release(self, operations: int, size: int) -> None:
+        """Release capacity."""
+        self.operations_free += operations
+        self.bytes_free += size
+        assert self.operations_free <= self._operations_max, "more was released than acquired"
+        if self._waiters:
+            self._wake_waiters()
+
+    def _wake_waiters(self) -> None:
+        while self._waiters:
+            operations, size, _, turn = self._waiters[0]
+            if not turn.done():
+                if not self._fits(operations, size):
+                    return
+                self.acquire_now(operations, size)
+                turn.set_result(None)
+            self._waiters.popleft()
+
+    @property
+    def waiter_count(self) -> int:
+        return len(self._waiters)
+
+    def expire(self, now: float, error: Callable[[], KvError]) -> None:
+        """Fail the waiting callers whose deadline has passed."""
+        for _, _, deadline, turn in self._waiters:
+            if deadline <= now and not turn.done():
+                turn.set_exception(error())
+
+    def earliest_deadline(self, otherwise: float) -> float:
+        """Return the earliest deadline of the waiting callers."""
+        return min((deadline for _, _, deadline, turn in self._waiters if not turn.done()), default=otherwise)
+
+    def close(self, error: Callable[[], KvError]) -> None:
+        """Fail all waiting callers."""
+        for _, _, _, turn in self._waiters:
+            if not turn.done():
+                turn.set_exception(error())
+        self._waiters.clear()
+
+    def __repr__(self) -> str:
+        return (
+            f"<InFlightLimit {self.operations_free} operations, {self.bytes_free} bytes free, "
+            f"{self.waiter_count} waiting>"
+        )
+
+
+async def acquire_capacity(runtime: "ClientRuntime", route: Route, operations: int, size: int, deadline: float) -> None:
+    """Acquire capacity from the in-flight limit, waiting if necessary. Raises the errors of `wait_for_capacity`."""
+    if not route.is_valid:
+        raise invalid_route_error(runtime, route)
+    if not runtime.in_flight_limit.try_acquire(operations, size):
+        await wait_for_capacity(runtime, route, operations, size, deadline)
+
+
+async def wait_for_capacity(
+    runtime: "ClientRuntime", route: Route, operations: int, size: int, deadline: float
+) -> None:
+    """Wait for capacity and acquire it. Raises DeadlineExceeded, ClientClosed or UnknownKeyspace."""
+    limit = runtime.in_flight_limit
+    if not (_may_pass(runtime, route) and limit.try_acquire_reserve(operations, size)):
+        route.waiting_callers += 1
+        try:
+            await limit.acquire(operations, size, deadline, runtime.loop)
+        finally:
+            route.waiting_callers -= 1
+    if not route.is_valid:
+        runtime.in_flight_limit.release(operations, size)
+        raise invalid_route_error(runtime, route)
+
+
+def _may_pass(runtime: "ClientRuntime", route: Route) -> bool:
+    """Return whether a keyspace may use the reserve, because another one, which may be unavailable, fills the limit.
+
+    That one has the oldest call. But so may any keyspace when a burst begins: the first that has to wait is therefore
+    the one that has most of the limit.
+    """
+    calls = (each for each in runtime.dispatcher.pending if each.counts_towards_limit)
+    if route.waiting_callers or (oldest := next(calls, None)) is None or oldest.route is route:
+        return False
+    if runtime.in_flight_limit.waiter_count:
+        return oldest.route.waiting_callers > 0  # if not, it is the turn of those that wait
+    own = [each for each in calls if each.route is route]
+    return not runtime.in_flight_limit.is_over_half(sum(each.count for each in own), sum(each.size for each in own))
+
+
+def invalid_route_error(runtime: "ClientRuntime", route: Route) -> KvError:
+    """Return the error for a route that is no longer valid."""
+    if runtime.closed:
+        return ClientClosed()
+    return UnknownKeyspace(f"keyspace {route.info.name!r} was dropped", name=route.info.name)

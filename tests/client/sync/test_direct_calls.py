@@ -1,0 +1,274 @@
+"""The calling thread does the I/O of single requests, and the dispatcher continues after anything but an answer."""
+
+import os
+import signal
+import socket
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from itertools import count
+
+import pytest
+
+from kvstore.client.rpc import direct_channel
+from kvstore.client.rpc.direct_channel import DirectChannel
+from kvstore.client.rpc.grpc_transport import GrpcTransport
+from kvstore.client.rpc.in_flight_limit import OPERATIONS_MAX
+from kvstore.client.sync.client import Client
+from kvstore.core.errors import ClientClosed, DeadlineExceeded, OutcomeUnknown, PreconditionFailed
+from kvstore.local.process import wait_until
+from kvstore.testing import LocalCluster
+from tests.support.client.direct_calls import is_direct, until_direct
+
+pytestmark = pytest.mark.cluster
+MODES = ("leader", "leaderless", "multileader")
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(3) as cluster:
+        with cluster.client(timeout=30) as db:
+            for mode in MODES:
+                db.create_keyspace(mode, mode=mode, partitions=2, **({} if mode == "leader" else {"conflicts": "lww"}))
+            db.create_keyspace("locking", partitions=1, transactions="pessimistic")
+        yield cluster
+
+
+@pytest.fixture
+def client(cluster):
+    with cluster.client(timeout=30) as client:
+        yield client
+
+
+@pytest.fixture
+def db(client, request):
+    """Keys of this test alone, with a leader. The direct channel is open."""
+    space = client.keyspace("leader").space(f"{request.node.name}:")
+    until_direct(lambda: space.get("key"))
+    return space
+
+
+@contextmanager
+def paused(cluster, node):
+    cluster.pause(node)
+    try:
+        yield
+    finally:
+        cluster.resume(node)
+        cluster.wait_ready()
+
+
+def in_next_wait(monkeypatch, act):
+    """Call `act` with the socket instead of waiting for the next direct reply. Return the list of these sockets."""
+    wait, seen = direct_channel._Socket.wait_for_reply, []
+
+    def once(owned):
+        monkeypatch.setattr(direct_channel._Socket, "wait_for_reply", wait)
+        seen.append(owned)
+        act(owned)
+
+    monkeypatch.setattr(direct_channel._Socket, "wait_for_reply", once)
+    return seen
+
+
+def lose_reply(owned):
+    owned.socket.settimeout(30)
+    owned.socket.recv(1 << 16)
+    owned.socket.shutdown(socket.SHUT_RDWR)
+
+
+def assert_nothing_is_pending(client):
+    runtime = client._inner._runtime
+    assert wait_until(lambda: runtime.in_flight_limit.operations_free == OPERATIONS_MAX, 30)
+    assert runtime.operation_ids.answered_below() == runtime.operation_ids.last + 1
+
+
+@pytest.mark.parametrize("mode", MODES)
+@pytest.mark.usefixtures("patient_clients")
+def test_single_requests_need_no_event_loop(client, mode):
+    def calls(space):
+        space.put("key", b"1", ttl=600)
+        assert space.get("key") == b"1" and space.read("key").expires is not None
+        assert space.update("key", lambda value: value + b"2") == b"12"
+        assert space.write("key", b"3").receipt.node
+        assert space.delete("key") and not space.exists("key")
+
+    until_direct(lambda: calls(client.keyspace(mode)))
+    until_direct(lambda: calls(client.keyspace(mode).session()))
+    assert_nothing_is_pending(client)
+
+
+def test_conditions_edits_and_transactions_need_no_event_loop(client, db):
+    def calls(space):
+        version = space.put("key", b"1", if_absent=True)
+        with pytest.raises(PreconditionFailed) as refused:
+            space.put("key", b"2", if_absent=True)
+        assert (refused.value.current.value, refused.value.current.version) == (b"1", version)
+        assert space.increment("key") == 2 and space.hash("hash").update({"a": "b"}) == 1
+        assert space.counter("counter").increment(3) == 3
+        with space.transaction() as tx:
+            for name in "abcd":
+                tx.put(name, tx.get("key"))
+        assert space.pop("d") == b"2"
+
+    rounds = count()
+    until_direct(lambda: calls(db.space(f"{next(rounds)}:")))
+    assert_nothing_is_pending(client)
+
+
+def test_follower_reads_and_a_chosen_node(cluster, client, db):
+    until_direct(lambda: db.get("key", consistency="follower"))
+    for node in cluster.nodes:
+        client.route_to(node=node)
+        until_direct(lambda: client.keyspace("multileader").get("key"))
+        assert client.keyspace("multileader").write("key", b"1").receipt.node == node
+
+
+def test_a_transaction_stays_on_the_loop_after_a_lock_or_a_second_thread(client, db):
+    locking = client.keyspace("locking")
+    until_direct(lambda: locking.get("key"))
+    with locking.transaction() as tx:
+        assert not is_direct(lambda: tx.put("key", b"1")) and not is_direct(tx.commit)
+    with db.transaction() as tx, ThreadPoolExecutor(1) as thread:
+        assert is_direct(lambda: tx.put("a", b"1"))
+        thread.submit(tx.put, "b", b"2").result()
+        assert not is_direct(lambda: tx.put("c", b"3"))
+    assert locking.get("key") == b"1" and len(db.get_many("abc")) == 3
+
+
+def test_a_late_reply_is_read_by_the_loop_and_the_request_is_not_repeated(client, monkeypatch):
+    space = client.keyspace("leaderless")
+    until_direct(lambda: space.put("late", b"1"))
+    sockets = in_next_wait(monkeypatch, lambda _: None)
+    assert not space.write("late", b"2").receipt.repeated
+    assert sockets[0].socket.fileno() >= 0
+    assert_nothing_is_pending(client)
+
+
+def test_a_write_whose_reply_is_lost_is_executed_once(client, db, monkeypatch):
+    sockets = in_next_wait(monkeypatch, lose_reply)
+    assert db.increment("key") == 1 and sockets
+    until_direct(lambda: db.get("key"))
+    assert_nothing_is_pending(client)
+
+
+def test_a_large_reply_that_was_not_expected(db):
+    db.put("key", value := os.urandom(900_000))
+    assert db.get("key") == value
+
+
+def test_a_socket_that_was_closed_while_idle_causes_no_doubt(client, db, monkeypatch):
+    monkeypatch.setattr(direct_channel, "IDLE_S", 0)
+    for connection in client._inner._runtime.pool.connections:
+        for owned in connection.direct_channel._idle if connection.direct_channel else ():
+            owned.socket.shutdown(socket.SHUT_RD)
+    assert not db.write("key", b"1").receipt.repeated
+    until_direct(lambda: db.get("key"))
+
+
+def test_threads_share_a_client(client, db):
+    def work(number):
+        time.sleep(number % 7 / 500)  # so that a thread is often alone
+        return db.increment("key")
+
+    with ThreadPoolExecutor(3) as threads:
+        assert sorted(threads.map(work, range(200))) == list(range(1, 201))
+    assert_nothing_is_pending(client)
+
+
+@pytest.mark.parametrize("kind", [KeyboardInterrupt, TimeoutError])
+def test_a_signal_handler_may_use_the_client_and_interrupt_the_call(client, db, monkeypatch, kind):
+    def handler(*_):
+        monkeypatch.undo()
+        db.put("handler", b"was here")
+        raise kind
+
+    previous = signal.signal(signal.SIGUSR1, handler)
+    monkeypatch.setattr(direct_channel, "IDLE_S", 1e9)
+    monkeypatch.setattr(direct_channel._Socket, "receive", lambda _: signal.raise_signal(signal.SIGUSR1))
+    try:
+        with pytest.raises(kind):
+            db.put("key", b"1")
+    finally:
+        signal.signal(signal.SIGUSR1, previous)
+    until_direct(lambda: db.get("key"))
+    assert db.get("handler") == b"was here"
+    assert_nothing_is_pending(client)
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited", "ignore::ResourceWarning")
+def test_ctrl_c_at_any_function_of_a_direct_call_leaves_the_client_usable(client, db):
+    def is_interrupted_at(position):
+        calls = count()
+
+        def trace(frame, event, _):
+            if frame.f_code.co_qualname == "LoopThread.run":
+                sys.setprofile(None)
+            elif event in ("call", "c_return") and "kvstore" in frame.f_globals["__name__"] and next(calls) == position:
+                raise KeyboardInterrupt
+
+        sys.setprofile(trace)
+        try:
+            db.put("interrupted", b"1")
+        except KeyboardInterrupt:
+            return True
+        finally:
+            sys.setprofile(None)
+        return False
+
+    for position in count():
+        until_direct(lambda: db.get("interrupted"))
+        if not is_interrupted_at(position):
+            break
+        assert db.increment("key") == position + 1
+        assert_nothing_is_pending(client)
+    assert position > 20
+
+
+@pytest.mark.parametrize("writes", [False, True])
+def test_close_from_another_thread_ends_the_call(client, db, monkeypatch, writes):
+    def close(_):
+        closing = threading.Thread(target=client.close)
+        closing.start()
+        closing.join()
+
+    sockets = in_next_wait(monkeypatch, close)
+    with pytest.raises(OutcomeUnknown if writes else ClientClosed):
+        db.put("key", b"1") if writes else db.get("key")
+    assert sockets[0].socket.fileno() == -1
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_forked_child_has_a_channel_of_its_own(db):
+    if not (child := os.fork()):
+        try:
+            until_direct(lambda: db.put("child", b"1"))
+            os._exit(0)
+        finally:
+            os._exit(1)
+    assert os.waitpid(child, 0)[1] == 0 and db.get("child") == b"1"
+    until_direct(lambda: db.get("key"))
+
+
+def test_without_a_framed_connection_calls_use_the_loop(cluster, monkeypatch):
+    monkeypatch.delattr(DirectChannel, "exchange")
+    with Client(cluster.url, link=GrpcTransport, timeout=30) as db:
+        assert [db.increment("grpc") for _ in range(10)] == list(range(1, 11))
+
+
+def test_the_deadline_holds_at_a_paused_node(cluster, client):
+    client.route_to(node=cluster.nodes[0])
+    space = client.keyspace("multileader")
+    until_direct(lambda: space.put("key", b"1"))
+    with paused(cluster, cluster.nodes[0]), pytest.raises(DeadlineExceeded) as late:
+        space.put("key", b"2", timeout=0.3)
+    assert late.value.maybe_applied and "operation" in late.value.facts
+
+
+def test_a_call_to_a_paused_leader_continues_at_the_next_one(cluster, db):
+    with paused(cluster, db.where("key").leader):
+        assert db.increment("key") == 1
+        until_direct(lambda: db.get("key"))
+    assert db.get("key") == b"1"
