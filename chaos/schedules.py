@@ -30,9 +30,7 @@ import msgspec
 from kvstore.core.errors import ConfigError
 from kvstore.server.config_file import read_text
 from kvstore.sim.conditions import counterpart
-from kvstore.sim.faults import (
-    Fault,
-)
+from kvstore.sim.faults import Fault
 
 FAULT_TYPES: dict[str, type] = {kind.__name__: kind for kind in get_args(Fault)}
 _COMMON_FIELDS = ("at", "until", "do")

@@ -25,7 +25,7 @@ from kvstore.node.effects import (
     ForwardReply,
     FrameArrived,
 )
-from kvstore.node.members.liveness import Identity
+from kvstore.node.members.identity import Identity
 from kvstore.node.node import Node
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.messages import Answer
@@ -53,7 +53,7 @@ class OtherNode:
         with package.active():
             carried = package.convert
             # The node changes its identity, so that must be an object of its own package.
-            self.identity = package.find("kvstore.node.members.liveness.Identity")(
+            self.identity = package.find("kvstore.node.members.identity.Identity")(
                 identity.me, identity.incarnation, identity.boot, identity.members, identity.place
             )
             self._node = package.node.Node(carried(config), self.identity, engine, carried(now), rng)

@@ -220,7 +220,7 @@ class EmbeddedTransport(InProcessAdmin):
         welcome.
         """
         runtime, listener = self._runtime, self._listener
-        if runtime is None or listener is None or not runtime.node.is_serving:
+        if runtime is None or listener is None or not runtime.node.readiness.is_serving:
             return
         ring = runtime.node.ring
         assert ring is not None, "a node that is ready has a ring"

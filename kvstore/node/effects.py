@@ -1,4 +1,8 @@
-"""Events that a node handles, messages between nodes, and the effects of a step.
+"""The interface of `Node.step`: the events that go in, the messages between nodes, and the `Effects` that come out.
+
+The server and the simulator create the events and carry out the effects. An *incarnation* is the random id of a data
+directory, whose *manifest* is a small file that says to which cluster it belongs. A *ticket* numbers a disk write, and
+a *handle* a request.
 
 `batch` is given to the disk, and `send` may leave at once. Messages that depend on a batch stay inside the node until
 the disk has reported `Persisted`, and leave as `send` of a later step. `replies` are final. `rows` are in the log
@@ -203,16 +207,19 @@ class CpuMeasured(msgspec.Struct, frozen=True, gc=False):
     idle_cores: float
 
 
-Event = (
-    TimePassed
-    | CpuMeasured
-    | FrameArrived
-    | LinkLost
+ConnectionEvent = (
+    LinkLost
     | OfflineLeaderConnected
     | OfflineLeaderMessages
     | OfflineLeaderDisconnected
     | PeerRefused
     | MemberListArrived
+)
+Event = (
+    TimePassed
+    | CpuMeasured
+    | FrameArrived
+    | ConnectionEvent
     | ClientRequest
     | Persisted
     | RowsWritten

@@ -1,11 +1,10 @@
-"""Collects the effects that the replicas of a node request during one step: one batch, and one frame per peer.
+"""Collects what the components of a node want done during one step: disk writes, messages and answers.
 
-`PendingWrites` has the disk writes that are in progress, and the messages that wait for them. A message that depends on
-a batch leaves when that batch is on disk, and not before. A message of a step without a batch still waits for the
-batches of all earlier steps.
+`Node.step` passes one `StepOutput`, always called `out`, to all of them. So the replicas share one batch, with one
+fsync, and one frame for each peer. What is added with `..._after_fsync` is held back until the batch is on disk
+(`pending_writes.py`). A *handle* is the number of an open request.
 """
 
-from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Literal
@@ -96,117 +95,5 @@ class StepOutput(msgspec.Struct, eq=False):
         self.replies_after_fsync.append((handle, answer))
 
 
-Outboxes = dict[NodeId, list[Addressed]]
-
-
-class PendingBatch(msgspec.Struct, frozen=True):
-    """A batch that is being written to disk."""
-
-    number: int
-    log_ends: dict[GroupId, LogPosition]
-    snapshot_groups: list[GroupId]
-    messages: Outboxes
-    replies: list[tuple[int, Answer]]
-    operations: list[Operation]
-
-
-class PendingSlice(msgspec.Struct, frozen=True):
-    """Rows that are being written to disk, and the groups that flush with them."""
-
-    number: int
-    flushing: list[GroupId]
-    operations: list[Operation]
-
-
 OnWritten = Callable[[list[Operation]], None]
 """Gets each completed write, which readers of the engine see from then on."""
-
-
-class PendingWrites:
-    """Pending writes in the order of their tickets. Batches and rows are numbered separately."""
-
-    def __init__(self) -> None:
-        self.batches: deque[PendingBatch] = deque()
-        """Those that are being written."""
-        self._batch_number = 0
-        self._rows: deque[PendingSlice] = deque()
-        self._rows_number = 0
-
-    @property
-    def oldest_batch(self) -> int | None:
-        """The ticket of the first batch that is not on disk yet."""
-        return self.batches[0].number if self.batches else None
-
-    @property
-    def oldest_rows(self) -> int | None:
-        """The ticket of the first rows that are not on disk yet."""
-        return self._rows[0].number if self._rows else None
-
-    def open(self, out: StepOutput) -> None:
-        """Move the disk writes of a step into its effects, and keep the messages that depend on them."""
-        effects, rows = out.effects, out.pending_rows
-        if rows is not None and (rows.operations or out.flushing):
-            self._rows_number += 1
-            effects.rows, effects.rows_ticket = rows, self._rows_number
-            self._rows.append(PendingSlice(self._rows_number, out.flushing, rows.operations))
-        if out.batch.operations or out.snapshot_groups:
-            self._batch_number += 1
-            effects.batch, effects.ticket = out.batch, self._batch_number
-            self.batches.append(
-                PendingBatch(
-                    self._batch_number,
-                    out.log_ends,
-                    out.snapshot_groups,
-                    out.messages_after_fsync,
-                    out.replies_after_fsync,
-                    out.batch.operations,
-                )
-            )
-        elif out.messages_after_fsync:
-            _add(self.batches[-1].messages if self.batches else effects.send, out.messages_after_fsync)
-
-    def on_persisted(
-        self, number: int, effects: Effects, on_written: OnWritten
-    ) -> tuple[dict[GroupId, LogPosition], list[GroupId]]:
-        """Complete the batches up to this number, and add the messages and replies that waited for them to `effects`.
-
-        Return up to where the log of each group is on disk now, and the groups whose snapshots are.
-        """
-        log_ends: dict[GroupId, LogPosition] = {}
-        snapshot_groups: list[GroupId] = []
-        while self.batches and self.batches[0].number <= number:
-            done = self.batches.popleft()
-            on_written(done.operations)
-            if done.messages:
-                _add(effects.send, done.messages)
-            effects.replies += done.replies
-            log_ends |= done.log_ends
-            snapshot_groups += done.snapshot_groups
-        return log_ends, snapshot_groups
-
-    def on_rows_written(self, number: int, on_written: OnWritten) -> list[GroupId]:
-        """Complete the rows up to this number. Return the groups that flushed with them."""
-        groups: list[GroupId] = []
-        while self._rows and self._rows[0].number <= number:
-            done = self._rows.popleft()
-            on_written(done.operations)
-            groups += done.flushing
-        return groups
-
-    def reply_when_persisted(self, out: StepOutput, handle: int, answer: Answer) -> None:
-        """Answer a request when everything that has been written so far is on disk."""
-        if out.batch.operations:
-            out.reply_after_fsync(handle, answer)
-        elif self.batches:
-            self.batches[-1].replies.append((handle, answer))
-        else:
-            out.reply(handle, answer)
-
-    def unfinished(self) -> list[list[Operation]]:
-        """Return the writes that were not completed yet. Readers of the engine may see them already."""
-        return [each.operations for each in self.batches] + [each.operations for each in self._rows]
-
-
-def _add(outboxes: Outboxes, added: Outboxes) -> None:
-    for peer, messages in added.items():
-        outboxes.setdefault(peer, []).extend(messages)

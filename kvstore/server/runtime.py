@@ -33,12 +33,9 @@ from kvstore.node.effects import (
     TimePassed,
 )
 from kvstore.node.environment import Environment, execute_effects
-from kvstore.node.members.liveness import Identity
+from kvstore.node.members.identity import Identity
 from kvstore.node.node import Node
-from kvstore.node.readiness import lacks_data
-from kvstore.node.replicas.registry import can_serve
 from kvstore.node.requests.messages import Answer, Request
-from kvstore.node.requests.request_router import read_key
 from kvstore.node.storage.older_disk import check_rows_owner, recover_if_older
 from kvstore.placement.ring import Ring
 from kvstore.server.access.gate import Gate
@@ -109,10 +106,10 @@ class NodeRuntime:
         )
         check_rows_owner(engine, self.identity, str(directory.path))
         recover_if_older(engine, manifest.incarnation)
-        self.node = Node(config, self.identity, engine, self.now(), Random(secrets.randbits(64)), functions)
-        self.node.call_durations = {
-            kind: self.metrics.request_seconds.labels(kind).counts for kind in ("read", "write")
-        }
+        call_durations = {kind: self.metrics.request_seconds.labels(kind).counts for kind in ("read", "write")}
+        self.node = Node(
+            config, self.identity, engine, self.now(), Random(secrets.randbits(64)), functions, call_durations
+        )
         self._addresses = self.node.member_tracker.addresses
         self._address_file = AddressFile(directory.path)
         self._addresses.record = self._address_file.record
@@ -247,13 +244,7 @@ class NodeRuntime:
         UnknownKeyspace.
         """
         admits_clients = not self.draining and self.gate.authenticator.access is not None
-        if not keyspace:
-            return self.node.is_ready and admits_clients
-        node = self.node
-        if node.ring is None:
-            return False
-        found = node.ring.keyspace(keyspace)
-        return can_serve(node, found) and not lacks_data(node.replicas, node.me, found) and admits_clients
+        return self.node.readiness.is_ready_for(keyspace) and admits_clients
 
     # ── effects: see `kvstore.node.environment.Environment` ───────────────────────────────────────────────────────────
 
@@ -311,13 +302,13 @@ class NodeRuntime:
                 self._scheduled = False
 
     def read_key(self, group: GroupId, key: bytes) -> bytes | None:
-        """Read a key without a request, on any thread (`requests/request_router.py`). Waits for the end of a step."""
+        """Read a key without a request, on any thread (`requests/read_router.py`). Waits for the end of a step."""
         if self._node_lock.locked() and get_ident() == self._thread:
             raise NotReady("a merge function reads during a step")
         with self._node_lock:
             if self.ended.done():
                 raise NotReady("the node has ended")
-            return read_key(self.node, group, key, self.clock.monotonic())
+            return self.node.reads.read_key(group, key, self.clock.monotonic())
 
     async def request(self, request: Request, deadline_ms: int) -> Answer:
         """Submit a request and wait for the answer."""
@@ -428,15 +419,15 @@ class NodeRuntime:
 
     def _update_warnings(self) -> None:
         """Put the present warnings into the status, and log the new ones."""
-        known, self.node.warnings = self.node.warnings, [*self.tls.warnings(), *self.exposure.warnings()]
-        self.node.warnings += self.directory.warnings()
+        known, self.node.status.warnings = self.node.status.warnings, [*self.tls.warnings(), *self.exposure.warnings()]
+        self.node.status.warnings += self.directory.warnings()
         latest = wall_of(self.node.clock.latest)
         if latest > self.clock.now().wall + STAMPS_AHEAD_MS_MAX:
-            self.node.warnings.append(
+            self.node.status.warnings.append(
                 f"a wrong clock has stamped writes with {time.strftime('%Y-%m-%d %H:%M', time.gmtime(latest / 1000))} "
                 "UTC, or this clock is behind. Until it reaches that time, values and locks do not expire"
             )
-        for warning in self.node.warnings:
+        for warning in self.node.status.warnings:
             if warning not in known:
                 log.warning("%s", warning)
 

@@ -7,7 +7,7 @@ from random import Random
 from typing import Final, NamedTuple
 
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.node.environment import POINTS
+from kvstore.node.failpoints import POINTS
 from kvstore.sim.conditions import HEALTHY, Conditions, counterpart
 from kvstore.sim.faults import (
     ClientWeather,

@@ -8,7 +8,7 @@ from random import Random
 from msgspec import Struct
 
 from kvstore.core.errors import StorageFull
-from kvstore.node.environment import AFTER_COMMIT, AFTER_JOURNAL_SYNC, BEFORE_COMMIT, BEFORE_JOURNAL_SYNC
+from kvstore.node.failpoints import AFTER_COMMIT, AFTER_JOURNAL_SYNC, BEFORE_COMMIT, BEFORE_JOURNAL_SYNC
 from kvstore.sim.data_file import DataFile
 from kvstore.sim.scheduler import MILLI, Micros, Scheduler, between
 from kvstore.storage.engine import DiskBatch

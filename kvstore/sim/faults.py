@@ -10,7 +10,7 @@ from random import Random
 from typing import Self
 
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.node.environment import POINTS as POINTS
+from kvstore.node.failpoints import POINTS as POINTS
 from kvstore.sim.scheduler import Micros
 
 Link = tuple[NodeId, NodeId]
@@ -180,7 +180,7 @@ class FailingDisk:
 
 @dataclass(frozen=True, slots=True)
 class CrashAt:
-    """Kill the process when it reaches this point (see `kvstore/node/environment.py`) for the visits-th time."""
+    """Kill the process when it reaches this point (see `kvstore/node/failpoints.py`) for the visits-th time."""
 
     node: NodeId
     point: str

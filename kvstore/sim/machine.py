@@ -33,8 +33,9 @@ from kvstore.node.effects import (
     Stopping,
     TimePassed,
 )
-from kvstore.node.environment import PendingFailpoints, execute_effects
-from kvstore.node.members.liveness import Identity
+from kvstore.node.environment import execute_effects
+from kvstore.node.failpoints import PendingFailpoints
+from kvstore.node.members.identity import Identity
 from kvstore.node.node import Node
 from kvstore.node.requests.messages import Answer, Failure, Request
 from kvstore.node.storage.older_disk import recover_if_older

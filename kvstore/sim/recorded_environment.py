@@ -7,7 +7,8 @@ from typing import Any
 
 from kvstore.core.ids import Millis, NodeId
 from kvstore.node.effects import Addressed, ClusterFormation, SetAside
-from kvstore.node.environment import STEP_POINTS, Environment, PendingFailpoints
+from kvstore.node.environment import Environment
+from kvstore.node.failpoints import STEP_POINTS, PendingFailpoints
 from kvstore.node.requests.messages import Answer
 from kvstore.sim.faults import CrashAt, StallAt
 from kvstore.storage.engine import DiskBatch

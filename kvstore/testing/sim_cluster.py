@@ -26,7 +26,7 @@ from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.local.topology import Topology
 from kvstore.node.config import NodeConfig
 from kvstore.node.config.schema import as_table, build, check_known
-from kvstore.node.members.liveness import Identity
+from kvstore.node.members.identity import Identity
 from kvstore.node.node import Node as RunningNode
 from kvstore.node.replicas.replica_factory import description_of
 from kvstore.sim import cluster as simulator

@@ -14,7 +14,7 @@ from kvstore.core import errors, limits
 from kvstore.core.transaction_messages import DURATION_MS_MAX, OPERATIONS_MAX
 from kvstore.gateway.http.schema import ITEMS_MAX
 from kvstore.node import config
-from kvstore.node.requests.open_requests import OPERATIONS_PER_BATCH_MAX
+from kvstore.node.requests.validation import OPERATIONS_PER_BATCH_MAX
 from kvstore.placement.keyspaces import REPLICAS_MAX
 from kvstore.replication.leaderless.settings import SIBLINGS_MAX
 from kvstore.server.http.bodies import WAIT_S_MAX

@@ -436,7 +436,7 @@ def test_a_node_whose_clock_is_far_ahead_takes_no_writes(cluster: SteppedCluster
     node = cluster.nodes[leader]
     for peer in node.liveness.peers.values():
         peer.clock_ahead_ms = -60_000
-    node.open_requests.clock_ahead_ms = node.liveness.clock_ahead_ms()
+    node.clock_guard.update(node.liveness.clock_ahead_ms())
     handle = cluster.request(leader, cluster.put(b"key", b"v"))
     assert code(cluster.answers[handle]) == "ClockTooFarAhead"
 

@@ -6,7 +6,6 @@ from contextlib import contextmanager
 import pytest
 
 from kvstore.node.snapshots.throttle import PART_BYTES_MIN, MoveThrottle, PartSize
-from kvstore.node.status import problems_of
 from kvstore.sim.faults import NetworkFaults, SlowDisk, Weather
 from kvstore.testing import SimCluster
 
@@ -145,7 +144,7 @@ def test_a_raft_snapshot_crosses_a_slow_link_without_delaying_heartbeats():
             cluster.sleep(0.1)
             assert all(peer.up for peer in node.liveness.peers.values())
         cluster.sleep(30)  # the recent writes of a partition follow in one part, which is repeated meanwhile
-        assert not problems_of(node)
+        assert not node.health.problems()
 
 
 @pytest.mark.parametrize(

@@ -93,7 +93,7 @@ async def test_the_node_itself_refuses_before_it_opens_a_port(local, exposed, mo
 
 async def test_a_cluster_that_began_on_loopback_is_checked_when_it_leaves_it(local, exposed, authority):
     async with started(local) as runtime:
-        assert not runtime.node.warnings
+        assert not runtime.node.status.warnings
     with pytest.raises(ConfigError, match="no TLS and no users"):
         async with started(exposed):
             pass

@@ -284,7 +284,7 @@ async def test_a_node_whose_clock_is_far_ahead_uses_the_time_of_the_others(tmp_p
         await until(lambda: cluster.runtimes[name].node.liveness.clocks._has_majority, "it has no heartbeats")
         put_forward(cluster, name, 3_600_000)
         node = cluster.runtimes[name].node
-        await until(lambda: node.open_requests.clock_ahead_ms > 5_000, "it did not notice")
+        await until(lambda: node.clock_guard.ahead_ms > 5_000, "it did not notice")
         written = await cluster.kv(name).Put(pb.PutRequest(key=b"key", value=b"2"))
         assert written.receipt.stamp - before.receipt.stamp < 3_000_000 << 16, "a stamp of its clock got in"
         [report] = (await cluster.admin(name).Status(admin_pb2.StatusRequest())).nodes_json
@@ -292,9 +292,7 @@ async def test_a_node_whose_clock_is_far_ahead_uses_the_time_of_the_others(tmp_p
         assert any("clock is 3" in problem and "ahead of most others" in problem for problem in problems)
         assert (await cluster.kv(name).Get(pb.GetRequest(key=b"key"))).record.value == b"2"
         put_forward(cluster, name, -3_600_000)
-        await until(
-            lambda: node.open_requests.clock_ahead_ms < 5_000, "it did not notice that its clock is right again"
-        )
+        await until(lambda: node.clock_guard.ahead_ms < 5_000, "it did not notice that its clock is right again")
 
 
 async def test_a_node_whose_clock_is_far_behind_does_no_harm(tmp_path: Path) -> None:

@@ -8,7 +8,6 @@ import pytest
 
 from kvstore.core.errors import InvalidRequest, KvError, WrongTimeline
 from kvstore.node.effects import Stopping
-from kvstore.node.status import problems_of
 from kvstore.placement.recovery_plan import Loss
 from kvstore.testing import SimCluster
 
@@ -236,4 +235,4 @@ def test_a_node_names_the_loss_of_an_only_replica():
         cluster.wipe(name)
         cluster.start(name, wait=False)
         cluster.sleep(5)
-        assert any("had the only replica" in problem for problem in problems_of(machine.node))
+        assert any("had the only replica" in problem for problem in machine.node.health.problems())

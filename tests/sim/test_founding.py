@@ -6,7 +6,6 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from kvstore.core.errors import KvError
-from kvstore.node.status import problems_of
 from kvstore.testing import SimCluster
 
 
@@ -34,7 +33,7 @@ def test_early_calls_wait_for_the_default_keyspace(cluster):
 
 def test_a_node_is_not_healthy_before_the_default_keyspace_exists(cluster):
     node = cluster._machine("n1").node
-    while problems_of(node):
+    while node.health.problems():
         assert cluster.now < 20
         cluster.sleep(0.005)
     assert node.ring.keyspaces.get("default")
@@ -67,7 +66,7 @@ def test_a_node_that_has_missed_a_keyspace_does_not_give_the_latest_list():
         cluster.start(3, wait=False)
         db = cluster.client(near="n3")
         assert [each.name for each in db.list_keyspaces()] == ["default"]
-        assert not cluster._machine("n3").node.has_present_ring
+        assert not cluster._machine("n3").node.readiness.has_present_ring
         with pytest.raises(KvError):
             db.list_keyspaces(latest=True)
         cluster.start(1, wait=False)

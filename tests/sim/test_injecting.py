@@ -5,7 +5,7 @@ import pytest
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import GroupId, NodeId
-from kvstore.node.environment import POINTS
+from kvstore.node.failpoints import POINTS
 from kvstore.node.requests.messages import Answer, Failure, WriteRequest, Written
 from kvstore.sim.cluster import SimSettings, Simulator
 from kvstore.sim.faults import (

@@ -13,20 +13,8 @@ from kvstore.core.log_entries import Entry, HardState
 from kvstore.storage import entry_log, journal
 from kvstore.storage.engine import DiskBatch, Operation
 from kvstore.storage.entry_log import put_hard_state
-from kvstore.storage.journal import (
-    JournalPosition,
-    encode_record,
-    load_position,
-    put_position,
-    read_records,
-)
-from kvstore.storage.keys import (
-    JOURNAL_POSITION,
-    hard_state_key,
-    log_key,
-    log_range,
-    meta_key,
-)
+from kvstore.storage.journal import JournalPosition, encode_record, load_position, put_position, read_records
+from kvstore.storage.keys import JOURNAL_POSITION, hard_state_key, log_key, log_range, meta_key
 from kvstore.storage.memory_engine import MemoryEngine
 
 G = GroupId(1)

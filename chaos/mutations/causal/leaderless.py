@@ -13,7 +13,7 @@ from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.causal import causal_partition, merkle_tree
 from kvstore.node.causal.state import CausalState
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.node.members.liveness import Identity
+from kvstore.node.members.identity import Identity
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.leaderless import range_reads, replica, writes
 from kvstore.replication.leaderless.effects import Effects

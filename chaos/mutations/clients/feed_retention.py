@@ -8,7 +8,7 @@ from kvstore.node.backup import service
 from kvstore.node.leader.group.log_retention import SharedLogCompaction
 from kvstore.node.leader.state.carried_partitions import CarriedPartitions
 from kvstore.node.leader.state.state_machine import PartitionState
-from kvstore.node.requests import request_router
+from kvstore.node.requests import read_router
 from kvstore.storage.feed_archive import FeedArchive
 
 
@@ -28,7 +28,7 @@ RULES = (
     Rule(
         "cursors-await-retention",
         "A leader returns a cursor only after the retention of its feed is committed.",
-        replace_with(request_router, "lacks_retention", return_false),
+        replace_with(read_router, "lacks_retention", return_false),
     ),
     Rule(
         "backups-start-retention",

@@ -17,7 +17,7 @@ from kvstore.core.session_token import LOG
 from kvstore.node.backup.causal_sources import LeaderlessSource
 from kvstore.node.backup.raft_source import ExecutedWrites
 from kvstore.node.backup.service import BackupService
-from kvstore.node.step_output import PendingWrites
+from kvstore.node.pending_writes import PendingWrites
 from kvstore.server.admin.backup import BackupApi
 
 Function = Callable[..., Any]

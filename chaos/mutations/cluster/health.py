@@ -1,8 +1,8 @@
 """Rules about readiness, nodes with bad disks, and committed entries that a leader contradicts."""
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with, return_false
-from kvstore.node.node import Node
 from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.node.status.readiness import Readiness
 from kvstore.node.storage.commit_record import CommitRecord
 from kvstore.node.storage.disk_health import DiskHealth
 from kvstore.node.storage.lost_writes import LostWrites
@@ -12,7 +12,7 @@ RULES = (
     Rule(
         "ready-after-recovery",
         "A node that has lost its disk is ready only when all its replicas have their data again.",
-        replace_with(Node, "has_its_data", True),
+        replace_with(Readiness, "has_its_data", True),
         mode="leaderless",
     ),
     Rule(

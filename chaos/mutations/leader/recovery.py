@@ -5,9 +5,10 @@ from typing import Any
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true
 from kvstore.core.ids import Index, Millis
 from kvstore.core.voter_status import VoterStatus
-from kvstore.node import node
+from kvstore.node import peer_frames
 from kvstore.node.members import liveness
-from kvstore.node.members.liveness import Identity, Liveness
+from kvstore.node.members.identity import Identity
+from kvstore.node.members.liveness import Liveness
 from kvstore.node.members.member_tracker import MemberTracker
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
@@ -58,7 +59,9 @@ RULES = (
     Rule(
         "rollback-is-noticed",
         "A node whose disk went back in time knows it, and so do its peers.",
-        combine(replace_with(node, "is_rolled_back", return_false), replace_with(liveness, "refutes", return_false)),
+        combine(
+            replace_with(peer_frames, "is_rolled_back", return_false), replace_with(liveness, "refutes", return_false)
+        ),
     ),
     Rule(
         "replaced-disk-is-noticed",

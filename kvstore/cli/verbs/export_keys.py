@@ -19,16 +19,7 @@ import msgspec
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.error_messages import describe_error, remedy_for
 from kvstore.cli.execute import INTERRUPTED
-from kvstore.cli.formats import (
-    csv_base64,
-    csv_bytes,
-    format_count,
-    iso_time,
-    json_base64,
-    json_bytes,
-    millis,
-    wall_ms,
-)
+from kvstore.cli.formats import csv_base64, csv_bytes, format_count, iso_time, json_base64, json_bytes, millis, wall_ms
 from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import BytesResult, CliResult, DoneResult

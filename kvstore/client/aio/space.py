@@ -31,13 +31,7 @@ from kvstore.client.aio.edits import AsyncEditableSpace
 from kvstore.client.aio.lock import AsyncLock
 from kvstore.client.aio.locked_update import LOCK_AFTER_CONFLICTS, LockedUpdate
 from kvstore.client.aio.range_delete import delete_atomically, delete_in_steps
-from kvstore.client.aio.transaction import (
-    RETRIES,
-    AsyncTransaction,
-    begin_attempt,
-    retry_delay_s,
-    strategy_after,
-)
+from kvstore.client.aio.transaction import RETRIES, AsyncTransaction, begin_attempt, retry_delay_s, strategy_after
 from kvstore.client.aio.view import check_size, combined_error, current_record_of, time_limit_of
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.codecs import Codec

@@ -16,12 +16,7 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.write_requests import BulkWriteCall, SpecialFields, select_fields, writes_may_span
 from kvstore.core.commands import alternative_to_atomic
-from kvstore.core.errors import (
-    DeadlineExceeded,
-    InvalidRequest,
-    KvError,
-    RequestTooLarge,
-)
+from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, RequestTooLarge
 from kvstore.core.ids import GroupId
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.versions import Version

@@ -21,12 +21,7 @@ from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, single_sibl
 from kvstore.core.change_feed import FeedChange, decode_changes, decode_records
 from kvstore.core.commands import Result, Status, StoredRow, StoredValue, StoredVersion
 from kvstore.core.crdt.state import merge_siblings
-from kvstore.core.errors import (
-    Corruption,
-    InvalidRequest,
-    KvError,
-    MalformedFrame,
-)
+from kvstore.core.errors import Corruption, InvalidRequest, KvError, MalformedFrame
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, OperationId
 from kvstore.core.versions import CausalVersion, Version

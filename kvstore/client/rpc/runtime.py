@@ -45,10 +45,7 @@ from kvstore.client.rpc.routing import ClusterMap
 from kvstore.client.rpc.transport import DirectNode, Transport
 from kvstore.client.rpc.write_attempts import SlowWrites
 from kvstore.client.rpc.write_requests import OperationIdAllocator
-from kvstore.core.errors import (
-    ClientClosed,
-    InvalidRequest,
-)
+from kvstore.core.errors import ClientClosed, InvalidRequest
 from kvstore.core.ids import ClientId
 from kvstore.system.processes import call_in_forked_child
 from kvstore.tls.fork_handlers import SETTING

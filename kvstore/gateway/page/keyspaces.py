@@ -12,7 +12,6 @@ from kvstore.core.errors import UnknownKeyspace
 from kvstore.core.rights import KeyRange, Right
 from kvstore.core.text_format import quoted
 from kvstore.gateway.page.key_counter import KeyCount, KeyCounter, Subject, keeps_siblings
-from kvstore.node.replicas.registry import can_serve
 from kvstore.placement.keyspace_table import NO_KEYSPACES
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.server.access.caller import Caller
@@ -88,7 +87,7 @@ class KeyspaceSource:
     async def _rows(self, caller: Caller, client: AsyncClient, keyspaces: Iterable[Keyspace]) -> list[KeyspaceRow]:
         rights = caller.rights
         found = [
-            (each, Subject(each.id, rights.ranges(Right.READ, each.name)), can_serve(self._runtime.node, each))
+            (each, Subject(each.id, rights.ranges(Right.READ, each.name)), self._runtime.node.readiness.can_serve(each))
             for each in keyspaces
         ]
         await self.counter.request((subject for _, subject, is_served in found if is_served and subject.ranges), client)

@@ -15,7 +15,6 @@ from kvstore.client.request_rates import MetricsSample, Rates, rates
 from kvstore.core.errors import KvError
 from kvstore.gateway.page.faults import own_cluster
 from kvstore.gateway.page.findings import Finding, Health, LocalNodes, findings_of, health_of
-from kvstore.node.replicas.registry import can_serve
 from kvstore.placement.cluster_plan import ClusterPlan, RunningMove
 from kvstore.server.access.caller import Caller
 from kvstore.server.admin.api import AdminApi
@@ -164,7 +163,7 @@ class OverviewSource:
         """Return the keyspaces that this node cannot serve. Reports lack partitions whose replicas are all down."""
         node, found, checked = self._runtime.node, [], 0
         for keyspace in node.replicas.metadata.keyspaces:
-            if not can_serve(node, keyspace):
+            if not node.readiness.can_serve(keyspace):
                 found.append(keyspace.name)
             checked += len(keyspace.partitions)
             if checked >= SLICE_PARTITIONS:

@@ -24,7 +24,7 @@ from kvstore.node.causal.client_records import ROWS, decode_rows
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.replica_factory import AnyPartition
-from kvstore.node.requests.open_requests import check_partition
+from kvstore.node.requests.validation import check_partition
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
 from kvstore.replication.events import TimePassed

@@ -29,8 +29,9 @@ from kvstore.node.backup.sources import Source
 from kvstore.node.feeds.first_readers import FirstReaders, lacks_retention
 from kvstore.node.feeds.log_reader import LogReader
 from kvstore.node.leader.serving.partition import LeaderPartition
-from kvstore.node.members.liveness import Identity
+from kvstore.node.members.identity import Identity
 from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.pending_writes import PendingWrites
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.replicas.replica_factory import AnyPartition
 from kvstore.node.requests.cluster_requests import (
@@ -41,8 +42,8 @@ from kvstore.node.requests.cluster_requests import (
     RestorePageRequest,
 )
 from kvstore.node.requests.messages import AdminResult
-from kvstore.node.requests.open_requests import check_bound
-from kvstore.node.step_output import PendingWrites, StepOutput
+from kvstore.node.requests.validation import check_bound
+from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.write_admission import WriteAdmission
 from kvstore.placement.keyspace_table import Place
 from kvstore.placement.ring import Ring

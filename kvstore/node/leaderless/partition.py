@@ -12,11 +12,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.commands import PutBatch, WriteBatch
-from kvstore.core.errors import (
-    ConsistencyNotSupported,
-    InvalidRequest,
-    NotReady,
-)
+from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest, NotReady
 from kvstore.core.hybrid_clock import HybridClock, Stamp
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry

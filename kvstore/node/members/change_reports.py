@@ -1,46 +1,76 @@
-"""The part of every node in changes of replicas (`placement/replica_change.py`): reports its progress to group 0.
+"""Reports this node's progress in moves of replicas to the leader of the metadata group.
 
-A node reports a step only when the metadata on its disk has that step. So it never restarts in an earlier step than
-one that it has confirmed.
+Such a move, a *change*, runs in numbered steps that are recorded in the cluster's metadata. The leader begins the next
+step when the *confirmers* of the present one have reported that they are done.
+
+A node reports a step only when the metadata on its disk has that step, and otherwise *flushes* it there first. So it
+never restarts in an earlier step than one that it has confirmed.
 """
 
-from collections.abc import Iterator
-from typing import TYPE_CHECKING
-
-from kvstore.core.ids import METADATA_GROUP
+from kvstore.core.ids import METADATA_GROUP, NodeId
+from kvstore.node.feeds.feed_copy import FeedCopies
+from kvstore.node.members.report_sender import ReportSender
+from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.cluster_requests import ChangeReport
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.placement.replica_change import Confirmers, Progress, ReplicaChange
 
-if TYPE_CHECKING:
-    from kvstore.node.node import Node
 
+class ChangeReporter:
+    """Repeats its reports at every heartbeat, because they may be lost."""
 
-def change_reports(node: "Node", out: StepOutput) -> Iterator[ChangeReport]:
-    """Yield the reports of this node. They are repeated at every heartbeat, because they may be lost."""
-    group = node.replicas.metadata_group
-    if group.state is None:
-        return
-    on_disk = {(change.number, change.step) for change in group.state.on_disk.changes}
-    for change in group.metadata.changes:
-        if (change.number, change.step) not in on_disk:
-            node.replicas.touch(METADATA_GROUP)
-            node.flush_scheduler.flush_now(group)
-            continue
-        source = node.replicas.leaderless_partition(change.group)
+    def __init__(
+        self,
+        me: NodeId,
+        replicas: Replicas,
+        report_sender: ReportSender,
+        flush_scheduler: FlushScheduler,
+        feed_copies: FeedCopies,
+    ) -> None:
+        self._me = me
+        self._replicas = replicas
+        self._report_sender = report_sender
+        self._flush_scheduler = flush_scheduler
+        self._feed_copies = feed_copies
+
+    def on_heartbeat(self, out: StepOutput) -> None:
+        group = self._replicas.metadata_group
+        if group.state is None or not group.metadata.changes:
+            return
+        steps_on_disk = {(change.number, change.step) for change in group.state.on_disk.changes}
+        for change in group.metadata.changes:
+            if (change.number, change.step) in steps_on_disk:
+                self._flush_source(change)
+                self._report(out, change)
+            else:
+                self._replicas.touch(METADATA_GROUP)
+                self._flush_scheduler.flush_now(group)
+
+    def _flush_source(self, change: ReplicaChange) -> None:
+        """Write the rows of a leaderless replica to disk now, if the change waits for them."""
+        source = self._replicas.leaderless_partition(change.group)
         if source is not None and source.state.flushed.index < source.replica.awaited_flush:
-            node.flush_scheduler.flush_now(source)
-        if node.me in change.confirmers and (progress := _progress(node, out, change)) is not None:
-            yield ChangeReport(node.me, change.number, change.step, progress)
+            self._flush_scheduler.flush_now(source)
 
+    def _report(self, out: StepOutput, change: ReplicaChange) -> None:
+        if self._me not in change.confirmers:
+            return
+        progress = self._progress(out, change)
+        if progress is not None:
+            self._report_sender.send(out, ChangeReport(self._me, change.number, change.step, progress))
 
-def _progress(node: "Node", out: StepOutput, change: ReplicaChange) -> Progress | None:
-    host = node.replicas.touch(change.group)
-    if host is not None and host.replica_set.change == change:
-        progress = host.change_progress(out, change)
-        if progress is not None and progress.is_done and (waits_for := node.feed_copies.waits_for(out, change)):
-            return Progress(False, waits_for, progress.copied_bytes)
+    def _progress(self, out: StepOutput, change: ReplicaChange) -> Progress | None:
+        """Return how far this node is with the present step; None if another node has to report that."""
+        replica = self._replicas.touch(change.group)
+        if replica is None or replica.replica_set.change != change:
+            if change.present_step.confirmers is Confirmers.LEADER:
+                return None
+            return Progress(is_done=False, waits_for="its replica is not open yet")
+        progress = replica.change_progress(out, change)
+        if progress is None or not progress.is_done:
+            return progress
+        # A new replica also needs the recent change feed, so that watches can continue on it.
+        if waits_for := self._feed_copies.waits_for(out, change):
+            return Progress(is_done=False, waits_for=waits_for, copied_bytes=progress.copied_bytes)
         return progress
-    return (
-        None if change.present_step.confirmers is Confirmers.LEADER else Progress(False, "its replica is not open yet")
-    )

@@ -1,4 +1,8 @@
-"""The parts of nodes in the recovery from a disaster (`placement/recovery_plan.py`).
+"""Handles the requests of `kvstore cluster recover`, which lets groups continue that have lost their quorum for good.
+
+An *inventory* lists the replicas of one node, and how far their logs reach. From all of them
+`placement/recovery_plan.py` chooses the replica with which each group continues. That replica is *forced* to be its
+only voter. Group 0 is the metadata group, and a *hand-over* moves a partition from a source group to a target group.
 
 `server/admin/recovery.py` sends the requests in this order. An interrupted recovery can be repeated.
 
@@ -12,7 +16,6 @@ No replica becomes a voter because of the metadata alone: a node that loses its 
 """
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -22,7 +25,10 @@ from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.leader.group.member_changes import configuration_version
 from kvstore.node.metadata.commands.recovery import Recover, recovered
 from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.pending_writes import PendingWrites
+from kvstore.node.replicas.registry import Replicas
 from kvstore.node.replicas.replica_factory import CausalHost, Host
+from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.requests.cluster_requests import ForceVoterRequest, RecoverRequest
 from kvstore.node.requests.messages import AdminResult
 from kvstore.node.step_output import StepOutput
@@ -30,21 +36,20 @@ from kvstore.placement.hand_over import HandOver, Stage
 from kvstore.placement.recovery_plan import Inventory, Loss, RecoveryPlan, ReplicaState, plan_recovery
 from kvstore.replication.raft.effects import VoterForced
 
-if TYPE_CHECKING:
-    from kvstore.node.node import Node
-
 NEEDS_LEVEL = "a recovery needs format level 2: restore a copy of the lost data directories, or a backup"
 
 
-def inventory_of(node: "Node") -> Inventory:
-    return Inventory(node.replicas.metadata.epoch, {host.group: _state_of(host) for host in node.replicas.all()})
+def inventory_of(replicas: Replicas) -> Inventory:
+    return Inventory(replicas.metadata.epoch, {host.group: _state_of(host) for host in replicas.all()})
 
 
 def _state_of(host: Host) -> ReplicaState:
-    joined, is_complete = host.group_metadata.joined, not host.group_metadata.is_recovering
+    joined = host.group_metadata.joined
+    is_complete = not host.group_metadata.is_recovering
     if isinstance(host, CausalHost) or host.has_discarded_rows:  # its log is of no use without them
         return ReplicaState(joined, is_complete)
-    raft, voters = host.raft, host.raft.configuration
+    raft = host.raft
+    voters = host.raft.configuration
     majorities = tuple(each for each in (voters.voters, voters.outgoing) if each)
     return ReplicaState(joined, is_complete, host.state is not None, raft.term, raft.last, raft.commit, majorities)
 
@@ -95,40 +100,50 @@ def _without_source(
     return msgspec.structs.replace(plan, groups=others, is_partial=True)
 
 
-def on_force_request(node: "Node", out: StepOutput, handle: int, request: ForceVoterRequest) -> None:
-    """Make this node's replica the only voter of its group. The answer waits until that is on disk.
+class ReplicaRecovery:
+    """Steps 2 and 4, on the node whose replica continues."""
 
-    Raises NotReady if the node has not seen the recovery yet, or Unavailable if the request is outdated.
-    """
-    if _is_superseded(node, request):
-        out.reply(handle, AdminResult())
-        return
-    host = node.replicas.touch(request.target)
-    if host is None:
-        raise NotReady(f"{node.me} has not opened group {request.target} yet")
-    version = configuration_version(request.change, is_last_step=True)
-    if isinstance(host, MetadataGroup):
-        if host.raft.last != request.last and not host.raft.is_only_voter:
-            raise Unavailable("the log of the metadata group has grown since the inventory: try again")
-        version = host.raft.configurations.latest.version
-    elif host.replica_set.lineage.last_change < request.change:
-        raise NotReady(f"{node.me} does not have the metadata of the recovery yet")
-    elif host.replica_set.lineage.last_change > request.change:
-        raise Unavailable(f"group {request.target} has changed since the recovery: try again")
-    if isinstance(host, CausalHost):
-        node.lifecycle.open_as_complete(out, host)
-    elif host.state is None:
-        raise NotReady(f"the replica of group {request.target} on {node.me} is damaged, or receives a snapshot")
-    else:
-        host.step_replica(out, VoterForced(Term(request.term), version))
-    # a repetition writes nothing, but waits for the first one
-    node.pending_writes.reply_when_persisted(out, handle, AdminResult())
+    def __init__(
+        self, me: NodeId, replicas: Replicas, lifecycle: ReplicaLifecycle, pending_writes: PendingWrites
+    ) -> None:
+        self._me = me
+        self._replicas = replicas
+        self._lifecycle = lifecycle
+        self._pending_writes = pending_writes
 
+    def on_force_request(self, out: StepOutput, handle: int, request: ForceVoterRequest) -> None:
+        """Make this node's replica the only voter of its group. The answer waits until that is on disk.
 
-def _is_superseded(node: "Node", request: ForceVoterRequest) -> bool:
-    """Return whether a group was removed since the recovery, or has got other replicas: the repair begins at once."""
-    metadata = node.replicas.metadata
-    if request.target == METADATA_GROUP or metadata.next_change <= request.change:
-        return False
-    replicas = metadata.ring().replica_set(request.target)
-    return replicas is None or replicas.replicas != (node.me,)
+        Raises NotReady if the node has not seen the recovery yet, or Unavailable if the request is outdated.
+        """
+        if self._is_superseded(request):
+            out.reply(handle, AdminResult())
+            return
+        host = self._replicas.touch(request.target)
+        if host is None:
+            raise NotReady(f"{self._me} has not opened group {request.target} yet")
+        version = configuration_version(request.change, is_last_step=True)
+        if isinstance(host, MetadataGroup):
+            if host.raft.last != request.last and not host.raft.is_only_voter:
+                raise Unavailable("the log of the metadata group has grown since the inventory: try again")
+            version = host.raft.configurations.latest.version
+        elif host.replica_set.lineage.last_change < request.change:
+            raise NotReady(f"{self._me} does not have the metadata of the recovery yet")
+        elif host.replica_set.lineage.last_change > request.change:
+            raise Unavailable(f"group {request.target} has changed since the recovery: try again")
+        if isinstance(host, CausalHost):
+            self._lifecycle.open_as_complete(out, host)
+        elif host.state is None:
+            raise NotReady(f"the replica of group {request.target} on {self._me} is damaged, or receives a snapshot")
+        else:
+            host.step_replica(out, VoterForced(Term(request.term), version))
+        # a repetition writes nothing, but waits for the first one
+        self._pending_writes.reply_when_persisted(out, handle, AdminResult())
+
+    def _is_superseded(self, request: ForceVoterRequest) -> bool:
+        """Return whether a group was removed since the recovery, or has already got further replicas."""
+        metadata = self._replicas.metadata
+        if request.target == METADATA_GROUP or metadata.next_change <= request.change:
+            return False
+        replicas = metadata.ring().replica_set(request.target)
+        return replicas is None or replicas.replicas != (self._me,)

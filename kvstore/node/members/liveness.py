@@ -1,42 +1,16 @@
-"""Liveness of nodes: heartbeats, which peers are up, whose clock is off, and whether this node's disk can be trusted.
+"""What a node knows of its peers from their heartbeats: which are up, whose clock is off, and whose disk is outdated.
 
-*Founding.* A node with an empty disk holds no replica until it knows why its disk is empty. Every heartbeat has a flag
-whether its sender has been founded, and the incarnation of the receiver that is recorded on the sender's disk:
+`PeerFrames` reports each frame and heartbeat that arrives, and `check_timeouts` runs at this node's own heartbeats.
+Many components ask `is_up`. An *incarnation* is the random id of a peer's data directory, and a *boot* that of one
+start of its process.
 
-* No node has been founded, and heartbeats of all founders have arrived: this is the founding. The node records all
-  incarnations and takes part.
-* A founded peer has recorded this incarnation: the node was founded with it and lost only the manifest. It takes part.
-* A founded peer has recorded another incarnation: the node had a disk, acknowledged writes and votes on it, and lost
-  it. It is *wiped*: every replica starts as RECOVERING (see `replication/raft/recovery.py`), and votes only after that.
-* A founded peer has recorded no incarnation: it was founded because another node knew it, or was wiped itself. The
-  heartbeat of that other node decides. If all peers are founded and none has recorded an incarnation, the node is taken
-  for wiped, which is the safe assumption.
-
-So the first start of a cluster needs all its nodes; afterwards none of them is special. A founded node records a new
-incarnation of a peer only when that peer reports that it is founded with it: then its own disk has recorded that it was
-wiped. Once the members have changed, the member list decides instead (`member_tracker.py`).
-
-If all nodes start with empty disks, they found a second cluster with the same id. Its timeline has another origin, so
-its nodes and those with the first disks ignore each other.
-
-*Disks that were rolled back* (`storage/rollback.py`). A heartbeat also has the position of its sender's disk, and the
-last position of the receiver's disk that the sender knows. A node ignores a peer whose disk is behind the last known
-position.
-
-*Failure detection* follows Hayashibara, Défago, Yared, Katayama: "The φ Accrual Failure Detector", SRDS 2004. The
-intervals between past heartbeats give the probability that the next one arrives later than now; φ is its negative
-decimal logarithm. At φ = 1 one suspicion in ten is wrong, at 3 one in a thousand, at 8 one in a hundred million, as far
-as intervals are normally distributed. The caller chooses the threshold.
-
-Two things differ from the paper. Any message from a node ends its silence, but only heartbeats, which are sent at
-regular times, count as intervals. And the deviation has a floor, as in Akka and Cassandra: after a very regular period,
-the first small delay must not raise an alarm.
+A disk may be *rolled back*, as when a virtual machine is restored, and then lacks writes that it has acknowledged. So a
+heartbeat has the *position* of its sender's disk, which counts its writes, and the last position of the receiver's disk
+that the sender knows. A node ignores a peer whose disk is behind the last known position (`storage/rollback.py`).
 """
 
-from collections import deque
 from dataclasses import dataclass, field
 from enum import Enum
-from math import erfc, log, log10, pi, sqrt
 from typing import Final
 
 from kvstore.core import format_levels
@@ -44,93 +18,15 @@ from kvstore.core.hybrid_clock import AHEAD_MS_MAX
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId, TimelineId
 from kvstore.core.remote_clock import RemoteClock
 from kvstore.node.effects import REPLACED, ClusterFormation, DiskCondition, DiskSeen, NodeHeartbeat
+from kvstore.node.members.failure_detector import PhiAccrualDetector
+from kvstore.node.members.identity import Identity, next_manifest
 from kvstore.node.members.peer_clocks import PeerClocks
 from kvstore.placement.member_list import MemberList
 from kvstore.replication.raft.replica import next_tick
 from kvstore.storage.disk_history import DiskHistory, refutes, writer_of
 
-SAMPLES_MAX: Final = 100
-"""Number of intervals in the window; 10 s at a heartbeat of 100 ms."""
 SLOW_PHI: Final = 3.0
-"""Replicas with this φ get requests only if no other replica can respond."""
-_ASYMPTOTIC_FROM = 20.0
-"""Deviations from the mean beyond which the tail is computed from its asymptotic series: `erfc` would return 0."""
-
-
-class PhiAccrualDetector:
-    """Failure detector for one node. Times are of the monotonic clock, in ms."""
-
-    __slots__ = ("_deviation_min", "_expected_ms", "_heartbeat_at", "_intervals", "_message_at", "_squares", "_sum")
-
-    def __init__(self, expected_ms: int, deviation_min_ms: float = 0.0) -> None:
-        """`expected_ms` is the configured heartbeat interval.
-
-        `deviation_min_ms` is the floor of the deviation; half of the expected interval if it is 0.
-        """
-        assert expected_ms > 0, "heartbeats take time"
-        self._expected_ms = expected_ms
-        self._deviation_min = deviation_min_ms or expected_ms / 2
-        self._intervals: deque[int] = deque()
-        self._sum = self._squares = 0
-        self._heartbeat_at: Millis | None = None
-        self._message_at: Millis | None = None
-
-    def on_heartbeat(self, now: Millis) -> None:
-        """Record a heartbeat."""
-        if self._heartbeat_at is not None:
-            self._add(max(0, now - self._heartbeat_at))
-        self._heartbeat_at = now
-        self.on_message(now)
-
-    def on_message(self, now: Millis) -> None:
-        """Record any other message: the node is alive, but the message is no sample of heartbeat intervals."""
-        self._message_at = now
-
-    def reset_interval(self) -> None:
-        """Discard the time of the last heartbeat, because the node failed or restarted: that gap must not count as an
-        interval.
-        """
-        self._heartbeat_at = None
-
-    def _add(self, interval: int) -> None:
-        self._intervals.append(interval)
-        self._sum += interval
-        self._squares += interval * interval
-        if len(self._intervals) > SAMPLES_MAX:
-            oldest = self._intervals.popleft()
-            self._sum -= oldest
-            self._squares -= oldest * oldest
-
-    @property
-    def mean(self) -> float:
-        """Mean interval in ms, at least the configured one; the configured one before there are any samples."""
-        count = len(self._intervals)
-        return max(float(self._expected_ms), self._sum / count) if count else float(self._expected_ms)
-
-    @property
-    def deviation(self) -> float:
-        """Standard deviation of the intervals in ms, at least the floor."""
-        count = len(self._intervals)
-        if not count:
-            return self._deviation_min
-        # Computed in integers, so that samples which leave the window leave no rounding error behind.
-        variance = (count * self._squares - self._sum * self._sum) / (count * count)
-        return max(self._deviation_min, sqrt(max(0.0, variance)))
-
-    def phi(self, now: Millis) -> float:
-        """Return the level of suspicion, from 0 upwards; 0 for a node from which no message was received yet."""
-        if self._message_at is None:
-            return 0.0
-        deviations = (max(0, now - self._message_at) - self.mean) / self.deviation
-        return _tail(deviations)
-
-
-def _tail(deviations: float) -> float:
-    """Return -log10 of the probability that a normal variable exceeds its mean by this many deviations."""
-    if deviations < _ASYMPTOTIC_FROM:
-        return max(0.0, -log10(0.5 * erfc(deviations / sqrt(2))))
-    square = deviations * deviations
-    return square / (2 * log(10)) + log10(deviations * sqrt(2 * pi)) - log10(1 - 1 / square)
+"""Peers with this level of suspicion get requests only if no other replica can respond."""
 
 
 MISSED_HEARTBEATS = 4
@@ -180,40 +76,8 @@ class Peer:
 class PeerChange(Enum):
     """A change of a peer's state."""
 
-    UP, RESTARTED, DOWN = range(3)
-
-
-class Identity:
-    """Identity of this node, and the members at the founding as recorded on its disk (empty: not founded yet)."""
-
-    __slots__ = ("boot", "founded", "incarnation", "me", "member_list", "members", "place")
-
-    def __init__(
-        self,
-        me: NodeId,
-        incarnation: Incarnation,
-        boot: int,
-        members: dict[str, int],
-        place: str = "",
-        member_list: MemberList | None = None,
-    ) -> None:
-        self.member_list = member_list
-        self.me, self.incarnation, self.boot = me, incarnation, boot
-        self.set_members(dict(members))
-        self.place = place
-        """Where the disk is; a copy of the disk is at another place."""
-
-    def set_members(self, members: dict[str, int]) -> None:
-        self.members, self.founded = members, bool(members)
-
-    @property
-    def members_epoch(self) -> int:
-        return 0 if self.member_list is None else self.member_list.epoch
-
-    @property
-    def wiped(self) -> bool:
-        """Whether the cluster was founded with another incarnation of this node: its disk was lost since."""
-        return self.founded and self.members[self.me] != self.incarnation
+    UP = 0
+    RESTARTED = 1
 
 
 class Liveness:
@@ -226,19 +90,23 @@ class Liveness:
         heartbeat_ms: int,
         timeout_ms: int,
         *,
+        history: DiskHistory | None = None,
         must_join: bool = False,
         clock_ahead_ms_max: int = AHEAD_MS_MAX,
     ) -> None:
-        self.identity, self.clocks = identity, PeerClocks(clock_ahead_ms_max)
-        self.history: DiskHistory | None = None
+        self.identity = identity
+        self.clocks = PeerClocks(clock_ahead_ms_max)
+        self.history = history
         """History of this node's disk; None if none is kept."""
         self.holds_level = False
         """Whether the format level of the cluster is held back at this node."""
-        self.has_recovered, self.timeline = False, TimelineId(0)
-        """As in heartbeats."""
+        self.has_recovered = False
+        self.timeline = TimelineId(0)
+        """This field and its two neighbours are only announced in heartbeats; `NodeHeartbeat` explains them."""
         self.disk_condition = DiskCondition.GOOD
         self.peers = {peer: Peer(PhiAccrualDetector(heartbeat_ms)) for peer in peers}
-        self._heartbeat_ms, self._timeout_ms = heartbeat_ms, timeout_ms
+        self._heartbeat_ms = heartbeat_ms
+        self._timeout_ms = timeout_ms
         self._heartbeats: dict[NodeId, NodeHeartbeat] = {}
         self._not_seen_yet = set(peers)
         """Peers without a message since the start of this node. After a timeout they count as down."""
@@ -265,22 +133,27 @@ class Liveness:
         return former
 
     def heartbeat_for(self, peer: NodeId, now: Instant, *, extra: bool = False) -> NodeHeartbeat:
-        identity, history, known = self.identity, self.history, self.peers[peer]
+        identity = self.identity
+        history = self.history
+        known = self.peers[peer]
         recorded = Incarnation(identity.members.get(peer, 0))
+        seen = None
+        if history is not None:
+            # Before the peer's first heartbeat, only the manifest says which disk it has.
+            seen = known.disks.get(known.last_incarnation) or known.disks.get(recorded)
         return NodeHeartbeat(
-            identity.incarnation,
-            identity.boot,
-            Millis(now.wall + self.clocks.correction_ms),  # a corrected clock is no evidence for others
-            identity.founded,
-            recorded,
-            history.persisted if history else 0,
-            history.starts if history else [],
-            # the first heartbeat may precede the peer's
-            known.disks.get(known.last_incarnation) or known.disks.get(recorded) if history else None,
-            extra and history is not None,
-            format_levels.NEWEST_LEVEL,
-            self.holds_level,
-            identity.members_epoch,
+            incarnation=identity.incarnation,
+            boot=identity.boot,
+            wall=Millis(now.wall + self.clocks.correction_ms),  # a corrected clock is no evidence for others
+            formed=identity.founded,
+            recorded=recorded,
+            position=history.persisted if history else 0,
+            starts=history.starts if history else [],
+            seen=seen,
+            extra=extra and history is not None,
+            newest_level=format_levels.NEWEST_LEVEL,
+            holds_level=self.holds_level,
+            members_epoch=identity.members_epoch,
             has_recovered=self.has_recovered,
             timeline=self.timeline,
             disk_condition=self.disk_condition,
@@ -331,12 +204,15 @@ class Liveness:
             peer.failure_detector.reset_interval()
         if not heartbeat.extra:
             peer.failure_detector.on_heartbeat(now.monotonic)
-        peer.boot, peer.incarnation, peer.last_frame_at = heartbeat.boot, heartbeat.incarnation, now.monotonic
+        peer.boot = heartbeat.boot
+        peer.incarnation = heartbeat.incarnation
+        peer.last_frame_at = now.monotonic
         peer.clock_ahead_ms = heartbeat.wall - now.wall - self.clocks.correction_ms
         if not heartbeat.extra:
             self.clocks.on_heartbeat(sender, heartbeat.wall, now.monotonic)
             self.clocks.choose_reference(self.peers, {sender, *self._peers_up()})
-        peer.newest_level, peer.holds_level = heartbeat.newest_level, heartbeat.holds_level
+        peer.newest_level = heartbeat.newest_level
+        peer.holds_level = heartbeat.holds_level
         peer.members_epoch = heartbeat.members_epoch
         peer.disk_condition = heartbeat.disk_condition
         peer.monotonic_clock.observe(heartbeat.monotonic, now.monotonic)
@@ -364,34 +240,8 @@ class Liveness:
                 peer.disks[incarnation] = DiskSeen(seen.incarnation, seen.boot, REPLACED)
 
     def founding(self) -> ClusterFormation | None:
-        """Return the new content of the manifest, if the last heartbeats changed it. The rules are at the top."""
-        identity = self.identity
-        if identity.founded:
-            return self._updated_members()
-        if any(heartbeat.members_epoch for heartbeat in self._heartbeats.values()):
-            return None  # `cluster.nodes` may not have the founders any more
-        known: dict[str, int] = {peer: heartbeat.incarnation for peer, heartbeat in self._heartbeats.items()}
-        founded = [heartbeat for heartbeat in self._heartbeats.values() if heartbeat.formed]
-        if any(heartbeat.recorded == identity.incarnation for heartbeat in founded):
-            return self._record({**known, identity.me: identity.incarnation})
-        if any(heartbeat.recorded for heartbeat in founded) or len(founded) == len(self.peers):
-            return self._record({**known, identity.me: 0})
-        if not founded and len(known) == len(self.peers):
-            return self._record({**known, identity.me: identity.incarnation})
-        return None
-
-    def _updated_members(self) -> ClusterFormation | None:
-        """Record peers that were founded with another incarnation than the recorded one."""
-        members = self.identity.members
-        new: dict[str, int] = {}
-        for peer, heartbeat in self._heartbeats.items():
-            if heartbeat.formed and members.get(peer) != heartbeat.incarnation:
-                new[peer] = heartbeat.incarnation
-        return self._record({**members, **new}) if new else None
-
-    def _record(self, members: dict[str, int]) -> ClusterFormation:
-        self.identity.set_members(members)
-        return ClusterFormation(members, self.identity.member_list)
+        """Return the new content of the manifest, if the last heartbeats changed it."""
+        return next_manifest(self.identity, self._heartbeats, len(self.peers))
 
     def is_up(self, peer: NodeId) -> bool:
         """Return whether a peer is up. False for this node itself."""
@@ -460,7 +310,8 @@ class Liveness:
         self._not_seen_yet = {name for name in self._not_seen_yet if not self.is_up(name)}
         if now - self._started_at <= self._timeout_ms:
             return []
-        never, self._not_seen_yet = sorted(self._not_seen_yet), set()
+        never = sorted(self._not_seen_yet)
+        self._not_seen_yet = set()
         return never
 
     def clock_ahead_ms(self) -> int:

@@ -1,5 +1,7 @@
 """The wall clocks of the peers, which replace this node's while it is far ahead of most of them.
 
+`Liveness` passes on the time in each heartbeat, and the node takes the time for each step from `begin_step`.
+
 Stamps never go back, and expired values never return. So not even one step may use such a clock, and each step is
 checked: a peer's clock is kept as its offset from this node's monotonic clock, which stays valid when the wall clock
 jumps and while the peer is down.
@@ -43,7 +45,9 @@ class PeerClocks:
         return self._has_majority and self.correction_ms > 0
 
     def on_heartbeat(self, peer: NodeId, wall: Millis, now: Millis) -> None:
-        offset, self._was_ahead = wall - now, self.correction_ms > 0
+        """Record a peer's time. A heartbeat can only be delayed, so the largest offset is the most accurate."""
+        offset = wall - now
+        self._was_ahead = self.correction_ms > 0
         known = self._offsets.get(peer, offset)
         if offset >= known - DELAY_MS_MAX:
             offset = max(offset, known)

@@ -14,7 +14,7 @@ from kvstore.node.metadata.plan_state import PlanState
 from kvstore.placement.hand_over import HandOver, MetadataView
 from kvstore.placement.keyspace_table import NO_KEYSPACES, KeyspaceTable
 from kvstore.placement.member_list import MemberList
-from kvstore.placement.nodes import NodeInfo
+from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.replica_change import Lineage, ReplicaChange
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import CarrierGroup
@@ -92,3 +92,11 @@ def check_founded(state: Metadata) -> None:
     """Raise NotReady until the default keyspace was created, which happens only if it is the first one."""
     if is_being_founded(state):
         raise NotReady("the node has not received the keyspaces yet, or the cluster is being founded")
+
+
+def is_changing(metadata: Metadata) -> bool:
+    """Return whether moves are planned or staged, or a node joins, leaves or is drained."""
+    plan = metadata.plan
+    settled = (MembershipState.UP, MembershipState.GONE)
+    is_planned = plan.activity or plan.staged or (plan.newcomers and plan.is_balancing)
+    return bool(is_planned) or any(node.drained or node.standing not in settled for node in metadata.nodes)

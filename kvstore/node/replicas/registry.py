@@ -14,7 +14,6 @@ any sooner. They do not wait for later ones: the entries of other nodes may keep
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from random import Random
-from typing import TYPE_CHECKING
 
 from kvstore.core.errors import KvError, NotReady, UnknownKeyspace
 from kvstore.core.hybrid_clock import HybridClock
@@ -32,19 +31,14 @@ from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.replicas.replica_factory import (
-    AnyPartition,
-    CausalHost,
-    Host,
-    RaftHost,
-    ReplicaFactory,
-)
+from kvstore.node.pending_writes import PendingBatch
+from kvstore.node.replicas.replica_factory import AnyPartition, CausalHost, Host, RaftHost, ReplicaFactory
 from kvstore.node.snapshots.store import SnapshotStore
-from kvstore.node.step_output import PendingBatch, StepOutput
+from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.commit_record import CommitRecord
 from kvstore.placement.hand_over import HandOver
 from kvstore.placement.keyspace_table import Place
-from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
+from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.replica_change import ReplicaSet, change_of
 from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.hint_store import HintBudget
@@ -53,9 +47,7 @@ from kvstore.replication.multileader.messages import Message as MultileaderMessa
 from kvstore.replication.raft.effects import TransferLeadership
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage.engine import Engine, Operation
-from kvstore.storage.group_metadata import (
-    next_data_id,
-)
+from kvstore.storage.group_metadata import next_data_id
 
 AnyHost = Host | HintStoreHost
 
@@ -325,6 +317,20 @@ class Replicas:
         """Return the partition with this number, in any mode, if it has a replica on this node."""
         return self._leader_partitions.get(group) or self.causal_partition(group) or self._first_use(group)
 
+    def partitions_beside(self, first: LeaderPartition, numbers: Iterable[GroupId]) -> dict[GroupId, LeaderPartition]:
+        """Return those of the partitions that have the keyspace and the group of `first`."""
+        partitions = {}
+        keyspace = first.settings.keyspace
+        for number in dict.fromkeys(numbers):
+            each = self.partition(number)
+            if (
+                isinstance(each, LeaderPartition)
+                and each.carrier is first.carrier
+                and each.settings.keyspace == keyspace
+            ):
+                partitions[number] = each
+        return partitions
+
     def place_of(self, group: GroupId) -> Place:
         """Return the partition of a group. Raises NotReady if it may be newer than the ring, UnknownKeyspace if it
         was dropped.
@@ -359,6 +365,12 @@ class Replicas:
         if hint_store is not None:
             self.touched[group] = hint_store
         return hint_store
+
+    def end_step(self) -> Collection[AnyHost]:
+        """Return the replicas that were touched in this step. The next step begins with none."""
+        self.stepped = self.touched.values()
+        self.touched = {}
+        return self.stepped
 
     def receive(self, out: StepOutput, group: GroupId, sender: NodeId, message: PeerMessage) -> None:
         """Pass a message to the replica of its group, or to a hint store for one of the group's replicas."""
@@ -417,43 +429,16 @@ class Replicas:
         self.touched.update(found)
         return list(found.values())
 
+    def on_stopping(self, out: StepOutput) -> None:
+        """Prepare all replicas for the end of the process."""
+        for host in (*self.leaderless_partitions(), *self.multileader_partitions()):
+            self.touch(host.group)
+            host.on_stopping(out)
+        self.transfer_leaderships(out)
+
     def transfer_leaderships(self, out: StepOutput) -> None:
         """Transfer every leadership to another node."""
         for host in list(self.raft_groups()):
             if host.raft.is_leader and not host.raft.is_only_voter:
                 self.touched[host.group] = host
                 host.step_replica(out, TransferLeadership())
-
-
-if TYPE_CHECKING:
-    from kvstore.node.node import Node
-
-
-def can_serve(node: "Node", keyspace: Keyspace) -> bool:
-    """Return whether every partition has as many replicas up as the keyspace needs for reads and writes.
-
-    A node that is cut off from the majority cannot serve a keyspace in leader mode. It can still serve one in
-    multileader mode, and a leaderless one with small enough quorums.
-    """
-    return not node.open_requests.stopping and all(
-        _is_served(node, keyspace, partition) for partition in keyspace.partitions
-    )
-
-
-def reaches_majority(replicas: Collection[NodeId], liveness: Liveness) -> bool:
-    """Return whether more than half of these replicas are up; this node counts as up."""
-    up = sum(replica == liveness.identity.me or liveness.is_up(replica) for replica in replicas)
-    return up >= majority_of(len(replicas))
-
-
-def _is_served(node: "Node", keyspace: Keyspace, partition: Partition) -> bool:
-    settings, host = keyspace.settings, node.replicas.raft_group(partition.carrier or partition.group)
-    if host is not None and node.replicas.is_settled(host):
-        return host.raft.leader is not None
-    up = sum(replica == node.me or node.liveness.is_up(replica) for replica in partition.replicas)
-    if settings.mode == "leader":
-        return reaches_majority(partition.replicas, node.liveness)
-    if settings.sloppy:
-        nodes = 1 + sum(peer.up for peer in node.liveness.peers.values())
-        return up >= settings.r and nodes >= settings.w
-    return up >= max(settings.r, settings.w)

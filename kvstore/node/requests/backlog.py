@@ -1,7 +1,10 @@
-"""Limits the work of a step for feed requests, and for pages that no Raft leader queues.
+"""A queue that spreads expensive requests, such as pages of scans and polls of change feeds, over several steps.
 
 Each such request is bounded, but thousands may arrive together, as after a change of the leader. In one step they would
 delay the node's heartbeats, and cause the next change.
+
+The owner asks `defers` before it serves a request. In later steps it routes those from `resume` again, and `defers`
+lets them pass.
 """
 
 from collections import deque

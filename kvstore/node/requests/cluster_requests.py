@@ -1,6 +1,9 @@
 """Requests that change a running cluster or copy its data: members, moves, plans, recovery, backups.
 
-They need format level 2. `requests.py` has all other requests, and the answers.
+They need format level 2; `messages.py` has all other requests, and the answers. Nodes forward them under their class
+names, so these must not change. `group` is the partition or Raft group to which a request is routed, mostly the
+metadata group (group 0). The *epoch* is the version of the metadata, and of the *ring*, its part that says where
+partitions are. A *report* is repeated by its sender, which does not wait for an answer.
 """
 
 import msgspec

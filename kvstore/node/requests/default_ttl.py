@@ -1,7 +1,7 @@
-"""Gives the puts of a request the default ttl of their keyspace.
+"""Gives the puts of a request the default time to live (ttl) of their keyspace.
 
-The node that accepts a write does this before the write enters a log. So all replicas store the same expiry, whatever
-ring they have.
+`WriteRouter` does this on the node that accepts a write, before the write enters a log. So all replicas store the same
+expiry, even while the setting changes. A *share* is the part of a transaction for one partition.
 """
 
 from msgspec.structs import replace

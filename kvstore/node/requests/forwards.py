@@ -1,4 +1,12 @@
-"""Requests that this node has sent on to peers, and those that peers have sent on to it."""
+"""Tracks the requests that this node has forwarded to peers, and those that peers have forwarded to it.
+
+The routers decide where a request goes. Inside a node it is known by its *handle*, and on the link by a *number* that
+the sender draws and the answer repeats. A forwarded request is never sent again: if its peer fails, the client learns
+that the outcome is unknown.
+
+A *long poll* is a request for a change feed that waits for the next change. Equal polls are sent only once, so that a
+value crosses the link once for many watches. A *boot* is the random id of one start of a peer's process.
+"""
 
 from collections import OrderedDict, deque
 from typing import NamedTuple
@@ -18,12 +26,7 @@ from kvstore.core.errors import (
 from kvstore.core.ids import Millis, NodeId
 from kvstore.node.effects import NODE_LEVEL, Forward, ForwardReply, FrameArrived
 from kvstore.node.members.liveness import Liveness
-from kvstore.node.requests.messages import (
-    Failure,
-    FeedRequest,
-    Request,
-    WriteRequest,
-)
+from kvstore.node.requests.messages import Answer, Failure, FeedRequest, Request, WriteRequest
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.step_output import StepOutput
 
@@ -64,6 +67,16 @@ class Forwarded(NamedTuple):
         return self.request.expires_at if isinstance(self.request, WriteRequest) else 0
 
 
+class _HeldMessage(NamedTuple):
+    arrived_at: Millis
+    sender: NodeId
+    boot: int
+    message: Forward | ForwardReply
+
+    def has_sender_of(self, frame: FrameArrived) -> bool:
+        return self.sender == frame.sender and self.boot == frame.boot
+
+
 class Forwards:
     """Forwarded requests, in both directions.
 
@@ -72,18 +85,19 @@ class Forwards:
     """
 
     def __init__(self, liveness: Liveness, open_requests: OpenRequests, first_number: int) -> None:
-        self._liveness, self._open_requests = liveness, open_requests
+        self._liveness = liveness
+        self._open_requests = open_requests
         self._open: dict[int, Forwarded] = {}
         self._polls: dict[tuple[NodeId, FeedRequest], int] = {}
         """The number of each long poll that was sent. Equal ones wait for its answer."""
         self._sharing: dict[int, list[int]] = {}
-        """The numbers of those, by that of the poll. So a value crosses the link once for many watches."""
+        """The numbers of the polls that wait for each sent one."""
         self._for_peers: dict[int, tuple[NodeId, int]] = {}
         self._recent: dict[NodeId, OrderedDict[int, None]] = {}
         self._number = first_number
         self._avoided_until: dict[NodeId, Millis] = {}
-        self.held: deque[tuple[Millis, NodeId, int, Forward | ForwardReply]] = deque(maxlen=RECENT_MAX)
-        """Messages that wait for a heartbeat, with the time of their arrival, their sender and its start."""
+        self.held: deque[_HeldMessage] = deque(maxlen=RECENT_MAX)
+        """Messages that wait for the first heartbeat of their sender's process."""
 
     # ── from this node to peers ──
 
@@ -157,7 +171,7 @@ class Forwards:
         """Drop requests that have been answered in another way, as by their deadline. Fail lost long polls, and
         the expired writes at silent peers.
         """
-        while self.held and self.held[0][0] < out.now.monotonic - HELD_MS_MAX:
+        while self.held and self.held[0].arrived_at < out.now.monotonic - HELD_MS_MAX:
             self.held.popleft()
         lost_before = out.now.monotonic - FEED_ANSWER_MS_MAX
         for number, forwarded in list(self._open.items()):
@@ -185,14 +199,13 @@ class Forwards:
         """
         if frame.boot not in (0, self._liveness.peers[frame.sender].boot):
             forwarded = (message for _, message in frame.messages if isinstance(message, Forward | ForwardReply))
-            self.held.extend((now, frame.sender, frame.boot, message) for message in forwarded)
+            self.held.extend(_HeldMessage(now, frame.sender, frame.boot, message) for message in forwarded)
 
     def release(self, accepted: FrameArrived) -> list[Forward | ForwardReply]:
         """Remove and return the messages that are held from the process that sent a frame."""
-        process = accepted.sender, accepted.boot
-        released = [each[3] for each in self.held if each[1:3] == process]
+        released = [each.message for each in self.held if each.has_sender_of(accepted)]
         if released:
-            self.held = deque((each for each in self.held if each[1:3] != process), RECENT_MAX)
+            self.held = deque((each for each in self.held if not each.has_sender_of(accepted)), RECENT_MAX)
         return released
 
     def is_repeated(self, peer: NodeId, number: int) -> bool:
@@ -220,6 +233,7 @@ class Forwards:
         self._for_peers[-self._number] = (peer, number)
         return -self._number
 
-    def pop_peer_request(self, handle: int) -> tuple[NodeId, int]:
-        """Return the peer that sent a request, and the request's number there. Called once, with the answer."""
-        return self._for_peers.pop(handle)
+    def answer_peer(self, out: StepOutput, handle: int, answer: Answer) -> None:
+        """Send the answer to a peer's request, under the number that the peer gave it."""
+        peer, number = self._for_peers.pop(handle)
+        out.send(NODE_LEVEL, peer, ForwardReply(number, answer))

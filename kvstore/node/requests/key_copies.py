@@ -1,6 +1,8 @@
-"""Reads what one node has of a key: its own copy and its hints. No peer is asked, and nothing is repaired."""
+"""Reads what one node has of a key, so that an operator can compare its replicas.
 
-from typing import TYPE_CHECKING
+`AdminRouter` calls it for a `KeyCopyRequest`. No peer is asked, and nothing is repaired. Besides its own copy, a node
+may have *hints*: leaderless writes that it keeps for replicas that were down, their *owners*.
+"""
 
 import msgspec
 
@@ -10,9 +12,7 @@ from kvstore.core.ids import GroupId, Millis
 from kvstore.node.causal.causal_partition import check_response_size
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leaderless.partition import LeaderlessPartition
-
-if TYPE_CHECKING:
-    from kvstore.node.replicas.registry import Replicas
+from kvstore.node.replicas.registry import Replicas
 
 
 class KeyCopy(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,7 +30,7 @@ class KeyCopy(msgspec.Struct, frozen=True, kw_only=True):
     is_leader: bool = False
 
 
-def read_key_copy(replicas: "Replicas", group: GroupId, key: bytes, wall: Millis) -> KeyCopy:
+def read_key_copy(replicas: Replicas, group: GroupId, key: bytes, wall: Millis) -> KeyCopy:
     """Return this node's copy of a key. Raises Corruption, NotReady or RequestTooLarge."""
     partition = replicas.partition(group)
     if partition is None:

@@ -1,7 +1,12 @@
 """Requests of clients, or of peers on their behalf, and the answers of a node.
 
-Requests about data name a group, because clients have the ring. Requests about the cluster go to the leader of group 0.
-Answers about data have a receipt, and every error is a `Failure`.
+The server builds requests from the calls of clients, and `RequestRouter` takes them to the component that answers. A
+request about data has the id of its partition in `group`; clients find that in the *ring*, the table of all partitions,
+whose version is its *epoch*. Requests about the cluster go to the leader of the metadata group, group 0. A *stamp* is a
+timestamp of the hybrid clock.
+
+Answers about data have a receipt, and every error is a `Failure`. All these classes also travel between nodes, so their
+names and fields must stay compatible.
 """
 
 from enum import IntEnum
@@ -18,6 +23,9 @@ from kvstore.node.requests.cluster_requests import (
     AcknowledgeLossRequest,
     AddressReport,
     AlterKeyspaceRequest,
+    BackupLogRequest,
+    BackupMarkRequest,
+    BackupPageRequest,
     BackupRequest,
     ChangeReplicasRequest,
     ChangeReport,
@@ -31,6 +39,7 @@ from kvstore.node.requests.cluster_requests import (
     NodeReport,
     PlanRequest,
     RecoverRequest,
+    RestorePageRequest,
 )
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import HomeCluster, OfflineLeader
@@ -404,6 +413,26 @@ AdminRequest = (
     | HoldLevelRequest
 )
 Request = DataRequest | AdminRequest
+NodeRequest = (
+    StatusRequest
+    | OutcomeRequest
+    | FeedRequest
+    | RepairRequest
+    | WhyNotGcRequest
+    | KeyCopyRequest
+    | ScrubRequest
+    | BackupMarkRequest
+    | BackupPageRequest
+    | BackupLogRequest
+    | RestorePageRequest
+    | RingRequest
+    | ConflictsRequest
+    | HoldLevelRequest
+    | InventoryRequest
+    | AcknowledgeLossRequest
+    | ForceVoterRequest
+)
+"""Requests whose field `node` names the node that has to answer; if it is empty, any node may."""
 
 
 class Receipt(msgspec.Struct, frozen=True, gc=False):

@@ -1,61 +1,22 @@
-"""Admission control: checks requests, limits how many are open, and tracks their deadlines.
+"""The requests that a node has admitted and not answered yet: limits their number and size, and tracks deadlines.
 
-All checks of a request's form, size and keys, and against the settings of its keyspace, are here. A replica checks only
-what depends on its mode or state: the consistency levels that it offers, the age of a retry, and locks.
+A request is known by its *handle*, a number. `RequestRouter` admits it, and `Answers` closes it with the first answer;
+later answers to the same handle are dropped. So any component may give up on a request, as `expire` does at every
+heartbeat, without telling the one that works on it.
 """
 
-from collections.abc import Callable
+import msgspec
 
-from kvstore.core.commands import Command, Condition, Kind, WriteBatch, check_client, check_key, edits_unavailable
-from kvstore.core.crdt import updates
-from kvstore.core.crdt.state import decode
-from kvstore.core.errors import (
-    ClockTooFarAhead,
-    Corruption,
-    DeadlineExceeded,
-    InvalidRequest,
-    KeyTooLarge,
-    NotReady,
-    Overloaded,
-    RequestTooLarge,
-    WrongMode,
-    WrongPartition,
-    WrongType,
-)
+from kvstore.core.commands import check_client
+from kvstore.core.errors import DeadlineExceeded, NotReady, Overloaded, RequestTooLarge
 from kvstore.core.ids import CLIENT_ID_MAX, Millis
-from kvstore.core.limits import KEY_BYTES_MAX
-from kvstore.core.text_format import quoted
-from kvstore.core.transaction_messages import (
-    PLAIN_BATCHES,
-    AnyBatch,
-    CommitBatch,
-    DecisionForgotten,
-    PrepareRequest,
-    check_client_batch,
-    check_lock_batch,
-    check_operation,
-    decode_any,
-    decode_lock_request,
-)
+from kvstore.core.transaction_messages import check_client_batch
 from kvstore.node.config import LimitsConfig
-from kvstore.node.requests.messages import (
-    Acks,
-    Failure,
-    FeedRequest,
-    HistoryRequest,
-    OutcomeRequest,
-    PageRequest,
-    ReadLevel,
-    ReadRequest,
-    Request,
-    WriteRequest,
-)
+from kvstore.node.requests.messages import Failure, FeedRequest, OutcomeRequest, ReadRequest, Request, WriteRequest
 from kvstore.node.step_output import StepOutput
-from kvstore.placement.hashing import first_key_outside, partitions_of
-from kvstore.placement.keyspace_table import Place
-from kvstore.placement.keyspaces import Settings
 
-OPERATIONS_PER_BATCH_MAX = 10_000
+SMALL_REQUEST_BYTES = 64
+"""The size that is counted for a request without commands or keys."""
 FEEDS_MAX = 100_000
 """Change feed requests that may wait at once. Each costs only some hundred bytes."""
 FEEDS_CHECK_INTERVAL_MS = 5_000
@@ -64,8 +25,10 @@ FEEDS_CHECK_INTERVAL_MS = 5_000
 _EXPIRED = Failure.of(DeadlineExceeded("no answer within the deadline; a write may have happened: ask for its outcome"))
 _FEED_EXPIRED = Failure.of(DeadlineExceeded("no changes were received within the deadline"))
 
-CheckRoom = Callable[[int, bool, Place], None]
-"""`WriteAdmission.check_write`."""
+
+class _OpenRequest(msgspec.Struct, gc=False):
+    deadline: Millis
+    size_bytes: int
 
 
 class OpenRequests:
@@ -73,7 +36,7 @@ class OpenRequests:
 
     def __init__(self, limits: LimitsConfig) -> None:
         self._limits = limits
-        self._open: dict[int, tuple[Millis, int]] = {}
+        self._open: dict[int, _OpenRequest] = {}
         self._internal: set[int] = set()
         """Those of `_open` that this node has begun. They may wait for as long as a replica is down."""
         self._feeds: dict[int, Millis] = {}
@@ -83,9 +46,7 @@ class OpenRequests:
         self._feeds_checked_at = Millis(0)
         self.bytes_open = 0
         self.stopping = False
-        self.is_clock_replaced = False
-        """Whether steps use the time of a majority of the cluster in place of this node's."""
-        self.clock_ahead_ms = 0
+        """Whether the process is about to end, so that no request is admitted."""
 
     @property
     def requests_open(self) -> int:
@@ -97,8 +58,10 @@ class OpenRequests:
         """
         if isinstance(request, WriteRequest):
             size = len(request.commands)
+        elif isinstance(request, ReadRequest):
+            size = sum(map(len, request.keys))
         else:
-            size = sum(map(len, request.keys)) if isinstance(request, ReadRequest) else 64
+            size = SMALL_REQUEST_BYTES
         if self.stopping:
             raise NotReady("the node is stopping")
         if deadline <= now:
@@ -120,108 +83,21 @@ class OpenRequests:
             raise Overloaded(f"{count} requests are waiting", retry_after_ms=50)
         if not forwarded and isinstance(request, WriteRequest):
             check_client_batch(request.commands)
-        self._open[handle] = (deadline, size)
+        self._open[handle] = _OpenRequest(deadline, size)
         self.bytes_open += size
 
     def admit_internal(self, handle: int, deadline: Millis) -> None:
         """Accept an internal request of this node. It is never refused, because other requests wait for it."""
-        self._open[handle] = (deadline, 0)
+        self._open[handle] = _OpenRequest(deadline, 0)
         self._internal.add(handle)
-
-    def check_write(self, request: WriteRequest, place: Place, check_room: CheckRoom) -> AnyBatch:
-        """Decode a batch for the log and check all of it.
-
-        Raises MalformedFrame, EmptyKey, KeyTooLarge, ValueTooLarge, WrongPartition, WrongMode, WrongType,
-        InvalidRequest, StorageFull or Overloaded.
-        """
-        batch = decode_any(request.commands)
-        if request.spans:
-            _check_may_span(place, is_plain=isinstance(batch, PLAIN_BATCHES) and not batch.atomic and not request.after)
-        if not isinstance(batch, PLAIN_BATCHES):
-            return self.check_transaction(batch, place, len(request.commands), check_room)
-        if not 1 <= len(batch) <= OPERATIONS_PER_BATCH_MAX:
-            raise InvalidRequest(f"a batch has 1 to {OPERATIONS_PER_BATCH_MAX} commands, this has {len(batch)}")
-        check_client(batch.client)
-        if not 0 <= request.acks <= Acks.ALL:
-            raise InvalidRequest(f"acks {request.acks}: there is no such level")
-        batch.check(place.keyspace.settings.value_bytes_max)
-        if not request.spans:
-            check_partition(batch.keys, place)
-        if place.keyspace.settings.mode != "leader":
-            _check_kinds(batch, place.keyspace.settings)
-        check_room(len(request.commands), batch.frees_space, place)
-        return batch
-
-    def check_transaction(self, batch: AnyBatch, place: Place, size_bytes: int, check_room: CheckRoom) -> AnyBatch:
-        """Check a message of a transaction. Raises the errors of `check_write`."""
-        keyspace = place.keyspace.settings
-        if keyspace.mode != "leader":
-            raise WrongMode(
-                f"{keyspace.name} is in {keyspace.mode} mode, where writes have no single order: transactions need a "
-                "keyspace in leader mode; here, a batch with atomic=True writes keys of one partition together"
-            )
-        if isinstance(batch, CommitBatch):
-            batch.check(keyspace.value_bytes_max)
-            _check_shares(batch, place)
-            check_room(size_bytes, batch.frees_space, place)
-        elif not isinstance(batch, (*PLAIN_BATCHES, DecisionForgotten)):
-            check_operation(batch.client, batch.sequence)
-        if isinstance(batch, PrepareRequest):
-            batch.check(keyspace.value_bytes_max)
-            check_partition(batch.keys, place)
-            check_room(size_bytes, batch.frees_space, place)
-        return batch
-
-    @property
-    def is_clock_ahead(self) -> bool:
-        return self.clock_ahead_ms > self._limits.clock_ahead_ms_max and not self.is_clock_replaced
-
-    def check_clock(self) -> None:
-        """Check whether this node's clock may stamp a write. Raises ClockTooFarAhead."""
-        if self.is_clock_ahead:
-            raise ClockTooFarAhead(ahead_ms=self.clock_ahead_ms, ahead_ms_max=self._limits.clock_ahead_ms_max)
-
-    def check_read(self, request: ReadRequest | PageRequest | HistoryRequest | OutcomeRequest, place: Place) -> None:
-        """Check a read. Raises EmptyKey, KeyTooLarge, WrongPartition, WrongMode, MalformedFrame or InvalidRequest."""
-        if isinstance(request, OutcomeRequest):
-            return
-        if not 0 <= request.level <= ReadLevel.SNAPSHOT:
-            raise InvalidRequest(f"read level {request.level}: there is no such level")
-        if request.level == ReadLevel.SNAPSHOT or isinstance(request, HistoryRequest) or _is_closed_page(request):
-            check_history_read(request, place)
-        elif request.as_of:
-            raise InvalidRequest("`as_of` requires the read level SNAPSHOT: other reads return the present state")
-        if isinstance(request, ReadRequest) and request.lock:
-            if request.spans:
-                check_lock_batch(request.lock, len(request.keys))
-            elif (locked := decode_lock_request(request.lock).range) is not None:
-                _check_bounds(locked.start, locked.end)
-                if request.keys:
-                    raise InvalidRequest("a read locks either keys or a range: send one for each")
-            if request.level > ReadLevel.LINEARIZABLE:
-                raise InvalidRequest("locks require linearizable reads, which return the latest version")
-        if isinstance(request, PageRequest):
-            _check_bounds(request.start, request.end)
-            if request.spans:
-                _check_may_span(place, is_plain=request.level <= ReadLevel.LINEARIZABLE and not request.after)
-            return
-        keys = [request.key] if isinstance(request, HistoryRequest) else request.keys
-        for key in keys:
-            if not 0 < len(key) <= KEY_BYTES_MAX:
-                check_key(key)
-        if isinstance(request, ReadRequest) and request.spans:
-            needs_leader = request.level not in (ReadLevel.LEADER, ReadLevel.FOLLOWER)
-            _check_may_span(place, is_plain=needs_leader and not request.after)
-        else:
-            check_partition(keys, place)
 
     def close(self, handle: int) -> bool:
         """Remove a request that is answered. Return False if it was answered before."""
         opened = self._open.pop(handle, None)
         if opened is None:
             return self._feeds.pop(handle, None) is not None
-        self.bytes_open -= opened[1]
-        if handle < 0:
+        self.bytes_open -= opened.size_bytes
+        if self._internal:
             self._internal.discard(handle)
         return True
 
@@ -230,131 +106,21 @@ class OpenRequests:
 
     def deadline_of(self, handle: int) -> Millis:
         """Return the deadline of an open request, on the monotonic clock."""
-        return self._open[handle][0]
+        return self._open[handle].deadline
 
     def remaining_ms(self, handle: int, now: Millis) -> int:
         """Return the milliseconds until the deadline of an open request."""
         opened = self._open.get(handle)
-        return (opened[0] if opened is not None else self._feeds.get(handle, now)) - now
+        if opened is not None:
+            return opened.deadline - now
+        return self._feeds.get(handle, now) - now
 
     def expire(self, out: StepOutput) -> None:
         """Answer requests whose deadline has passed."""
         now = out.now.monotonic
-        for handle in [handle for handle, (deadline, _) in self._open.items() if deadline <= now]:
+        for handle in [handle for handle, opened in self._open.items() if opened.deadline <= now]:
             out.reply(handle, _EXPIRED)
         if now - self._feeds_checked_at >= FEEDS_CHECK_INTERVAL_MS:
             self._feeds_checked_at = now
             for handle in [handle for handle, deadline in self._feeds.items() if deadline <= now]:
                 out.reply(handle, _FEED_EXPIRED)
-
-
-def check_partition(keys: list[bytes], place: Place) -> None:
-    """Check that the keys belong to this partition. Raises WrongPartition."""
-    count, number = len(place.keyspace.partitions), place.number
-    if count == 1:
-        return
-    key = first_key_outside(keys, number, count)
-    if key is not None:
-        raise WrongPartition(f"key {quoted(key)} does not belong to partition {number}", key=key)
-
-
-def _check_shares(batch: CommitBatch, place: Place) -> None:
-    """Check that the keys of each share belong to its partition. Raises WrongPartition."""
-    shares, partitions = [each for shares in batch.transactions for each in shares.items()], place.keyspace.partitions
-    named = [(group, check.key) for group, share in shares for check in share.checks]
-    named += [(group, command.key) for group, share in shares for command in share.commands]
-    for (group, key), number in zip(named, partitions_of([key for _, key in named], len(partitions)), strict=True):
-        if partitions[number].group != group:
-            raise WrongPartition(f"key {quoted(key)} does not belong to the partition of its share", key=key)
-
-
-def _check_bounds(start: bytes, end: bytes) -> None:
-    for bound in filter(None, (start, end)):
-        check_bound(bound)
-
-
-def _check_may_span(place: Place, *, is_plain: bool) -> None:
-    """Check a request that may have keys of several partitions. Raises WrongMode or InvalidRequest."""
-    if place.keyspace.settings.mode != "leader":
-        raise WrongMode(f"{place.keyspace.name} has no leader: send one request for each partition")
-    if not is_plain:
-        raise InvalidRequest(
-            "only writes that are not atomic, linearizable or snapshot reads, and linearizable pages may span "
-            "partitions; without `after`"
-        )
-
-
-def _check_kinds(batch: WriteBatch, settings: Settings) -> None:
-    """Check a batch for a keyspace without a leader. Raises WrongMode for conditions, WrongType for puts of plain
-    values where values are CRDTs, and for updates where they are not.
-    """
-    if batch.is_unconditional_write and not settings.merges:
-        return  # the usual case
-    types = settings.types
-    for command in batch.commands:
-        if command.kind >= Kind.EDIT:
-            raise edits_unavailable(settings.mode)
-        if command.condition != Condition.NONE:
-            raise WrongMode(
-                f"a {settings.mode} keyspace has no conditional puts: replicas accept writes independently. "
-                "Read the key, and put with the context that the read returned"
-            )
-        if command.kind == Kind.PUT and types and not _is_crdt_state(command, types):
-            raise WrongType(
-                f"keyspace {settings.name!r} holds CRDTs ({settings.conflicts}): update them, as "
-                "counter(key).add(1) or set(key).add(element) do, or put into another keyspace",
-                key=command.key,
-            )
-        if command.kind == Kind.UPDATE:
-            update = updates.decode(command.value)
-            if update.is_bounded:
-                raise WrongMode(
-                    "a counter with bounds needs a keyspace in leader mode: here replicas count independently",
-                    key=command.key,
-                )
-            wanted = updates.Type(update.at_key)
-            if wanted not in types:
-                raise WrongType(
-                    f"keyspace {settings.name!r} (conflicts={settings.conflicts}) holds no {wanted.word}: create one "
-                    f"with conflicts=crdt for all types, or crdt:{wanted.word}",
-                    key=command.key,
-                )
-
-
-def _is_crdt_state(command: Command, types: tuple[updates.Type, ...]) -> bool:
-    """Return whether the command puts the whole state of a CRDT, as an import does. It is merged with the existing
-    value.
-    """
-    if command.ttl_ms:
-        raise InvalidRequest("CRDTs do not expire", key=command.key)
-    try:
-        return all(kind in types for kind in decode(command.value).types)
-    except Corruption:
-        return False
-
-
-def _is_closed_page(request: ReadRequest | PageRequest) -> bool:
-    """Return whether it is a follower read of a snapshot that the leader has served at the position `after`."""
-    is_page = isinstance(request, PageRequest) and request.level == ReadLevel.FOLLOWER
-    return is_page and bool(request.as_of and request.after)
-
-
-def check_history_read(request: ReadRequest | PageRequest | HistoryRequest, place: Place) -> None:
-    """Check a read of old versions. Raises WrongMode where writes of a key have no single order, or InvalidRequest."""
-    keyspace = place.keyspace.settings
-    if keyspace.mode != "leader":
-        raise WrongMode(
-            f"{keyspace.name} is in {keyspace.mode} mode and keeps no old versions: read the key for its "
-            "present siblings, and the conflicts for values that were dropped"
-        )
-    if request.level == ReadLevel.SNAPSHOT and isinstance(request, HistoryRequest):
-        raise InvalidRequest("a history has no `as_of`: set `before` to read only older versions")
-
-
-def check_bound(bound: bytes) -> None:
-    """Check the start or end of a range: a key, or the first one after the longest key. Raises KeyTooLarge."""
-    if len(bound) > KEY_BYTES_MAX + 1:
-        raise KeyTooLarge(key=bound, size=len(bound), limit=KEY_BYTES_MAX)
-
-
-# ── messages of peers on a full disk ──────────────────────────────────────────────────────────────────────────────────

@@ -25,9 +25,7 @@ from kvstore.node.storage.state_rows import checked_rows, load_applied
 from kvstore.node.storage.state_store import StateStore
 from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.storage.engine import Engine, Operation, Snapshot
-from kvstore.storage.keys import (
-    STATE_TABLES,
-)
+from kvstore.storage.keys import STATE_TABLES
 
 
 class _FixedSnapshot(NamedTuple):

@@ -22,8 +22,9 @@ from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.text_format import format_names
 from kvstore.node.effects import DiskCondition
 from kvstore.node.members.liveness import Liveness
+from kvstore.node.pending_writes import PendingWrites
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.step_output import PendingWrites, StepOutput
+from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.disk_space import NEARLY_FULL_BYTES, DiskSpace
 from kvstore.replication.raft.replica import RaftReplica
 

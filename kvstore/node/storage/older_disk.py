@@ -21,7 +21,7 @@ from kvstore.core.errors import Corruption, ForeignData
 from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, Term, has_same_origin
 from kvstore.core.log_entries import LOG_START, HardState
 from kvstore.core.voter_status import VoterStatus
-from kvstore.node.members.liveness import Identity
+from kvstore.node.members.identity import Identity
 from kvstore.node.metadata.state_machine import MetadataState
 from kvstore.node.storage.peer_disks import load_peer_disks
 from kvstore.placement.ring import Ring

@@ -21,18 +21,8 @@ from kvstore.core.ids import GroupId
 from kvstore.node.snapshots.parts import OWN_ROWS
 from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.feed_archive import FeedArchive
-from kvstore.storage.group_metadata import (
-    NO_DATA,
-    PartitionRow,
-    delete_partition,
-    load_all_metadata,
-)
-from kvstore.storage.keys import (
-    DELETING,
-    STATE_TABLES,
-    deletion_key,
-    table_range,
-)
+from kvstore.storage.group_metadata import NO_DATA, PartitionRow, delete_partition, load_all_metadata
+from kvstore.storage.keys import DELETING, STATE_TABLES, deletion_key, table_range
 
 DELETED_ROWS_PER_BATCH = 1_000
 DELETED_STATES_PER_BATCH = 64

@@ -27,15 +27,7 @@ from kvstore.core.ids import Index, Instant, Millis, NodeId, Term
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.replication.events import PeerDown, PeerUp, Persisted, Received, TimePassed
 from kvstore.replication.leaderless.effects import Effects
-from kvstore.replication.leaderless.messages import (
-    Message,
-    NotStored,
-    Propose,
-    Record,
-    Store,
-    Stored,
-    Voted,
-)
+from kvstore.replication.leaderless.messages import Message, NotStored, Propose, Record, Store, Stored, Voted
 from kvstore.replication.leaderless.settings import LeaderlessSettings, Throttle
 
 HintStoreEvent = Received[Message] | Persisted | PeerUp | PeerDown | TimePassed

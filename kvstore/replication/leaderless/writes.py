@@ -39,11 +39,7 @@ from kvstore.core.errors import Corruption, InvalidRequest, KvError, QuorumNotMe
 from kvstore.core.hybrid_clock import Stamp, wall_of
 from kvstore.core.ids import Instant, Millis
 from kvstore.placement.hashing import digests_of_change
-from kvstore.replication.leaderless.configuration import (
-    copies_in_both,
-    count_among,
-    second_quorum,
-)
+from kvstore.replication.leaderless.configuration import copies_in_both, count_among, second_quorum
 from kvstore.replication.leaderless.crdt_updates import check_contexts, replacement_for
 from kvstore.replication.leaderless.effects import Effects, Refused, WriteDone, WriteRequested
 from kvstore.replication.leaderless.messages import Record, Store, Superseded

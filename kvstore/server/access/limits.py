@@ -11,13 +11,7 @@ import prometheus_client as prometheus
 from kvstore.core.errors import Overloaded
 from kvstore.core.rights import Right
 from kvstore.core.text_format import quoted
-from kvstore.core.transaction_messages import (
-    PLAIN_BATCHES,
-    CommitBatch,
-    CommitRequest,
-    PrepareRequest,
-    decode_any,
-)
+from kvstore.core.transaction_messages import PLAIN_BATCHES, CommitBatch, CommitRequest, PrepareRequest, decode_any
 from kvstore.node.config import LimitsConfig
 from kvstore.node.requests.messages import DataRequest, ReadRequest, WriteRequest
 from kvstore.server.access.authentication import host_of

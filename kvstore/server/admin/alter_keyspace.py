@@ -14,13 +14,7 @@ from msgspec.structs import replace
 from kvstore.core.errors import ChangeIncomplete, UnknownKeyspace, UnknownMergeFunction
 from kvstore.node.requests.cluster_requests import AlterKeyspaceRequest
 from kvstore.node.requests.messages import AdminResult, Request, RingRequest, StatusRequest
-from kvstore.placement.alteration import (
-    altered,
-    check_alteration,
-    check_overlap,
-    quorums_overlap,
-    with_larger_quorums,
-)
+from kvstore.placement.alteration import altered, check_alteration, check_overlap, quorums_overlap, with_larger_quorums
 from kvstore.placement.keyspaces import STAR, Keyspace, Settings
 from kvstore.placement.ring import Ring
 from kvstore.server.admin.maintenance import REPLY_RESERVE_MS, NodeHandle, now, repair

@@ -1,6 +1,6 @@
 """Failpoints and disk faults of a real process.
 
-At a failpoint (`kvstore/node/environment.py`) the process is killed, or a thread sleeps. Disk faults are a slow or full
+At a failpoint (`kvstore/node/failpoints.py`) the process is killed, or a thread sleeps. Disk faults are a slow or full
 disk, and fsync calls that report an error.
 """
 
@@ -17,12 +17,12 @@ import lmdb
 
 from kvstore.core.ids import Millis, NodeId
 from kvstore.node.effects import Addressed, ClusterFormation, SetAside
-from kvstore.node.environment import (
+from kvstore.node.environment import Environment
+from kvstore.node.failpoints import (
     AFTER_COMMIT,
     AFTER_JOURNAL_SYNC,
     BEFORE_COMMIT,
     BEFORE_JOURNAL_SYNC,
-    Environment,
     PendingFailpoints,
 )
 from kvstore.node.requests.messages import Answer

@@ -28,7 +28,6 @@ from kvstore.core.text_format import quoted
 from kvstore.core.typed_values import escape_marked
 from kvstore.core.versions import Version
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE
-from kvstore.node.replicas.registry import reaches_majority
 from kvstore.node.requests.messages import (
     Answer,
     DataRequest,
@@ -45,6 +44,7 @@ from kvstore.node.requests.messages import (
     WriteRequest,
     Written,
 )
+from kvstore.node.status.readiness import reaches_majority
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.ring import Ring
 from kvstore.server.access.views import unknown_keyspace_for
@@ -383,7 +383,7 @@ class KvService(kv_pb2_grpc.KvServicer):
         try:
             return self._ring().keyspace(name)
         except UnknownKeyspace as error:
-            if not self._runtime.node.has_present_ring:
+            if not self._runtime.node.readiness.has_present_ring:
                 raise NotReady("the node does not know the present keyspaces yet; nothing was done") from None
             raise unknown_keyspace_for(caller, error) from None
 

@@ -16,15 +16,7 @@ from typing import Final
 import msgspec
 
 from kvstore.core.commands import Result
-from kvstore.core.errors import (
-    KvError,
-    NoLeader,
-    NotConnected,
-    NotLeader,
-    NotReady,
-    OutcomeUnknown,
-    reason_of,
-)
+from kvstore.core.errors import KvError, NoLeader, NotConnected, NotLeader, NotReady, OutcomeUnknown, reason_of
 from kvstore.core.ids import GroupId, Millis
 from kvstore.node.requests.messages import Answer, Failure, OutcomeFound, OutcomeRequest, WriteRequest
 from kvstore.server.process.clock import seconds

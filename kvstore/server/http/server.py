@@ -15,7 +15,6 @@ from aiohttp import web
 
 from kvstore.core.errors import KvError, UnknownError, UnknownKeyspace
 from kvstore.node.config.schema import split_address
-from kvstore.node.status import node_status, problems_of
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.views import metrics_for, problems_for, status_for, unknown_keyspace_for
 from kvstore.server.http.access import BrowserRules, challenge_of, credentials_of
@@ -155,7 +154,7 @@ class HttpServer:
                 return Response(b"ready\n")
         except UnknownKeyspace as error:
             return Response(f"{unknown_keyspace_for(anyone, error)}\n".encode(), HTTPStatus.NOT_FOUND)
-        problems = "; ".join(problems_for(anyone, problems_of(self._runtime.node))) or "starting"
+        problems = "; ".join(problems_for(anyone, self._runtime.node.health.problems())) or "starting"
         return Response(f"not ready: {problems}\n".encode(), HTTPStatus.SERVICE_UNAVAILABLE)
 
     async def _metrics(self, request: Request) -> Response:
@@ -165,7 +164,7 @@ class HttpServer:
 
     async def _status(self, request: Request) -> Response:
         caller = await self._admit_monitor(request)
-        body = await self._report(lambda: msgspec.json.encode(node_status(self._runtime.node, self._runtime.now())))
+        body = await self._report(lambda: msgspec.json.encode(self._runtime.node.status.report(self._runtime.now())))
         return Response(status_for(caller, body), content_type=JSON)
 
     async def _report(self, build: Callable[[], bytes]) -> bytes:

@@ -9,8 +9,8 @@ from logging import INFO, WARNING
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.core.text_format import format_names, quoted
-from kvstore.node.member_status import moves_status
-from kvstore.node.status import STALLED_DISK, disk_space_problem
+from kvstore.node.status.health import STALLED_DISK, disk_space_problem
+from kvstore.node.status.members import moves_status
 from kvstore.placement.keyspace_table import KeyspaceTable
 
 if TYPE_CHECKING:
@@ -78,9 +78,13 @@ class ClusterEventLog:
                 self._log(INFO, "keyspace created: %s", format_names(created))
             if dropped := [before.name for before, after in changes if before and not after]:
                 self._log(INFO, "keyspace dropped: %s", format_names(dropped))
-        if self._keyspaces is not None or node.is_serving:
+        if self._keyspaces is not None or node.readiness.is_serving:
             self._keyspaces = keyspaces
-        moves = {move.group: move for move in moves_status(node)} if node.replicas.metadata.changes else {}
+        moves = (
+            {move.group: move for move in moves_status(node.replicas, node.metadata_leader)}
+            if node.replicas.metadata.changes
+            else {}
+        )
         for group in sorted(self._moves.keys() - moves.keys()):
             self._log(INFO, "the move of %s has ended", self._moves.pop(group))
         for group in sorted(moves.keys() - self._moves.keys()):
@@ -100,7 +104,7 @@ class ClusterEventLog:
 
     def log_disk(self, node: "Node") -> None:
         """Log whether the disk is full or nearly full, and that it had no room for a snapshot."""
-        problem = disk_space_problem(node)
+        problem = disk_space_problem(node.disk_space, node.engine)
         state = (problem is None, node.disk_space.is_full)
         if state != self._disk_state:
             self._disk_state = state
@@ -121,7 +125,7 @@ class ClusterEventLog:
             if name != node.me and self._incarnations.get(name, 0) not in (0, incarnation):
                 self._log(WARNING, "%s has lost its disk or found an older one, and has to recover its replicas", name)
         self._incarnations = dict(node.identity.members)
-        if self._is_recovering and node.has_its_data:
+        if self._is_recovering and node.readiness.has_its_data:
             self._is_recovering = False
             self._log(INFO, "all replicas have recovered: this node has its data again")
         elif not self._is_recovering and node.identity.wiped and node.replicas.metadata_group.raft.recovery is not None:

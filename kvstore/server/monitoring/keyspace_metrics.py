@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from kvstore.node.status import listed_partitions
+from kvstore.node.status.replicas import listed_partitions
 
 if TYPE_CHECKING:
     from kvstore.node.node import Node

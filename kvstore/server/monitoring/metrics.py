@@ -22,18 +22,13 @@ from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition
-from kvstore.node.member_status import partitions_lacking_replicas
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.status import (
-    ConflictsStatus,
-    TransactionsStatus,
-    conflicts_status,
-    hints_status,
-    listed_partitions,
-    recovers_from_older_disk,
-    transactions_status,
-)
+from kvstore.node.status.document import ConflictsStatus, TransactionsStatus
+from kvstore.node.status.health import recovers_from_older_disk
+from kvstore.node.status.members import partitions_lacking_replicas
+from kvstore.node.status.replicas import listed_partitions
+from kvstore.node.status.totals import conflicts_status, hints_status, transactions_status
 from kvstore.placement.nodes import MembershipState
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
 from kvstore.replication.leaderless.hedging import HedgingCounts
@@ -241,7 +236,7 @@ def plan_metrics(node: "Node") -> Iterator[Metric]:
     for state in MembershipState:
         members.add_metric([state], sum(each.standing is state for each in metadata.nodes))
     yield members
-    lacking = partitions_lacking_replicas(node)
+    lacking = partitions_lacking_replicas(node.replicas)
     yield _gauge("kvstore_partitions_lacking_replicas", "Partitions with fewer living replicas than set.", lacking)
     pending, ended = coordinator.pending(metadata), coordinator.total
     yield GaugeMetricFamily("kvstore_moves_running", "Changes of replicas in progress.", value=len(metadata.changes))
@@ -422,14 +417,14 @@ class NodeCollector(Collector):
         yield _gauge(
             "kvstore_older_disk_recovering",
             "1 while the node catches up because its disk is an older copy.",
-            int(recovers_from_older_disk(node)),
+            int(recovers_from_older_disk(node.replicas)),
         )
         yield _gauge(
             "kvstore_unacknowledged_losses",
             "Reports of lost writes that no operator has acknowledged.",
             len(node.lost_writes.losses),
         )
-        ahead_ms = node.open_requests.clock_ahead_ms
+        ahead_ms = node.clock_guard.ahead_ms
         yield _gauge("kvstore_clock_ahead_seconds", "How far the wall clock is ahead of most peers.", ahead_ms / 1_000)
         yield _gauge("kvstore_clock_ahead_ms", "The released name of kvstore_clock_ahead_seconds, in ms.", ahead_ms)
         level = node.level_raise.status
@@ -445,8 +440,8 @@ class NodeCollector(Collector):
         scrubbed.add_metric(["sound"], scrub.rows - scrub.damaged)
         scrubbed.add_metric(["damaged"], scrub.damaged)
         yield scrubbed
-        yield from conflict_metrics(conflicts_status(node))
-        yield from transaction_metrics(transactions_status(node))
+        yield from conflict_metrics(conflicts_status(node.ledger, node.clock_rejections))
+        yield from transaction_metrics(transactions_status(node.replicas, node.transaction_coordinators))
         yield from self._groups()
         yield from raft_group_metrics(node.replicas)
         yield from plan_metrics(node)
@@ -495,7 +490,7 @@ class NodeCollector(Collector):
         yield from (merges, failures)
 
     def _hints(self) -> Iterator[Metric]:
-        status = hints_status(self._node)
+        status = hints_status(self._node.replicas)
         hints = GaugeMetricFamily("kvstore_hints", "Hints for an unreachable node.", labels=["target", "where"])
         for where, counts in (("memory", status.waiting), ("guest", status.kept)):
             for target, count in counts.items():

@@ -36,10 +36,7 @@ from kvstore.core.errors import (
 )
 from kvstore.core.ids import NodeId
 from kvstore.core.text_format import format_count
-from kvstore.node.effects import (
-    OfflineLeaderConnected,
-    PeerRefused,
-)
+from kvstore.node.effects import OfflineLeaderConnected, PeerRefused
 from kvstore.node.requests.messages import ChangeHomeRequest
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster
@@ -104,7 +101,7 @@ class HomeClusterClient:
         """Start connecting for keyspaces that have a home cluster, and stop for those that were removed. The others
         check their tables.
         """
-        if not self._tasks and not self._runtime.node.is_serving:
+        if not self._tasks and not self._runtime.node.readiness.is_serving:
             return  # the rows may have an earlier session than the log
         ring = self._runtime.node.ring
         joined = (

@@ -29,12 +29,7 @@ from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import NodeId
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.core.rights import Right
-from kvstore.node.effects import (
-    Addressed,
-    OfflineLeaderConnected,
-    OfflineLeaderDisconnected,
-    OfflineLeaderMessages,
-)
+from kvstore.node.effects import Addressed, OfflineLeaderConnected, OfflineLeaderDisconnected, OfflineLeaderMessages
 from kvstore.node.requests.messages import AdmitRequest, Failure
 from kvstore.placement.nodes import HomeTable, OfflineLeader
 from kvstore.placement.ring import Ring

@@ -8,7 +8,7 @@ import pytest
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.bulk import ATOMIC_OPERATIONS_MAX
 from kvstore.core.errors import DeadlineExceeded, RequestTooLarge
-from kvstore.node.requests.open_requests import OPERATIONS_PER_BATCH_MAX
+from kvstore.node.requests.validation import OPERATIONS_PER_BATCH_MAX
 from tests.support.client.fake_cluster import FakeCluster
 from tests.support.client.virtual_client import play
 from tests.support.client.virtual_time import SkippingLoop

@@ -10,8 +10,8 @@ from kvstore.client.rpc.routing import Route
 from kvstore.client.transactions.requests import Commits, LockBatch, LockedReads, TransactionEnd
 from kvstore.core.errors import KvError, OutcomeUnknown, RequestTooLarge, StorageFull, TransactionConflict, WrongType
 from kvstore.node.leader.txn.joint_commit import JointCommit
+from kvstore.node.requests import write_router
 from kvstore.node.requests.messages import Failure
-from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.testing import SimCluster
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import encode_failure
@@ -134,10 +134,10 @@ def test_a_batch_without_a_response_is_repeated_with_its_operation_ids(cluster, 
         if isinstance(batch, Commits):
             reply = pb.Reply(failure=failure)
             if is_disk_full:
-                monkeypatch.setattr(OpenRequests, "check_write", refuse)
+                monkeypatch.setattr(write_router, "check_write", refuse)
         on_response(self, batch, reply)
 
-    def refuse(self, request, place):
+    def refuse(request, place, check_room):
         raise StorageFull()
 
     async def work(db):

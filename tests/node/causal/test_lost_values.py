@@ -89,7 +89,7 @@ def clock_ahead(cluster: SteppedCluster, name: NodeId, ms: int) -> None:
     node = cluster.nodes[name]
     for peer in node.liveness.peers.values():
         peer.clock_ahead_ms = -ms
-    node.open_requests.clock_ahead_ms = node.liveness.clock_ahead_ms()
+    node.clock_guard.update(node.liveness.clock_ahead_ms())
 
 
 def test_a_write_refused_by_the_clock_check_is_lost_unless_another_node_accepted_it() -> None:

@@ -11,7 +11,7 @@ from kvstore.core.errors import MergeFunctionMissing, UnknownMergeFunction
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.merge_functions.functions import BUILT_IN, lines, merge_function
 from kvstore.core.merge_functions.merger import SURPLUS_SIBLINGS, MergeFunctionRegistry
-from kvstore.node.members.liveness import Identity
+from kvstore.node.members.identity import Identity
 from kvstore.node.node import Node
 from kvstore.node.requests.messages import (
     AdminResult,
@@ -23,7 +23,6 @@ from kvstore.node.requests.messages import (
     WriteRequest,
     Written,
 )
-from kvstore.node.status import node_status
 from kvstore.placement.keyspaces import Settings
 from tests.support.node.carts import N1, N2, N3, Carts
 from tests.support.node.multileader import host, known, put
@@ -80,7 +79,7 @@ def test_replicas_keep_siblings_whatever_the_function_does() -> None:
     carts.run(500)
     assert len({carts.records(name) for name in carts.names}) == 1
     assert sorted(carts.read(N2, b"k").values) == [b"milk", b"raise", b"tea"]
-    reported = node_status(carts.nodes[N2], carts.instant()).merge_functions["picky@1"]
+    reported = carts.nodes[N2].status.report(carts.instant()).merge_functions["picky@1"]
     assert (reported.failures, reported.last_failure[:28]) == (1, "it raises ZeroDivisionError:")
 
 
@@ -199,7 +198,7 @@ def test_a_node_without_the_function_stores_records_and_refuses_clients() -> Non
     assert carts.read(N1, b"k", read_quorum=3).values == [b"milk\ntea\n"]
     assert carts.records(N3) == carts.records(N1) != b"", "it does its part for the others"
     assert isinstance(carts.answer(N3, OutcomeRequest(carts.group(), 77, carts.sequence)), OutcomeFound)
-    status = node_status(carts.nodes[N3], carts.instant())
+    status = carts.nodes[N3].status.report(carts.instant())
     assert "carts is not served here: there is no merge function picky@1" in status.problems
     assert "merge function picky@1 was not admitted: it is not associative" in status.problems
     assert {group.lacks for group in status.groups if group.keyspace == "carts"} == {"picky@1"}

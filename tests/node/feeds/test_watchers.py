@@ -6,11 +6,7 @@ from kvstore.core.crdt import updates
 from kvstore.core.errors import FeedCompacted, InvalidRequest
 from kvstore.node.config import RaftConfig
 from kvstore.node.leader.serving.partition import LeaderPartition
-from kvstore.node.requests.messages import (
-    Failure,
-    FeedFound,
-    FeedRequest,
-)
+from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest
 from tests.support.node.three_nodes import SteppedCluster
 from tests.support.node.watched import DELETE, FOUNDED_MS, PUT, UPDATE, Watched, changes, cluster, watched
 

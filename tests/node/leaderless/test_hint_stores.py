@@ -15,7 +15,7 @@ from kvstore.node.requests.messages import (
     Sloppy,
     Written,
 )
-from kvstore.node.status import hints_status
+from kvstore.node.status.totals import hints_status
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.leaderless.messages import NotStored, Propose, Store
@@ -113,7 +113,7 @@ def test_hints_are_returned_and_the_hint_store_is_removed() -> None:
     for name in five.others:
         assert load_metadata(five.engines[name], five.group()) is None
         assert not list(five.engines[name].scan(*log_range(five.group())))
-    assert sum(hints_status(five.nodes[name]).returned for name in five.others) == 80
+    assert sum(hints_status(five.nodes[name].replicas).returned for name in five.others) == 80
 
 
 @pytest.mark.detects("hint-stores-begin-empty")
@@ -198,9 +198,9 @@ def test_a_full_fallback_node_refuses_and_a_write_that_has_its_quorum_succeeds()
         assert isinstance(five.try_to_write(five.a, b"k%d" % number, b"v"), Written)
     five.run(300)
     assert five.kept(five.c) == 6, "three on each of two fallback nodes"
-    reported = [hints_status(five.nodes[name]) for name in five.others]
+    reported = [hints_status(five.nodes[name].replicas) for name in five.others]
     assert [(each.kept, each.dropped) for each in reported] == [({five.c: 3}, 7), ({five.c: 3}, 4)]
-    assert hints_status(five.nodes[five.a]).waiting == {five.c: 10}
+    assert hints_status(five.nodes[five.a].replicas).waiting == {five.c: 10}
     more = five.try_to_write(five.a, b"more", b"v", write_quorum=3)
     assert isinstance(more, Failure) and more.code == "QuorumNotMet" and not more.definite
 
@@ -222,7 +222,7 @@ def test_a_full_disk_takes_no_hints_and_the_write_continues() -> None:
         five.engines[name].size_bytes_max = 1
     five.run(200)
     assert not five.write(five.a, b"k", b"v").receipt.sloppy
-    assert five.kept(five.c) == 0 and hints_status(five.nodes[five.others[0]]).dropped == 1
+    assert five.kept(five.c) == 0 and hints_status(five.nodes[five.others[0]].replicas).dropped == 1
 
 
 def test_a_dropped_keyspace_drops_its_hint_stores() -> None:
@@ -238,7 +238,7 @@ def test_a_dropped_keyspace_drops_its_hint_stores() -> None:
         assert five.nodes[name].replicas.hint_stores.get(group) is None
         assert load_metadata(five.engines[name], group) is None
         assert not list(five.engines[name].scan(*log_range(group)))
-        assert hints_status(five.nodes[name]).kept == {}
+        assert hints_status(five.nodes[name].replicas).kept == {}
 
 
 def test_a_keyspace_dropped_while_the_fallback_node_was_down_drops_its_hints_too() -> None:
@@ -274,7 +274,7 @@ def test_hints_for_unknown_nodes_and_for_those_without_a_replica_are_refused(
     store = Store(5, [(b"k", RECORD)], five.others[1] if owner == "other" else NodeId(owner))
     refusal = refusal_of(five, to, five.group(), store)
     assert why in refusal.why
-    assert hints_status(five.nodes[to]).refused == 1 and hints_status(five.nodes[to]).kept == {}
+    assert hints_status(five.nodes[to].replicas).refused == 1 and hints_status(five.nodes[to].replicas).kept == {}
     assert five.read(five.a, b"k") == EMPTY_VERSIONS
 
 
@@ -282,7 +282,7 @@ def test_hints_for_an_unknown_partition_are_refused() -> None:
     five = CartsOnFiveNodes()
     refusal = refusal_of(five, five.others[0], GroupId(4_000), Store(5, [(b"k", RECORD)], five.c))
     assert "has no leaderless partition with group 4000" in refusal.why
-    assert hints_status(five.nodes[five.others[0]]).refused == 1
+    assert hints_status(five.nodes[five.others[0]].replicas).refused == 1
     in_leader_mode = GroupId(five.group_of(b"k", "default"))
     outside = next(name for name in five.names if five.nodes[name].replicas.get(in_leader_mode) is None)
     refusal = refusal_of(five, outside, in_leader_mode, Store(6, [(b"k", RECORD)], five.c))

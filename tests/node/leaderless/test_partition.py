@@ -25,7 +25,6 @@ from kvstore.node.requests.messages import (
     WriteRequest,
     Written,
 )
-from kvstore.node.status import node_status
 from kvstore.node.step_output import StepOutput
 from kvstore.storage import entry_log
 from kvstore.storage.group_metadata import load_metadata
@@ -111,7 +110,7 @@ def test_the_staleness_of_quorum_reads_is_measured() -> None:
     carts.read(N3, b"old")
     assert carts.read(N3, b"k").values == [b"v"]
     carts.read(N3, b"k")
-    report = node_status(carts.nodes[N3], carts.instant())
+    report = carts.nodes[N3].status.report(carts.instant())
     (measured,) = [group.staleness for group in report.groups if group.keyspace == "carts"]
     assert measured is not None
     assert (measured.reads, measured.stale, measured.ages) == (3, 1, {"1000": 1})

@@ -7,7 +7,6 @@ from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import Addressed, FrameArrived
 from kvstore.node.members.liveness import SLOW_PHI
 from kvstore.node.requests.messages import PageFound, PageRequest, ReadRequest
-from kvstore.node.status import node_status
 from kvstore.replication.leaderless.messages import Fetch, FetchPage
 from tests.support.node.carts import Carts
 
@@ -37,7 +36,7 @@ class CartsWithSlowNode(Carts):
         super().step(name, events)
 
     def suspicion(self, at: NodeId, of: NodeId) -> float:
-        return node_status(self.nodes[at], self.instant()).peers[of].suspicion
+        return self.nodes[at].status.report(self.instant()).peers[of].suspicion
 
 
 @pytest.mark.parametrize("slow", ["n2", "n3"])
@@ -107,7 +106,7 @@ def test_no_healthy_node_is_suspected() -> None:
         carts.run(90)
         for name in carts.names:
             now = Instant(Millis(carts.now), Millis(carts.now))
-            assert all(peer.suspicion < 1 for peer in node_status(carts.nodes[name], now).peers.values())
+            assert all(peer.suspicion < 1 for peer in carts.nodes[name].status.report(now).peers.values())
 
 
 def test_a_late_answer_is_hedged_and_counted_and_all_partitions_share_the_estimate() -> None:
@@ -121,7 +120,7 @@ def test_a_late_answer_is_hedged_and_counted_and_all_partitions_share_the_estima
     before = carts.now
     assert carts.read(n1, b"k").values == [b"v"]
     assert carts.now - before <= 20, "no read waited until it was suspected"
-    status = node_status(carts.nodes[n1], carts.instant())
+    status = carts.nodes[n1].status.report(carts.instant())
     assert (status.hedged.asked, status.hedged.won, status.hedged.refused) == (1, 1, 0)
     assert status.peers[carts.slow].patience_ms >= 5
     assert all(

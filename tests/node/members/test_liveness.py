@@ -2,7 +2,8 @@
 
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
 from kvstore.node.effects import ClusterFormation, NodeHeartbeat
-from kvstore.node.members.liveness import Identity, Liveness, PeerChange
+from kvstore.node.members.identity import Identity
+from kvstore.node.members.liveness import Liveness, PeerChange
 
 ME, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 HEARTBEAT_MS, ELECTION_TIMEOUT_MS = 100, 900

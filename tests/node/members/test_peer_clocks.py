@@ -4,7 +4,6 @@ import pytest
 
 from kvstore.core.ids import Instant
 from kvstore.node.members.peer_clocks import SET_BACK_AFTER_MS, PeerClocks
-from kvstore.node.status import problems_of
 from kvstore.sim.faults import ClockJump
 from kvstore.testing import SimCluster
 
@@ -86,7 +85,7 @@ def test_one_clock_that_is_far_ahead_does_not_change_expiry(mode, when):
             elif mode != "leader":
                 near["n1"].put(f"other:{number}", b"", write="one")
             cluster.sleep(1)
-        assert "ahead of most others" in " ".join(problems_of(cluster._cluster.machines["n1"].node))
+        assert "ahead of most others" in " ".join(cluster._cluster.machines["n1"].node.health.problems())
         cluster.inject(ClockJump("n1", -10 * YEAR_MS))
         cluster.heal()
         near["n2"].put_many({f"second:{number}": b"" for number in range(20)}, ttl=1)
@@ -102,5 +101,5 @@ def test_a_correct_clock_is_not_refused_because_the_only_running_peer_is_behind(
         cluster.stop("n3")
         cluster.sleep(3)
         first, second = (cluster._cluster.machines[name].node for name in ("n1", "n2"))
-        assert problems_of(first) == ["n3 is down"] and not first.open_requests.is_clock_ahead
-        assert "behind most others" in " ".join(problems_of(second))
+        assert first.health.problems() == ["n3 is down"] and not first.clock_guard.is_ahead
+        assert "behind most others" in " ".join(second.health.problems())

@@ -6,7 +6,6 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.node.config import StorageConfig
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Written
-from kvstore.node.status import problems_of
 from kvstore.placement.keyspaces import Settings
 from kvstore.storage.group_metadata import load_metadata
 from kvstore.storage.keys import META, VALUE
@@ -35,9 +34,9 @@ def test_the_node_keeps_its_replicas_and_serves_again(table: bytes, count: int) 
     before = {host.group: host.group_metadata for host in cluster.nodes[name].replicas.all() if host.group}
     restart_damaged(cluster, name, table)
     node = cluster.nodes[name]
-    assert not node.is_ready and any("waits for a copy" in problem for problem in problems_of(node))
+    assert not node.is_ready and any("waits for a copy" in problem for problem in node.health.problems())
     cluster.run(4_000)
-    assert node.is_ready and problems_of(node) == []
+    assert node.is_ready and node.health.problems() == []
     assert {host.group: host.group_metadata for host in node.replicas.all() if host.group} == before
     assert isinstance(cluster.answer(name, cluster.put(b"k", b"w")), Written)
     cluster.crash(name)
@@ -75,7 +74,7 @@ def test_an_older_disk_with_damaged_metadata_recovers() -> None:
     cluster.incarnations[name] += 1_000
     restart_damaged(cluster, name)
     cluster.run(6_000)
-    assert cluster.nodes[name].is_ready and problems_of(cluster.nodes[name]) == []
+    assert cluster.nodes[name].is_ready and cluster.nodes[name].health.problems() == []
 
 
 def test_nodes_that_are_all_damaged_report_what_to_do() -> None:
@@ -85,7 +84,7 @@ def test_nodes_that_are_all_damaged_report_what_to_do() -> None:
     cluster.run(10_000)
     assert not cluster.failures
     for node in cluster.nodes.values():
-        assert node.ring is None and any("restore a backup" in problem for problem in problems_of(node))
+        assert node.ring is None and any("restore a backup" in problem for problem in node.health.problems())
 
 
 def test_a_single_node_does_not_start_and_reports_what_to_do() -> None:

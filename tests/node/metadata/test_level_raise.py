@@ -9,7 +9,7 @@ from kvstore.core import format_levels
 from kvstore.core.ids import METADATA_GROUP, NodeId
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import FrameArrived, NodeHeartbeat
-from kvstore.node.members.liveness import Identity
+from kvstore.node.members.identity import Identity
 from kvstore.node.node import Node
 from kvstore.node.requests.messages import AdminResult, HoldLevelRequest
 from kvstore.storage.engine import DiskBatch

@@ -5,7 +5,6 @@ import sys
 import msgspec
 
 from kvstore.client.cluster_view import combine_reports
-from kvstore.node import status
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.requests.messages import (
     AdminResult,
@@ -127,15 +126,15 @@ def test_a_partition_is_removed_if_its_keyspace_was_dropped_before_the_adoption(
 
 
 def test_a_report_lists_some_partitions_of_every_group_and_counts_all(monkeypatch):
-    monkeypatch.setattr(status, "LISTED_PARTITIONS_MAX", 10)
+    monkeypatch.setattr("kvstore.node.status.replicas.LISTED_PARTITIONS_MAX", 10)
     stepped = cluster(5)
-    reports = [status.node_status(node, stepped.instant()) for node in stepped.nodes.values()]
+    reports = [node.status.report(stepped.instant()) for node in stepped.nodes.values()]
     for report in reports:
         assert len(report.groups) == 1 + 10 + 1 and len({group.raft_group for group in report.groups}) == 4
         assert (report.replicas, report.leads, sum(report.unlisted.values())) == (48, 16, 37)
     stepped.crash("n3")
     stepped.run(3_000)
-    reports = [msgspec.json.encode(status.node_status(node, stepped.instant())) for node in stepped.nodes.values()]
+    reports = [msgspec.json.encode(node.status.report(stepped.instant())) for node in stepped.nodes.values()]
     view = combine_reports([msgspec.json.decode(report) for report in reports], healthy=False)
     assert (view.keyspaces, view.partition_count, view.under_replicated) == (6, 48, 48)
 

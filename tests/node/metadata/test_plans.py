@@ -7,12 +7,12 @@ import pytest
 from msgspec.structs import replace
 
 from kvstore.core.errors import InvalidRequest, UnknownKeyspace
-from kvstore.node.member_status import lost_partitions_problems
 from kvstore.node.metadata import plan_executor
 from kvstore.node.metadata.commands.cluster import RaiseLevel
 from kvstore.node.metadata.commands.keyspaces import CreateGroups, DropKeyspace
 from kvstore.node.metadata.commands.plans import SetPlan
 from kvstore.node.requests.cluster_requests import NodeReport
+from kvstore.node.status.members import lost_partitions_problems
 from kvstore.placement.cluster_plan import (
     CancelPlan,
     ClearPlan,

@@ -30,7 +30,7 @@ from kvstore.node.requests.messages import (
     WriteRequest,
     Written,
 )
-from kvstore.node.status import RECOVERY_ADVICE, problems_of
+from kvstore.node.status.health import RECOVERY_ADVICE
 from kvstore.placement.keyspaces import ALL_TO_ALL, STAR, Settings
 from tests.support.node.multileader import host, known, put
 from tests.support.node.three_nodes import SteppedCluster
@@ -230,7 +230,7 @@ def test_a_leader_that_merges_a_large_state_does_not_report_a_lost_disk(monkeypa
     seen: set[str] = set()
 
     def observed_step(*arguments: Any) -> Any:
-        seen.update(problems_of(node))
+        seen.update(node.health.problems())
         return step(*arguments)
 
     monkeypatch.setattr(replica, "step", observed_step)

@@ -26,6 +26,8 @@ from kvstore.core.errors import (
 from kvstore.core.ids import GroupId, Instant, KeyspaceId, Millis, NodeId, PartitionId
 from kvstore.node.config import LimitsConfig
 from kvstore.node.leader.serving.read_results import AnyRead
+from kvstore.node.members.clock_guard import ClockGuard
+from kvstore.node.requests import validation
 from kvstore.node.requests.messages import (
     Failure,
     FeedRequest,
@@ -35,7 +37,8 @@ from kvstore.node.requests.messages import (
     ReadRequest,
     WriteRequest,
 )
-from kvstore.node.requests.open_requests import FEEDS_CHECK_INTERVAL_MS, OPERATIONS_PER_BATCH_MAX, OpenRequests
+from kvstore.node.requests.open_requests import FEEDS_CHECK_INTERVAL_MS, OpenRequests
+from kvstore.node.requests.validation import OPERATIONS_PER_BATCH_MAX, check_read
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.node.storage.write_admission import WriteAdmission
@@ -62,7 +65,7 @@ def space(monkeypatch) -> DiskSpace:
 @pytest.fixture
 def check_write(space):
     admission = WriteAdmission("n1", space, Mock(), Mock(used_bytes={}))
-    return partial(OpenRequests(LimitsConfig()).check_write, check_room=admission.check_write)
+    return partial(validation.check_write, check_room=admission.check_write)
 
 
 @pytest.fixture
@@ -239,12 +242,13 @@ def test_a_disk_that_falls_behind_is_overload(check_write, space) -> None:
             check_write(request, PLACE)
 
 
-def test_a_clock_far_ahead_stamps_nothing(open_requests: OpenRequests) -> None:
-    open_requests.clock_ahead_ms = 10_000
-    open_requests.check_clock()
-    open_requests.clock_ahead_ms = 10_001
+def test_a_clock_far_ahead_stamps_nothing() -> None:
+    clock_guard = ClockGuard(ahead_ms_max=10_000)
+    clock_guard.update(10_000)
+    clock_guard.check()
+    clock_guard.update(10_001)
     with pytest.raises(ClockTooFarAhead, match="10001 ms in our future, at most 10000"):
-        open_requests.check_clock()
+        clock_guard.check()
 
 
 # ── reads ──
@@ -261,8 +265,8 @@ GOOD_READS = [
 
 
 @pytest.mark.parametrize("request_", GOOD_READS)
-def test_a_good_read_passes(open_requests: OpenRequests, request_: AnyRead) -> None:
-    open_requests.check_read(request_, PLACE)
+def test_a_good_read_passes(request_: AnyRead) -> None:
+    check_read(request_, PLACE)
 
 
 BAD_READS: list[tuple[AnyRead, type[KvError]]] = [
@@ -281,9 +285,9 @@ BAD_READS: list[tuple[AnyRead, type[KvError]]] = [
 
 
 @pytest.mark.parametrize(("request_", "kind"), BAD_READS)
-def test_a_bad_read_is_refused(open_requests: OpenRequests, request_: AnyRead, kind: type[KvError]) -> None:
+def test_a_bad_read_is_refused(request_: AnyRead, kind: type[KvError]) -> None:
     with pytest.raises(kind):
-        open_requests.check_read(request_, PLACE)
+        check_read(request_, PLACE)
 
 
 def test_every_refusal_survives_the_wire(check_write) -> None:

@@ -7,7 +7,6 @@ from kvstore.core.ids import GroupId
 from kvstore.node.config import RaftConfig, StorageConfig
 from kvstore.node.members.disaster_recovery import inventory_of
 from kvstore.node.requests.messages import OutcomeRequest, ReadLevel, ReadRequest, Written
-from kvstore.node.status import problems_of
 from kvstore.placement.recovery_plan import Loss, plan_recovery
 from kvstore.replication.raft.messages import SnapshotChunk
 from tests.support.node.three_nodes import SteppedCluster
@@ -68,10 +67,10 @@ def test_it_deletes_the_old_rows_and_catches_up(restarts):
         cluster.crash(name)
         cluster.start(name)
     assert outdated.host.state is None and outdated.host.raft.damaged
-    assert any("deleted to make room" in problem for problem in problems_of(cluster.nodes[name]))
+    assert any("deleted to make room" in problem for problem in cluster.nodes[name].health.problems())
     cluster.run(15_000)
     assert outdated.values() == {NEW}
-    assert not cluster.failures and not any("snapshot" in problem for problem in problems_of(cluster.nodes[name]))
+    assert not cluster.failures and not any("snapshot" in problem for problem in cluster.nodes[name].health.problems())
 
 
 def test_it_keeps_the_rows_if_the_snapshot_fits():
@@ -134,5 +133,5 @@ def test_a_recovery_does_not_continue_with_it():
     outdated = Outdated()
     outdated.start_until_discarded()
     node, lost = outdated.cluster.nodes[outdated.name], set(outdated.cluster.names) - {outdated.name}
-    plan = plan_recovery(node.ring, lost, {outdated.name: inventory_of(node)})
+    plan = plan_recovery(node.ring, lost, {outdated.name: inventory_of(node.replicas)})
     assert not plan.refusals and {each.group: each.loss for each in plan.groups}[outdated.group] == Loss.EVERYTHING

@@ -6,7 +6,6 @@ import pytest
 
 from kvstore.core.ids import NodeId
 from kvstore.node.requests.messages import Found, ReadRequest, Written
-from kvstore.node.status import problems_of
 from kvstore.node.storage.older_disk import accept
 from kvstore.sim.faults import CopyDisk, Restart, RestoreDisk, WipeDisk
 from kvstore.testing import SimCluster
@@ -72,8 +71,8 @@ def test_the_status_of_an_empty_node_names_the_recovery_if_a_majority_is_lost():
             cluster.start(name, wait=False)
         cluster.sleep(10)
         machines = cluster._cluster.machines
-        assert "kvstore cluster recover" in "".join(problems_of(machines[N2].node))
-        assert "kvstore cluster recover" not in "".join(problems_of(machines[N1].node))
+        assert "kvstore cluster recover" in "".join(machines[N2].node.health.problems())
+        assert "kvstore cluster recover" not in "".join(machines[N1].node.health.problems())
 
 
 @pytest.mark.detects("tombstones-await-kept-log", "kept-logs-are-announced")

@@ -10,7 +10,9 @@ from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Incarnation, Instant, Millis, NodeId
 from kvstore.node.effects import REPLACED, DiskSeen, NodeHeartbeat, Stopping
-from kvstore.node.members.liveness import Identity, Liveness, Peer, PhiAccrualDetector
+from kvstore.node.members.failure_detector import PhiAccrualDetector
+from kvstore.node.members.identity import Identity
+from kvstore.node.members.liveness import Liveness, Peer
 from kvstore.node.requests.messages import (
     AdminResult,
     Answer,
@@ -20,7 +22,7 @@ from kvstore.node.requests.messages import (
     WriteRequest,
     Written,
 )
-from kvstore.node.status import recovers_from_older_disk
+from kvstore.node.status.health import recovers_from_older_disk
 from kvstore.node.storage.peer_disks import SAVE_INTERVAL_MS, PeerDisks
 from kvstore.placement.keyspaces import Settings
 from kvstore.sim.cluster import SimSettings, Simulator
@@ -73,15 +75,15 @@ def test_changed_states_are_stored_once_per_interval_and_loaded_again() -> None:
 
 def test_the_first_heartbeat_after_a_start_names_the_stored_state() -> None:
     """The peer may vote as soon as it arrives."""
-    liveness = Liveness(Identity(N1, Incarnation(6), 1, {N1: 6, N2: 7}), (N2,), 100, 900)
-    liveness.history = DiskHistory(MemoryEngine(), Incarnation(6), 1)
+    history = DiskHistory(MemoryEngine(), Incarnation(6), 1)
+    liveness = Liveness(Identity(N1, Incarnation(6), 1, {N1: 6, N2: 7}), (N2,), 100, 900, history=history)
     liveness.peers[N2].disks = {7: seen(5), 8: seen(9, 8)}
     assert liveness.heartbeat_for(N2, Instant(Millis(0), Millis(0))).seen == seen(5)
 
 
 def test_a_late_heartbeat_of_an_earlier_disk_does_not_replace_the_present_one() -> None:
-    liveness = Liveness(Identity(N1, Incarnation(6), 1, {N1: 6, N2: 7}), (N2,), 100, 900)
-    history = liveness.history = DiskHistory(MemoryEngine(), Incarnation(6), 1)
+    history = DiskHistory(MemoryEngine(), Incarnation(6), 1)
+    liveness = Liveness(Identity(N1, Incarnation(6), 1, {N1: 6, N2: 7}), (N2,), 100, 900, history=history)
 
     def receive(incarnation: int, echo: int, now: int) -> dict[int, int]:
         heartbeat = NodeHeartbeat(incarnation, incarnation, 0, True, 6, 5, [(incarnation, 1)], DiskSeen(6, 1, echo))
@@ -122,9 +124,9 @@ def test_one_write_after_the_copy_is_enough_if_all_nodes_stop_in_order() -> None
     was_recovering = False
     for _ in range(800):
         cluster.run(10)
-        was_recovering |= recovers_from_older_disk(cluster.nodes[N2])
+        was_recovering |= recovers_from_older_disk(cluster.nodes[N2].replicas)
     assert set(cluster.behind) == {N2} and was_recovering
-    assert not any(recovers_from_older_disk(node) for node in cluster.nodes.values())
+    assert not any(recovers_from_older_disk(node.replicas) for node in cluster.nodes.values())
     assert has_value(cluster, b"new")
 
 
@@ -198,7 +200,7 @@ def test_a_disk_that_returns_after_an_empty_one_has_acknowledged_writes_is_older
     cluster.run(300)
     assert set(cluster.behind) == {N2} and "has run on another disk since" in cluster.behind[N2]
     cluster.run(8_000)
-    assert not any(recovers_from_older_disk(node) for node in cluster.nodes.values())
+    assert not any(recovers_from_older_disk(node.replicas) for node in cluster.nodes.values())
     cluster.crash(N1)
     cluster.run(3_000)
     assert has_value(cluster, b"new")

@@ -7,12 +7,7 @@ from kvstore.core.commands import Status
 from kvstore.core.errors import QuorumNotMet, QuorumUnreachable, RequestTooLarge
 from kvstore.core.ids import Millis, NodeId
 from kvstore.replication.events import PeerDown, PeerUp, TimePassed
-from kvstore.replication.leaderless.effects import (
-    PageDone,
-    ReadDone,
-    ReadRequested,
-    Refused,
-)
+from kvstore.replication.leaderless.effects import PageDone, ReadDone, ReadRequested, Refused
 from kvstore.replication.leaderless.messages import Fetched, Store
 from tests.support.leaderless.cluster import LeaderlessCluster
 

@@ -4,14 +4,7 @@ import pytest
 
 from kvstore.core.causality import decode, encode_context
 from kvstore.core.commands import Command, Kind, Status
-from kvstore.core.errors import (
-    Corruption,
-    InvalidRequest,
-    KvError,
-    NotReady,
-    QuorumNotMet,
-    QuorumUnreachable,
-)
+from kvstore.core.errors import Corruption, InvalidRequest, KvError, NotReady, QuorumNotMet, QuorumUnreachable
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.replication.events import Received, RowDamaged, TimePassed
 from kvstore.replication.multileader.change_sets import Change, Commit, decode_commit, encode_commit

@@ -23,7 +23,7 @@ from kvstore.core.errors import (
 )
 from kvstore.core.hybrid_clock import STAMP_MAX, stamp_at, wall_of
 from kvstore.node.causal.client_records import checked_commit
-from kvstore.node.status import NodeStatus
+from kvstore.node.status.document import NodeStatus
 from kvstore.replication.multileader.actors import actor_of
 from kvstore.replication.multileader.change_sets import Change, Commit, encode_commit
 from kvstore.server.access import admin_rules, views

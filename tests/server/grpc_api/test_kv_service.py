@@ -10,7 +10,7 @@ import pytest
 from kvstore.core import errors
 from kvstore.core.versions import Version
 from kvstore.node.leader.state import mvcc_store
-from kvstore.node.node import Node
+from kvstore.node.status.readiness import Readiness
 from kvstore.server.grpc_api import kv_service
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
@@ -113,7 +113,7 @@ async def test_a_version_of_another_timeline_is_refused(cluster: InProcessCluste
 
 
 async def test_a_node_with_an_old_ring_does_not_deny_a_keyspace(cluster, monkeypatch):
-    monkeypatch.setattr(Node, "has_present_ring", False)
+    monkeypatch.setattr(Readiness, "has_present_ring", False)
     async with refused(errors.NotReady, grpc.StatusCode.UNAVAILABLE):
         await cluster.kv().Get(pb.GetRequest(key=b"k", keyspace="new"))
 

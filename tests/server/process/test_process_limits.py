@@ -45,4 +45,4 @@ async def test_a_node_warns_if_its_data_directory_was_removed(tmp_path):
     async with running_cluster(tmp_path, 1) as cluster:
         assert not cluster.one.directory.warnings()
         shutil.rmtree(tmp_path / "n1")
-        await until(lambda: "was removed or replaced" in " ".join(cluster.one.node.warnings), "no warning")
+        await until(lambda: "was removed or replaced" in " ".join(cluster.one.node.status.warnings), "no warning")

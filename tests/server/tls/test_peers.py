@@ -111,7 +111,7 @@ async def test_a_transitional_node_works_with_both_kinds_of_peers(tmp_path, auth
             sessions = [each._transport.get_extra_info("ssl_object") for each in links]
             assert [isinstance(each, ssl.SSLObject) for each in sessions] == [tls.is_enabled] * 2
             await cluster.stop("n2")
-        assert "tls.transitional is set" in first.node.warnings[0]
+        assert "tls.transitional is set" in first.node.status.warnings[0]
     finally:
         await cluster.close()
 

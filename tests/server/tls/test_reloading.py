@@ -79,17 +79,17 @@ async def test_files_that_cannot_be_used_leave_the_former_ones(cluster, authorit
         (None, "cannot be read"),
     ):
         file.write_bytes(content) if content else file.unlink()  # noqa: ASYNC240
-        await until(lambda: cause in "".join(node.warnings), cause)  # noqa: B023
+        await until(lambda: cause in "".join(node.status.warnings), cause)  # noqa: B023
         name, metrics = await get(cluster, client, "/metrics")
         assert name == "node" and "kvstore_tls_reload_failed 1.0" in metrics and cause in caplog.text
     await change(cluster, file, content_of(authority.node("mended")))
-    await until(lambda: not node.warnings, "the warning stays")
+    await until(lambda: not node.status.warnings, "the warning stays")
     assert (await get(cluster, client))[0] == "mended"
 
 
 async def test_status_and_metrics_show_the_expiry(cluster, authority):
     await change(cluster, cluster.one.tls.config.cert, content_of(authority.node("soon", days=2)))
-    await until(lambda: cluster.one.node.warnings, "no warning")
+    await until(lambda: cluster.one.node.status.warnings, "no warning")
     assert (
         "the certificate of this node expires on" in (await get(cluster, TlsFiles(authority.ca), "/api/v1/status"))[1]
     )

@@ -4,9 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from kvstore.core.errors import (
-    KvError,
-)
+from kvstore.core.errors import KvError
 from kvstore.v1 import kv_pb2 as pb
 
 

@@ -8,14 +8,7 @@ from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode, encode_cont
 from kvstore.core.commands import Command, CommandBatch, Kind, encode
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import LeaderlessConfig, StorageConfig
-from kvstore.node.requests.messages import (
-    AdminResult,
-    CreateKeyspaceRequest,
-    Found,
-    ReadRequest,
-    WriteRequest,
-    Written,
-)
+from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, Found, ReadRequest, WriteRequest, Written
 from kvstore.placement.keyspaces import Settings
 from tests.support.node.three_nodes import SteppedCluster
 

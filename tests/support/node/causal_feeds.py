@@ -3,9 +3,7 @@
 from kvstore.core.causality import EMPTY_VERSIONS, Versions, decode
 from kvstore.core.change_feed import decode_records
 from kvstore.core.ids import NodeId
-from kvstore.node.requests.messages import (
-    FeedFound,
-)
+from kvstore.node.requests.messages import FeedFound
 
 N1, N2, N3 = NodeId("n1"), NodeId("n2"), NodeId("n3")
 

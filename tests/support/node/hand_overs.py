@@ -7,14 +7,7 @@ from kvstore.core.change_feed import decode_changes
 from kvstore.core.ids import GroupId
 from kvstore.core.session_token import LOG
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.requests.messages import (
-    Failure,
-    FeedFound,
-    FeedRequest,
-    Found,
-    ReadLevel,
-    ReadRequest,
-)
+from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest, Found, ReadLevel, ReadRequest
 from tests.support.node.three_nodes import SteppedCluster
 
 KEY = b"key"

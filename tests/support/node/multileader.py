@@ -8,11 +8,7 @@ from kvstore.core.causality import Versions, decode
 from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.requests.messages import (
-    Found,
-    ReadRequest,
-    WriteRequest,
-)
+from kvstore.node.requests.messages import Found, ReadRequest, WriteRequest
 from tests.support.node.three_nodes import SteppedCluster
 
 

@@ -4,9 +4,7 @@ import pytest
 
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import GroupId
-from kvstore.core.log_entries import (
-    Entry,
-)
+from kvstore.core.log_entries import Entry
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.storage.engine import DiskBatch

@@ -16,7 +16,7 @@ from kvstore.node.effects import (
     Persisted,
     RowsWritten,
 )
-from kvstore.node.members.liveness import Identity
+from kvstore.node.members.identity import Identity
 from kvstore.node.node import Node
 from kvstore.node.requests.messages import Answer, Request, WriteRequest
 from kvstore.node.storage.older_disk import recover_if_older

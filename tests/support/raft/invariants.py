@@ -12,14 +12,7 @@ from kvstore.replication.quorum import majority
 from kvstore.replication.raft.configuration import Configuration
 from kvstore.replication.raft.configuration_log import decode_configuration
 from kvstore.replication.raft.effects import Effects, Event, ReadRequested
-from kvstore.replication.raft.messages import (
-    AppendReply,
-    Message,
-    SnapshotReply,
-    TermReply,
-    VoteReply,
-    VoteRequest,
-)
+from kvstore.replication.raft.messages import AppendReply, Message, SnapshotReply, TermReply, VoteReply, VoteRequest
 from tests.support.raft.raft_cluster import RaftCluster, RaftNode, StepObserver
 
 

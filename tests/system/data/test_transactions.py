@@ -17,14 +17,7 @@ from chaos.checkers.verdict import Answer
 from chaos.history import HistoryRecorder, Outcome
 from kvstore.client.sync.client import Client
 from kvstore.client.sync.transaction import Transaction
-from kvstore.core.errors import (
-    DeadlineExceeded,
-    InvalidRequest,
-    KvError,
-    TransactionConflict,
-    WrongMode,
-    WrongType,
-)
+from kvstore.core.errors import DeadlineExceeded, InvalidRequest, KvError, TransactionConflict, WrongMode, WrongType
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.topology import Topology
 

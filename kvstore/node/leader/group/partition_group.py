@@ -21,11 +21,7 @@ from msgspec.structs import replace
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
-from kvstore.core.log_entries import (
-    Entry,
-    LogPosition,
-    Seal,
-)
+from kvstore.core.log_entries import Entry, LogPosition, Seal
 from kvstore.node.leader.group.contradicted_writes import all_keys, written_keys
 from kvstore.node.leader.group.history_sender import HistorySender
 from kvstore.node.leader.group.log_retention import LogLimits

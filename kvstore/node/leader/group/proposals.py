@@ -30,22 +30,9 @@ from kvstore.core.commands import EntryPayload, StampRun
 from kvstore.core.errors import KvError, OutcomeUnknown, Overloaded
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, HybridClock, Stamp, stamp_at, wall_of
 from kvstore.core.ids import GroupId, Index, Instant, Millis, Term
-from kvstore.core.log_entries import (
-    Entry,
-    GroupEntry,
-    LogPosition,
-    PartitionChange,
-    Share,
-    encode_entry,
-)
+from kvstore.core.log_entries import Entry, GroupEntry, LogPosition, PartitionChange, Share, encode_entry
 from kvstore.core.ranges import KeyRange, KeySet
-from kvstore.core.transaction_messages import (
-    Decision,
-    DecisionForgotten,
-    DecisionQuery,
-    PrepareRequest,
-    keys_written,
-)
+from kvstore.core.transaction_messages import Decision, DecisionForgotten, DecisionQuery, PrepareRequest, keys_written
 from kvstore.node.leader.group.apply_budget import ApplyBudget
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.queued_writes import QueuedWrite, refuse

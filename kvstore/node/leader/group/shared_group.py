@@ -13,10 +13,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Millis
-from kvstore.core.log_entries import (
-    Entry,
-    Seal,
-)
+from kvstore.core.log_entries import Entry, Seal
 from kvstore.node.leader.group.log_retention import SharedLogCompaction
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
 from kvstore.node.leader.state.partition_changes import SharedPartitionChanges

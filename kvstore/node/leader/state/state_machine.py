@@ -15,13 +15,7 @@ take indexes of the log. Once a seal is flushed, nothing changes the rows, so th
 
 from collections.abc import Iterable, Sequence
 
-from kvstore.core.commands import (
-    SEQUENCE_MAX,
-    PutBatch,
-    Status,
-    WriteBatch,
-    decode_payload,
-)
+from kvstore.core.commands import SEQUENCE_MAX, PutBatch, Status, WriteBatch, decode_payload
 from kvstore.core.crdt.ordered_updates import value_after
 from kvstore.core.crdt.state import Refusal
 from kvstore.core.errors import Corruption

@@ -4,7 +4,6 @@ import pytest
 
 from kvstore.core.errors import Corruption, FeedCompacted
 from kvstore.node.snapshots import history as snapshot_history
-from kvstore.node.status import problems_of
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import log_key
 from kvstore.testing import SimCluster
@@ -110,7 +109,7 @@ def test_a_follower_gets_a_snapshot_if_an_evicted_entry_is_damaged(trial):
     assert trial.has_caught_up() and trial.group(trial.leader).raft.log_start.index >= 50
     assert any(
         "the log was damaged on disk, and is cut after entry" in each
-        for each in problems_of(trial.machine(trial.leader).node)
+        for each in trial.machine(trial.leader).node.health.problems()
     )
 
 

@@ -10,17 +10,7 @@ from kvstore.node.snapshots import rolling as rolling_snapshot
 from kvstore.storage.keys import VALUE
 from kvstore.testing import SimCluster
 from tests.support.node.hand_overs import KEY, changes, metadata, read, write
-from tests.support.node.raft_moves import (
-    begin,
-    finish,
-    founded,
-    move,
-    others,
-    raft_of,
-    replicas,
-    run_until,
-    waits_for,
-)
+from tests.support.node.raft_moves import begin, finish, founded, move, others, raft_of, replicas, run_until, waits_for
 
 
 def sent_bytes(cluster):

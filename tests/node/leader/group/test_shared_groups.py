@@ -25,7 +25,6 @@ from kvstore.node.requests.messages import (
     ScrubRequest,
     Written,
 )
-from kvstore.node.status import problems_of
 from kvstore.placement.keyspaces import Settings
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage.engine import DiskBatch
@@ -340,7 +339,7 @@ def test_the_leader_reports_a_voter_that_gets_a_snapshot(cluster: SteppedCluster
     cluster.start(away)
     cluster.run(2_000)
     expected = f"{away} is far behind in group {group_of(cluster).group}, and gets a snapshot"
-    assert expected in problems_of(cluster.nodes[leader])
+    assert expected in cluster.nodes[leader].health.problems()
     cluster._send = send
     cluster.run(5_000)
-    assert not problems_of(cluster.nodes[leader])
+    assert not cluster.nodes[leader].health.problems()

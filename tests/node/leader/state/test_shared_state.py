@@ -44,9 +44,7 @@ from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.node.storage.flush_scheduler import PIECE_ROWS_MAX
 from kvstore.storage.engine import DiskBatch
-from kvstore.storage.group_metadata import (
-    load_partitions,
-)
+from kvstore.storage.group_metadata import load_partitions
 from kvstore.storage.keys import HISTORY, STATE_TABLES, table_range
 from tests.support.node.partition_model import PartitionModel, whole
 from tests.support.node.shared_replica import DATA, KEYS, SECOND, Replica

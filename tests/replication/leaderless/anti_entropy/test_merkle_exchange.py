@@ -14,16 +14,7 @@ from kvstore.placement.hashing import key_hash
 from kvstore.replication.leaderless.anti_entropy import merkle_exchange
 from kvstore.replication.leaderless.messages import HashesFetched, ListLeaves, Pull, Pulled, Repair
 from kvstore.replication.merkle import Tree
-from tests.support.leaderless.exchange_cluster import (
-    N1,
-    N2,
-    START,
-    ExchangeCluster,
-    filled,
-    key,
-    union,
-    versions_of,
-)
+from tests.support.leaderless.exchange_cluster import N1, N2, START, ExchangeCluster, filled, key, union, versions_of
 
 
 def test_equal_replicas_exchange_one_hash() -> None:

@@ -1,16 +1,17 @@
-"""The part of a node's status report about the members of the cluster and the replicas that move."""
+"""The part of a node's status report about the members of the cluster and the replicas that move.
 
-from typing import TYPE_CHECKING
+The report, the metrics and the event log call these functions. They read this node's copy of the metadata, so they
+describe the whole cluster. A node is *dead* if an operator has declared it lost for good, not if it is merely down.
+"""
 
 import msgspec
 
 from kvstore.core.ids import METADATA_GROUP, GroupId
 from kvstore.core.text_format import format_names
+from kvstore.node.metadata.leader import MetadataLeader
 from kvstore.node.metadata.state import Metadata
+from kvstore.node.replicas.registry import Replicas
 from kvstore.placement.ring import Ring
-
-if TYPE_CHECKING:
-    from kvstore.node.node import Node
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
@@ -32,17 +33,18 @@ class MoveStatus(msgspec.Struct, frozen=True):
     """What the step waits for. Only the leader of group 0 knows that."""
 
 
-def members_status(node: "Node") -> dict[str, MemberStatus]:
+def members_status(replicas: Replicas) -> dict[str, MemberStatus]:
     """Return all nodes that have not left."""
-    nodes = (each for each in node.replicas.metadata.nodes if each.standing != "gone")
+    nodes = (each for each in replicas.metadata.nodes if each.standing != "gone")
     return {each.id: MemberStatus(each.standing, each.drained) for each in nodes}
 
 
-def moves_status(node: "Node") -> list[MoveStatus]:
-    ring, metadata = node.ring, node.replicas.metadata
+def moves_status(replicas: Replicas, metadata_leader: MetadataLeader) -> list[MoveStatus]:
+    ring = replicas.ring
+    metadata = replicas.metadata
     if ring is None:
         return []
-    is_leader = node.replicas.metadata_group.raft.is_leader
+    is_leader = replicas.metadata_group.raft.is_leader
     return [
         MoveStatus(
             change.group,
@@ -50,17 +52,17 @@ def moves_status(node: "Node") -> list[MoveStatus]:
             change.before,
             change.after,
             change.present_step.name,
-            node.metadata_leader.changes.waits_for(metadata, change) if is_leader else [],
+            metadata_leader.changes.waits_for(metadata, change) if is_leader else [],
         )
         for change in metadata.changes
     ]
 
 
-def partitions_lacking_replicas(node: "Node") -> int:
+def partitions_lacking_replicas(replicas: Replicas) -> int:
     """Return the number of partitions with fewer living replicas than their keyspace is to have."""
-    metadata = node.replicas.metadata
+    metadata = replicas.metadata
     dead = {each.id for each in metadata.nodes if not each.is_member}
-    if not dead and not metadata.lineages:
+    if not dead and not metadata.lineages:  # no replica has ever been lost or moved
         return 0
     count = 0
     for keyspace in metadata.keyspaces:

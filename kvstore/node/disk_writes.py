@@ -1,0 +1,75 @@
+"""Hands the writes of a step to the disk, and tells the replicas when the disk has completed them.
+
+A step has up to two writes. Its *batch* has log entries and votes, and messages may wait for it. Its *rows* are a
+*slice* of a flush: applied values that are in the log already, for which no message waits. Each write gets a number,
+its *ticket*, which comes back in the event `Persisted` or `RowsWritten`. A replica that is notified is *touched*, so
+that the node completes the step for it.
+"""
+
+from kvstore.node.members.position_reports import PositionReports
+from kvstore.node.pending_writes import PendingWrites
+from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.disk_space import DiskSpace
+from kvstore.node.storage.flush_scheduler import FlushScheduler
+from kvstore.node.storage.peer_disks import PeerDisks
+from kvstore.storage.disk_history import DiskHistory
+
+
+class DiskWrites:
+    """Every batch also records how far this disk and those of the peers are written, to detect rollbacks."""
+
+    def __init__(
+        self,
+        *,
+        replicas: Replicas,
+        open_requests: OpenRequests,
+        pending_writes: PendingWrites,
+        history: DiskHistory,
+        peer_disks: PeerDisks,
+        position_reports: PositionReports,
+        disk_space: DiskSpace,
+        flush_scheduler: FlushScheduler,
+    ) -> None:
+        self._replicas = replicas
+        self._open_requests = open_requests
+        self._pending_writes = pending_writes
+        self._history = history
+        self._peer_disks = peer_disks
+        self._position_reports = position_reports
+        self._disk_space = disk_space
+        self._flush_scheduler = flush_scheduler
+
+    def submit(self, out: StepOutput) -> None:
+        """Move the writes of a step into its effects, and hold back the messages that depend on them."""
+        if out.batch.operations or out.snapshot_groups:
+            self._disk_space.allocate_for(out.batch.size_bytes)  # entries of other nodes need space, too
+            self._peer_disks.save(out.batch, out.now.monotonic, at_once=self._open_requests.stopping)
+            self._history.advance(out.batch)
+            self._pending_writes.open(out)
+        elif out.messages_after_fsync or out.pending_rows is not None:
+            self._pending_writes.open(out)
+
+    def on_persisted(self, out: StepOutput, ticket: int) -> None:
+        self._history.on_persisted(ticket)
+        self._position_reports.on_persisted(out.now.monotonic)
+        log_ends, snapshot_groups = self._pending_writes.on_persisted(
+            ticket, out.effects, self._replicas.snapshots.on_written
+        )
+        for group in snapshot_groups:
+            host = self._replicas.touch(group)
+            if isinstance(host, RaftGroup):
+                host.on_snapshot_stored(out)
+        for group, end in log_ends.items():
+            receiver = self._replicas.touch(group) or self._replicas.touch_hint_store(group)
+            if receiver is not None:
+                receiver.on_persisted(out, end)
+
+    def on_rows_written(self, out: StepOutput, ticket: int) -> None:
+        for group in self._pending_writes.on_rows_written(ticket, self._replicas.snapshots.on_written):
+            self._flush_scheduler.on_slice_written(group)  # also for a group that was dropped in the meantime
+            host = self._replicas.touch(group)
+            if host is not None:
+                host.on_slice_done(out)

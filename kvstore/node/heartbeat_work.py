@@ -1,0 +1,154 @@
+"""The periodic work of a node, which runs at each heartbeat (`raft.heartbeat_ms`).
+
+It has three parts, because `Node.step` runs them at different points of that step:
+
+1. `HealthChecks`, right after the events, so that the rest of the step knows which peers are down.
+2. `ClusterDuties`, before the replicas propose, so that its commands get into the logs in this step.
+3. `Housekeeping`, after the flush, so that rows of a dropped replica are not written after their deletion.
+
+New periodic work is one more line in the `run` of one of them.
+"""
+
+from kvstore.core.ids import METADATA_GROUP
+from kvstore.node.backup.service import BackupService
+from kvstore.node.causal.clock_refusals import ClockRefusals
+from kvstore.node.causal.conflict_ledger import ConflictLedger
+from kvstore.node.causal.ledger_hand_over import LedgerHandOver
+from kvstore.node.feeds.watchers import Feeds
+from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.members.change_reports import ChangeReporter
+from kvstore.node.members.clock_guard import ClockGuard
+from kvstore.node.members.liveness import Liveness
+from kvstore.node.members.member_tracker import MemberTracker
+from kvstore.node.members.node_reports import NodeReporter
+from kvstore.node.metadata.leader import MetadataLeader
+from kvstore.node.metadata.level_raise import LevelRaise
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
+from kvstore.node.requests.forwards import Forwards
+from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.disk_health import DiskHealth
+from kvstore.node.storage.disk_space import DiskSpace
+from kvstore.node.storage.quota_meter import QuotaMeter
+
+
+class HealthChecks:
+    """Checks the peers, the disk, deadlines and the clock, and sends the heartbeats."""
+
+    def __init__(
+        self,
+        *,
+        liveness: Liveness,
+        replicas: Replicas,
+        lifecycle: ReplicaLifecycle,
+        open_requests: OpenRequests,
+        forwards: Forwards,
+        member_tracker: MemberTracker,
+        clock_guard: ClockGuard,
+        disk_space: DiskSpace,
+        disk_health: DiskHealth,
+    ) -> None:
+        self._liveness = liveness
+        self._replicas = replicas
+        self._lifecycle = lifecycle
+        self._open_requests = open_requests
+        self._forwards = forwards
+        self._member_tracker = member_tracker
+        self._clock_guard = clock_guard
+        self._disk_space = disk_space
+        self._disk_health = disk_health
+
+    def run(self, out: StepOutput) -> None:
+        _, silent_peers = self._liveness.check_timeouts(out.now)
+        for peer in silent_peers:
+            self._replicas.on_peer_down(out, peer)
+            self._forwards.on_peer_silent(out, peer)
+        self._liveness.has_recovered = self._liveness.has_recovered or self._lifecycle.have_all_recovered()
+        self._disk_space.measure()
+        self._disk_health.on_heartbeat(out)
+        self._member_tracker.send_heartbeats(out)
+        self._replicas.commit_record.on_heartbeat(is_any_peer_away=self._liveness.is_any_peer_away(out.now.monotonic))
+        self._open_requests.expire(out)
+        self._forwards.expire(out)
+        self._clock_guard.update(
+            self._liveness.clock_ahead_ms(), is_replaced=self._liveness.clocks.is_replaced_by_majority
+        )
+        if self._clock_guard.is_ahead:
+            self._replicas.transfer_leaderships(out)
+
+
+class ClusterDuties:
+    """Reports to the leader of the metadata group, does the work of that leader, and resumes open transactions."""
+
+    def __init__(
+        self,
+        *,
+        replicas: Replicas,
+        open_requests: OpenRequests,
+        metadata_leader: MetadataLeader,
+        change_reporter: ChangeReporter,
+        node_reporter: NodeReporter,
+        level_raise: LevelRaise,
+        transaction_coordinators: TransactionCoordinators,
+        quota_meter: QuotaMeter,
+    ) -> None:
+        self._replicas = replicas
+        self._open_requests = open_requests
+        self._metadata_leader = metadata_leader
+        self._change_reporter = change_reporter
+        self._node_reporter = node_reporter
+        self._level_raise = level_raise
+        self._transaction_coordinators = transaction_coordinators
+        self._quota_meter = quota_meter
+
+    def run(self, out: StepOutput) -> None:
+        self._level_raise.on_heartbeat(out)
+        self._quota_meter.on_heartbeat(out.now)
+        self._change_reporter.on_heartbeat(out)
+        self._node_reporter.on_heartbeat(out)
+        has_proposed = self._metadata_leader.on_heartbeat(out, self._replicas.metadata_group)
+        if has_proposed:
+            self._replicas.touch(METADATA_GROUP)
+        with_open_transactions = self._replicas.on_heartbeat(out, self._open_requests.is_open)
+        self._transaction_coordinators.on_heartbeat(out, with_open_transactions)
+
+
+class Housekeeping:
+    """Frees disk space, maintains the ledger of values that lost a conflict, and expires polls and backups."""
+
+    def __init__(
+        self,
+        *,
+        liveness: Liveness,
+        replicas: Replicas,
+        lifecycle: ReplicaLifecycle,
+        clock_guard: ClockGuard,
+        clock_rejections: ClockRefusals,
+        disk_space: DiskSpace,
+        ledger: ConflictLedger,
+        ledger_hand_over: LedgerHandOver,
+        feeds: Feeds,
+        backups: BackupService,
+    ) -> None:
+        self._liveness = liveness
+        self._replicas = replicas
+        self._lifecycle = lifecycle
+        self._clock_guard = clock_guard
+        self._clock_rejections = clock_rejections
+        self._disk_space = disk_space
+        self._ledger = ledger
+        self._ledger_hand_over = ledger_hand_over
+        self._feeds = feeds
+        self._backups = backups
+
+    def run(self, out: StepOutput) -> None:
+        is_full = self._disk_space.is_full or self._disk_space.was_short
+        is_verified = any(map(self._liveness.is_up, self._liveness.peers)) and not self._clock_guard.is_ahead
+        self._lifecycle.reclaim(out, full=is_full, is_clock_verified=is_verified)
+        self._disk_space.was_short = False
+        self._clock_rejections.report_lost(out, self._replicas.partition)
+        self._ledger.sweep(out)
+        self._ledger_hand_over.on_heartbeat(out)
+        self._feeds.on_heartbeat(out, self._replicas.partition)
+        self._backups.on_heartbeat(out.now.monotonic)

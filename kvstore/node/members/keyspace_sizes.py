@@ -1,0 +1,105 @@
+"""Estimates how large the partitions of each keyspace are, so that moves of replicas can be planned by bytes.
+
+`NodeReporter` calls `measure` at heartbeats. Keys are hashed, so a few partitions show the size of a keyspace's others.
+One *pass* over all keyspaces reads their rows in small *slices*, so that no step takes long. Another pass begins when
+the disk has grown or shrunk by an eighth, a node has joined, or an operator has staged a change.
+"""
+
+from collections.abc import Iterator
+from heapq import nlargest
+from itertools import islice
+from operator import itemgetter
+from typing import Final
+
+from kvstore.core.ids import KeyspaceId, NodeId
+from kvstore.node.metadata.state import Metadata, is_changing
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.storage.row_sizes import SCAN_ROWS, continue_pass, measure_rows
+from kvstore.node.storage.scrubber import data_of
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.storage.engine import Engine
+from kvstore.storage.keys import HISTORY, VALUE
+
+SAMPLE_PARTITIONS: Final = 8
+SAMPLE_ROWS: Final = 1_000
+"""A keyspace is measured when this many of its partitions are read, or whole partitions with this many rows."""
+PAUSE_FACTOR: Final = 10
+"""The pause after a pass, in multiples of its duration."""
+HURRIED_SLICES: Final = 10
+"""Slices per heartbeat in the pass for a plan, which is made a few seconds after a node joins."""
+REPORTED_SIZES_MAX: Final = 1_024
+
+
+class KeyspaceSizes:
+    """Measures the partitions that have a replica on this node."""
+
+    def __init__(self, me: NodeId, engine: Engine, replicas: Replicas) -> None:
+        self._me = me
+        self._engine = engine
+        self._replicas = replicas
+        self.partition_bytes: dict[KeyspaceId, int] = {}
+        """The result of the last pass: the mean size of a partition, for the largest keyspaces."""
+        self._pass: Iterator[tuple[int, int]] | None = None
+        self._slices = 0
+        self._is_hurried = False
+        self._pause = 0
+        """Calls of `measure` until another pass may begin."""
+        self._measured_bytes = 0
+        """The size of the disk at the start of the last pass."""
+        self._measured_for: tuple[int, int] | None = None
+
+    def measure(self, metadata: Metadata) -> None:
+        """Read the next slices of the present pass, and begin a pass if one is due."""
+        if self._needs_new_pass(metadata):
+            self._pass = self._read_all(metadata)
+            self._slices = 0
+            self._is_hurried = is_changing(metadata)
+            self._measured_bytes = self._engine.size_bytes()
+            self._measured_for = _plan_identity(metadata)
+        if self._pass is None:
+            return
+        for _ in range(HURRIED_SLICES if self._is_hurried else 1):
+            self._slices += 1
+            if continue_pass(self._pass):
+                self._pass = None
+                self._pause = PAUSE_FACTOR * self._slices
+                return
+
+    def _needs_new_pass(self, metadata: Metadata) -> bool:
+        if _plan_identity(metadata) != self._measured_for:
+            return True
+        if self._pass is not None:
+            return False
+        self._pause -= 1
+        return self._pause <= 0 and abs(self._engine.size_bytes() - self._measured_bytes) > self._measured_bytes // 8
+
+    def _read_all(self, metadata: Metadata) -> Iterator[tuple[int, int]]:
+        """Measure all keyspaces. Yield the rows and bytes of each scan, between which no reader is open."""
+        sizes: dict[KeyspaceId, int] = {}
+        for keyspace in metadata.keyspaces:
+            rows = size = partitions = 0
+            for data_id in islice(self._data_ids(keyspace), SAMPLE_PARTITIONS):
+                for more_rows, more_bytes in self._read(data_id):
+                    rows = rows + more_rows
+                    size = size + more_bytes
+                    yield SCAN_ROWS + more_rows, more_bytes
+                partitions += 1
+                if rows >= SAMPLE_ROWS:
+                    break
+            if size:
+                sizes[keyspace.id] = size // partitions
+            yield 1, 0
+        self.partition_bytes = dict(nlargest(REPORTED_SIZES_MAX, sizes.items(), key=itemgetter(1)))
+
+    def _data_ids(self, keyspace: Keyspace) -> Iterator[int]:
+        here = (each.group for each in keyspace.partitions if self._me in each.replicas)
+        return (data_id for partition in here if (data_id := data_of(self._replicas, partition)) is not None)
+
+    def _read(self, data_id: int) -> Iterator[tuple[int, int]]:
+        for table in (VALUE, HISTORY):
+            yield from measure_rows(self._engine, table, data_id)
+
+
+def _plan_identity(metadata: Metadata) -> tuple[int, int]:
+    """Return a value that changes when a change is staged or a node joins."""
+    return metadata.plan.version, len(metadata.nodes)

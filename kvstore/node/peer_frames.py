@@ -1,0 +1,162 @@
+"""Handles what arrives from other nodes: frames of messages, and news of their connections.
+
+A *frame* has the messages that one step of a peer sent to this node. Its heartbeats are read first, because they show
+whether the sender can be trusted: its *incarnation*, the id of its data directory, must be the present one, and its
+disk must not be an older copy. Each other message goes to the replica that it names, or with `NODE_LEVEL` to the
+request router. Messages with data are dropped while the disk or the memory is full; their senders repeat them.
+
+An *offline leader* is an embedded database that synchronizes a multileader keyspace. It is no member of the cluster and
+sends no heartbeats, so it has events of its own.
+"""
+
+from kvstore.core.ids import NodeId
+from kvstore.node.effects import (
+    NODE_LEVEL,
+    ConnectionEvent,
+    FrameArrived,
+    LinkLost,
+    MemberListArrived,
+    NodeHeartbeat,
+    OfflineLeaderConnected,
+    OfflineLeaderDisconnected,
+    OfflineLeaderMessages,
+    PeerRefused,
+)
+from kvstore.node.members.identity import Identity
+from kvstore.node.members.liveness import Liveness, PeerChange
+from kvstore.node.members.member_tracker import MemberTracker
+from kvstore.node.multileader.commit_backlog import CommitBacklog
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
+from kvstore.node.requests.forwards import Forwards
+from kvstore.node.requests.request_router import RequestRouter
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.disk_space import DiskSpace, needs_disk_space
+from kvstore.node.storage.rollback import describe_rollback, is_rolled_back
+from kvstore.replication.leaderless.messages import PageFetched
+from kvstore.replication.multileader.messages import Commits
+from kvstore.replication.raft.messages import SnapshotChunk
+from kvstore.storage.disk_history import DiskHistory
+
+
+class PeerFrames:
+    """It keeps `refused_peers` up to date: the nodes whose connections are refused, with the reasons."""
+
+    def __init__(
+        self,
+        *,
+        identity: Identity,
+        liveness: Liveness,
+        replicas: Replicas,
+        lifecycle: ReplicaLifecycle,
+        forwards: Forwards,
+        router: RequestRouter,
+        member_tracker: MemberTracker,
+        history: DiskHistory,
+        disk_space: DiskSpace,
+        refused_peers: dict[NodeId, str],
+    ) -> None:
+        self._identity = identity
+        self._liveness = liveness
+        self._replicas = replicas
+        self._lifecycle = lifecycle
+        self._forwards = forwards
+        self._router = router
+        self._member_tracker = member_tracker
+        self._history = history
+        self._disk_space = disk_space
+        self._refused_peers = refused_peers
+        self.commit_backlog = CommitBacklog()
+        """Writes of other multileader replicas that were too many for one step."""
+
+    def on_frame(self, out: StepOutput, frame: FrameArrived) -> None:
+        sender = frame.sender
+        for _, message in frame.messages:
+            if type(message) is NodeHeartbeat:
+                self._on_heartbeat(out, frame, message)
+        if self._liveness.is_stale(sender, frame.incarnation):
+            return
+        if self._liveness.on_frame(sender, out.now) is PeerChange.UP:
+            self._refused_peers.pop(sender, None)
+            self._replicas.on_peer_up(out, sender)
+        space = self._disk_space
+        spares_reserve = space.spares_reserve
+        lacks_memory = space.exceeds_unflushed_limit
+        if not self._liveness.accepts(sender, frame.boot):
+            self._forwards.hold(out.now.monotonic, frame)
+            return
+        if self._forwards.held:
+            for held in self._forwards.release(frame):
+                self._router.on_peer_message(out, sender, held)
+        for group, message in frame.messages:
+            # In the pages of a B-tree, the rows of a snapshot take up to twice their size.
+            if type(message) is SnapshotChunk and space.lacks_room(2 * len(message.data)):
+                self._replicas.on_no_room_for_snapshot(out, group, message)
+            elif (
+                (spares_reserve and needs_disk_space(message))
+                or (lacks_memory and space.drops_for_flush(group, message))
+                or (type(message) is PageFetched and space.drops_page(group, message))
+            ):
+                continue
+            elif type(message) is Commits:
+                if not self.commit_backlog.defers(out, group, sender, message):
+                    self._replicas.receive(out, group, sender, message)
+            elif group != NODE_LEVEL:
+                self._replicas.receive(out, group, sender, message)
+            elif not isinstance(message, NodeHeartbeat):
+                self._router.on_peer_message(out, sender, message)
+
+    def _on_heartbeat(self, out: StepOutput, frame: FrameArrived, heartbeat: NodeHeartbeat) -> None:
+        sender = frame.sender
+        self._member_tracker.on_heartbeat(out, sender, heartbeat)
+        if heartbeat.incarnation != frame.incarnation or sender not in self._liveness.peers:
+            return
+        if self._member_tracker.refuses(sender, heartbeat):
+            return
+        if heartbeat.seen is not None and is_rolled_back(self._history, heartbeat.seen):
+            out.effects.rollback_proof = describe_rollback(self._history, sender, heartbeat.seen)
+        if self._liveness.on_heartbeat(sender, heartbeat, out.now) is PeerChange.RESTARTED:
+            self._forwards.on_peer_restarted(out, sender)
+            self.commit_backlog.on_peer_restarted(sender)
+            self._replicas.on_peer_up(out, sender, restarted=True)
+        self._update_manifest(out, sender, heartbeat)
+
+    def _update_manifest(self, out: StepOutput, sender: NodeId, heartbeat: NodeHeartbeat) -> None:
+        """Record a new incarnation of a peer. If that makes this node part of a cluster, open its replicas."""
+        was_founded = self._identity.founded
+        if was_founded and self._identity.members.get(sender) == heartbeat.incarnation:
+            return  # the manifest has this peer
+        founding = self._liveness.founding()
+        if founding is not None:
+            out.effects.founding = founding
+            if not was_founded:
+                self._lifecycle.open(out.now, wiped=self._identity.wiped, batch=out.batch)
+
+    def resume_commits(self, out: StepOutput) -> None:
+        for group, sender, message in self.commit_backlog.resume(out):
+            if not self._disk_space.spares_reserve:
+                self._replicas.receive(out, group, sender, message)
+
+    def on_connection_event(self, out: StepOutput, event: ConnectionEvent) -> None:
+        match event:
+            case LinkLost(peer=peer, incarnation=incarnation):
+                if incarnation is None or not self._liveness.is_stale(peer, incarnation):
+                    self._on_link_lost(out, peer)
+            case OfflineLeaderMessages(peer=peer, messages=messages):
+                self._replicas.on_offline_leader_messages(out, peer, messages)
+            case OfflineLeaderConnected(peer=peer):
+                self._refused_peers.pop(peer, None)
+                self._replicas.on_peer_up(out, peer)
+            case OfflineLeaderDisconnected(peer=peer):
+                self._replicas.on_peer_down(out, peer)
+            case PeerRefused(peer=peer, why=why, keyspace=keyspace):
+                self._refused_peers[peer] = why
+                if keyspace:
+                    self._replicas.on_home_refused(out, keyspace)
+            case MemberListArrived():
+                self._member_tracker.on_member_list(out, event.sender, event.member_list)
+
+    def _on_link_lost(self, out: StepOutput, peer: NodeId) -> None:
+        if self._liveness.on_link_lost(peer):
+            self._replicas.on_peer_down(out, peer)
+        self._forwards.fail_requests_to(out, peer)

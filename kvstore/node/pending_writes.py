@@ -1,0 +1,134 @@
+"""The disk writes that are in progress, and the messages and answers that wait for them.
+
+This module keeps the rule on which durability rests: a message that depends on a write leaves when that write is on
+disk, and not before. Such a message from a step without a batch still waits for the batches of all earlier steps.
+
+`DiskWrites` calls `open` at the end of a step, and the `on_...` methods when the disk reports a write by its number,
+its *ticket*. A *batch* has log entries and votes. *Rows* are applied values that are in the log already, so no message
+waits for them.
+"""
+
+from collections import deque
+
+import msgspec
+
+from kvstore.core.ids import GroupId, NodeId
+from kvstore.core.log_entries import LogPosition
+from kvstore.node.effects import Addressed, Effects
+from kvstore.node.requests.messages import Answer
+from kvstore.node.step_output import OnWritten, StepOutput
+from kvstore.storage.engine import Operation
+
+Outboxes = dict[NodeId, list[Addressed]]
+
+
+class PendingBatch(msgspec.Struct, frozen=True):
+    """A batch that is being written to disk."""
+
+    number: int
+    log_ends: dict[GroupId, LogPosition]
+    snapshot_groups: list[GroupId]
+    messages: Outboxes
+    replies: list[tuple[int, Answer]]
+    operations: list[Operation]
+
+
+class PendingSlice(msgspec.Struct, frozen=True):
+    """Rows that are being written to disk, and the groups that flush with them."""
+
+    number: int
+    flushing: list[GroupId]
+    operations: list[Operation]
+
+
+class PendingWrites:
+    """Pending writes in the order of their tickets. Batches and rows are numbered separately."""
+
+    def __init__(self) -> None:
+        self.batches: deque[PendingBatch] = deque()
+        """Those that are being written."""
+        self._batch_number = 0
+        self._rows: deque[PendingSlice] = deque()
+        self._rows_number = 0
+
+    @property
+    def oldest_batch(self) -> int | None:
+        """The ticket of the first batch that is not on disk yet."""
+        return self.batches[0].number if self.batches else None
+
+    @property
+    def oldest_rows(self) -> int | None:
+        """The ticket of the first rows that are not on disk yet."""
+        return self._rows[0].number if self._rows else None
+
+    def open(self, out: StepOutput) -> None:
+        """Move the disk writes of a step into its effects, and keep the messages that depend on them."""
+        effects = out.effects
+        rows = out.pending_rows
+        if rows is not None and (rows.operations or out.flushing):
+            self._rows_number += 1
+            effects.rows = rows
+            effects.rows_ticket = self._rows_number
+            self._rows.append(PendingSlice(self._rows_number, out.flushing, rows.operations))
+        if out.batch.operations or out.snapshot_groups:
+            self._batch_number += 1
+            effects.batch = out.batch
+            effects.ticket = self._batch_number
+            self.batches.append(
+                PendingBatch(
+                    self._batch_number,
+                    out.log_ends,
+                    out.snapshot_groups,
+                    out.messages_after_fsync,
+                    out.replies_after_fsync,
+                    out.batch.operations,
+                )
+            )
+        elif out.messages_after_fsync:
+            _add(self.batches[-1].messages if self.batches else effects.send, out.messages_after_fsync)
+
+    def on_persisted(
+        self, number: int, effects: Effects, on_written: OnWritten
+    ) -> tuple[dict[GroupId, LogPosition], list[GroupId]]:
+        """Complete the batches up to this number, and add the messages and replies that waited for them to `effects`.
+
+        Return up to where the log of each group is on disk now, and the groups whose snapshots are.
+        """
+        log_ends: dict[GroupId, LogPosition] = {}
+        snapshot_groups: list[GroupId] = []
+        while self.batches and self.batches[0].number <= number:
+            done = self.batches.popleft()
+            on_written(done.operations)
+            if done.messages:
+                _add(effects.send, done.messages)
+            effects.replies += done.replies
+            log_ends |= done.log_ends
+            snapshot_groups += done.snapshot_groups
+        return log_ends, snapshot_groups
+
+    def on_rows_written(self, number: int, on_written: OnWritten) -> list[GroupId]:
+        """Complete the rows up to this number. Return the groups that flushed with them."""
+        groups: list[GroupId] = []
+        while self._rows and self._rows[0].number <= number:
+            done = self._rows.popleft()
+            on_written(done.operations)
+            groups += done.flushing
+        return groups
+
+    def reply_when_persisted(self, out: StepOutput, handle: int, answer: Answer) -> None:
+        """Answer a request when everything that has been written so far is on disk."""
+        if out.batch.operations:
+            out.reply_after_fsync(handle, answer)
+        elif self.batches:
+            self.batches[-1].replies.append((handle, answer))
+        else:
+            out.reply(handle, answer)
+
+    def unfinished(self) -> list[list[Operation]]:
+        """Return the writes that were not completed yet. Readers of the engine may see them already."""
+        return [each.operations for each in self.batches] + [each.operations for each in self._rows]
+
+
+def _add(outboxes: Outboxes, added: Outboxes) -> None:
+    for peer, messages in added.items():
+        outboxes.setdefault(peer, []).extend(messages)

@@ -1,0 +1,206 @@
+"""Passes each request that is not a read or a write to the component of this node that answers it.
+
+`RequestRouter` calls `route`, after it has forwarded the requests that name another node. Most cases inspect or
+maintain this node. The rest need the leader of a Raft group: a transfer of leadership, and the changes of the cluster,
+which go to the metadata group (group 0). `forwarded` means that a request came from a peer and not from a client. The
+request classes say what each one means.
+"""
+
+import msgspec
+
+from kvstore.core.errors import InvalidRequest, NotReady, WrongMode
+from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.node.backup.service import BackupService
+from kvstore.node.causal.conflict_ledger import ConflictLedger
+from kvstore.node.causal.ledger_hand_over import LedgerHandOver
+from kvstore.node.feeds.feed_copy import FeedCopies
+from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.members.disaster_recovery import ReplicaRecovery, inventory_of
+from kvstore.node.members.identity import Identity
+from kvstore.node.metadata.group import MetadataGroup
+from kvstore.node.metadata.leader import LeaderRequest, MetadataLeader
+from kvstore.node.metadata.level_raise import LevelRaise
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.replicas.replica_factory import CausalHost
+from kvstore.node.requests.cluster_requests import (
+    AcknowledgeLossRequest,
+    BackupLogRequest,
+    BackupMarkRequest,
+    BackupPageRequest,
+    FeedCopyPage,
+    FeedCopyRequest,
+    ForceVoterRequest,
+    InventoryRequest,
+    LedgerPart,
+    LedgerPartStored,
+    RestorePageRequest,
+)
+from kvstore.node.requests.epoch_waiters import EpochWaiters
+from kvstore.node.requests.key_copies import read_key_copy
+from kvstore.node.requests.messages import (
+    LEADERS_EPOCH,
+    AdminRequest,
+    AdminResult,
+    ConflictsRequest,
+    CreateKeyspaceRequest,
+    HoldLevelRequest,
+    KeyCopyRequest,
+    RepairRequest,
+    RingRequest,
+    ScrubRequest,
+    StatusRequest,
+    TransferRequest,
+    WhyNotGcRequest,
+)
+from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.requests.redirects import Redirects
+from kvstore.node.status.report import StatusReporter
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.lost_writes import LostWrites
+from kvstore.node.storage.scrubber import Scrubber
+from kvstore.replication.raft import effects as raft
+
+
+class AdminRouter:
+    """A table from the type of a request to its component. It has no state of its own."""
+
+    def __init__(
+        self,
+        *,
+        me: NodeId,
+        identity: Identity,
+        replicas: Replicas,
+        open_requests: OpenRequests,
+        redirects: Redirects,
+        metadata_leader: MetadataLeader,
+        level_raise: LevelRaise,
+        recovery: ReplicaRecovery,
+        functions: MergeFunctionRegistry,
+        scrubber: Scrubber,
+        lost_writes: LostWrites,
+        ledger: ConflictLedger,
+        ledger_hand_over: LedgerHandOver,
+        feed_copies: FeedCopies,
+        backups: BackupService,
+        epoch_waiters: EpochWaiters,
+        stored_epoch_waiters: EpochWaiters,
+        status: StatusReporter,
+    ) -> None:
+        self._me = me
+        self._identity = identity
+        self._replicas = replicas
+        self._open_requests = open_requests
+        self._redirects = redirects
+        self._metadata_leader = metadata_leader
+        self._level_raise = level_raise
+        self._recovery = recovery
+        self._functions = functions
+        self._scrubber = scrubber
+        self._lost_writes = lost_writes
+        self._ledger = ledger
+        self._ledger_hand_over = ledger_hand_over
+        self._feed_copies = feed_copies
+        self._backups = backups
+        self._epoch_waiters = epoch_waiters
+        self._stored_epoch_waiters = stored_epoch_waiters
+        self._status = status
+
+    def route(self, out: StepOutput, handle: int, request: AdminRequest, forwarded: bool) -> None:
+        """Route a request. If that raises KvError, nothing was done."""
+        match request:
+            case RepairRequest():
+                self._leaderless_partition(request.group).compare(
+                    out, handle, request, self._open_requests.deadline_of(handle)
+                )
+            case WhyNotGcRequest():
+                leader = self._replicas.multileader_partition(request.group)
+                if leader is not None:
+                    out.reply(handle, leader.why_not_gc(request.key, out.now.wall))
+                else:
+                    self._leaderless_partition(request.group).why_not_gc(
+                        out, handle, request, self._open_requests.deadline_of(handle)
+                    )
+            case BackupMarkRequest() | BackupPageRequest() | BackupLogRequest() | RestorePageRequest():
+                self._backups.on_request(out, handle, request)
+            case KeyCopyRequest():
+                copy = read_key_copy(self._replicas, request.group, request.key, out.now.wall)
+                out.reply(handle, AdminResult(msgspec.msgpack.encode(copy)))
+            case ScrubRequest():
+                self._check_founded()
+                self._scrubber.request_pass(handle)
+            case RingRequest(epoch=epoch) if epoch == LEADERS_EPOCH:
+                self._check_founded()
+                self._replicas.touch(METADATA_GROUP)
+                self._replicas.metadata_group.read_epoch(out, handle)
+            case RingRequest(epoch=epoch, is_stored=True):
+                self._stored_epoch_waiters.add(handle, epoch)
+            case RingRequest(epoch=epoch):
+                self._epoch_waiters.add(handle, epoch)
+            case HoldLevelRequest(held=held):
+                self._level_raise.hold(out, handle, held=held)
+            case InventoryRequest():
+                out.reply(handle, AdminResult(msgspec.msgpack.encode(inventory_of(self._replicas))))
+            case AcknowledgeLossRequest():
+                self._lost_writes.acknowledge(out, handle)
+            case ForceVoterRequest():
+                self._recovery.on_force_request(out, handle, request)
+            case ConflictsRequest():
+                out.reply(handle, AdminResult(msgspec.msgpack.encode(self._ledger.read_page(out, request))))
+            case LedgerPart() | LedgerPartStored():
+                self._ledger_hand_over.on_request(out, request)
+                out.reply(handle, AdminResult())
+            case FeedCopyRequest():
+                self._feed_copies.on_request(out, request)
+                out.reply(handle, AdminResult())
+            case FeedCopyPage():
+                self._feed_copies.on_page(out, request)
+                out.reply(handle, AdminResult())
+            case StatusRequest():
+                out.reply(handle, AdminResult(msgspec.json.encode(self._status.report(out.now))))
+            case _:
+                self._route_to_leader(out, handle, request, forwarded)
+
+    def _route_to_leader(
+        self,
+        out: StepOutput,
+        handle: int,
+        request: TransferRequest | LeaderRequest,
+        forwarded: bool,
+    ) -> None:
+        if isinstance(request, CreateKeyspaceRequest) and request.settings.function:
+            self._functions.check(request.settings.function, self._me)
+        host = self._replicas.touch_partition(request.group)
+        if host is None and request.group != METADATA_GROUP:
+            replicas = self._replicas.place_of(request.group).partition.replicas
+            self._redirects.to_leader(out, handle, request, self._redirects.preferred_replica(out, replicas), forwarded)
+            return
+        if host is None:
+            raise NotReady("the node has not been founded yet")
+        if isinstance(host, CausalHost):
+            raise WrongMode("every replica of this partition accepts writes: there is no leadership to transfer")
+        if not host.raft.is_leader:
+            self._redirects.to_leader(out, handle, request, host.raft.leader, forwarded)
+        elif isinstance(request, TransferRequest):
+            host.step_replica(out, raft.TransferLeadership(NodeId(request.to) if request.to else None))
+            out.reply(handle, AdminResult())
+        else:
+            assert isinstance(host, MetadataGroup), "changes of the cluster go to group 0"
+            self._metadata_leader.on_request(out, handle, host, request)
+
+    def _leaderless_partition(self, group: GroupId) -> LeaderlessPartition:
+        """Return this node's leaderless replica of the group. Raises WrongMode or InvalidRequest if there is none."""
+        place = self._replicas.place_of(group)
+        host = self._replicas.touch(group)
+        if place.keyspace.settings.mode != "leaderless":
+            raise WrongMode(
+                f"{place.keyspace.name} is in {place.keyspace.settings.mode} mode: its replicas follow logs, and "
+                "need no comparison"
+            )
+        if not isinstance(host, LeaderlessPartition):
+            raise InvalidRequest(f"{self._me} holds no replica of partition {place.number} of {place.keyspace.name}")
+        return host
+
+    def _check_founded(self) -> None:
+        if not self._identity.founded:
+            raise NotReady("the node has not been founded yet")

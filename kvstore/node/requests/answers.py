@@ -1,0 +1,59 @@
+"""Delivers the answers of a step to those who asked: a client, a peer, or a transaction coordinator of this node.
+
+During a step, components add answers to `out.effects.replies`, each with the *handle* (the number) of its request. At
+its end the node calls `deliver`, which leaves only the answers for clients there. A request may be answered twice, as
+by its deadline and by its result; only the first answer counts.
+"""
+
+from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.requests.forwards import Forwards
+from kvstore.node.requests.handles import is_client_handle
+from kvstore.node.requests.messages import Answer, Failure
+from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.step_output import StepOutput
+
+
+class Answers:
+    """Closes each request with its first answer."""
+
+    def __init__(
+        self, open_requests: OpenRequests, forwards: Forwards, transaction_coordinators: TransactionCoordinators
+    ) -> None:
+        self._open_requests = open_requests
+        self._forwards = forwards
+        self._transaction_coordinators = transaction_coordinators
+
+    def deliver(self, out: StepOutput) -> None:
+        for_clients: list[tuple[int, Answer]] = []
+        for handle, answer in out.effects.replies:
+            if not self._open_requests.close(handle):
+                continue
+            if is_client_handle(handle):
+                for_clients.append((handle, answer))
+            elif not self._transaction_coordinators.accept_answer(handle, answer):
+                self._forwards.answer_peer(out, handle, answer)
+        out.effects.replies = for_clients + out.refusals
+
+    def refuse(self, out: StepOutput, handle: int, failure: Failure) -> None:
+        """Answer a request that was not admitted, and so was never open."""
+        if is_client_handle(handle):
+            out.refusals.append((handle, failure))
+        else:
+            self._forwards.answer_peer(out, handle, failure)
+
+    def deliver_to_coordinators(self, out: StepOutput) -> None:
+        """Give the coordinators their answers early, so that their next writes share the log entries of this step.
+
+        Those writes may be answered at once, so this repeats until the number of answers stays the same.
+        """
+        while True:
+            replies = out.effects.replies
+            out.effects.replies = []
+            for handle, answer in replies:
+                if self._transaction_coordinators.accept_answer(handle, answer):
+                    self._open_requests.close(handle)
+                else:
+                    out.effects.replies.append((handle, answer))
+            self._transaction_coordinators.step(out)
+            if len(out.effects.replies) == len(replies):
+                return

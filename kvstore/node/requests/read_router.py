@@ -1,0 +1,141 @@
+"""Takes a read, a page of a scan or a poll of a change feed to this node's replica of its partition.
+
+`RequestRouter` calls `read` and `feed`. Without a suitable replica here, the request goes to another node. `forwarded`
+means that a request came from a peer and not from a client. A replica that got work is *touched*, so that the node
+completes the step for it; in leader mode that is the partition's Raft group, its *carrier*.
+
+Pages are expensive, so each step has a budget for them, its *effort*, and further ones wait in a backlog. A client in
+the same process can read a single key without a request or a step (`read_key`).
+"""
+
+from collections.abc import Iterator
+
+from kvstore.core.errors import NotReady
+from kvstore.core.ids import GroupId, Millis, NodeId
+from kvstore.node.feeds.first_readers import FirstReaders, lacks_retention
+from kvstore.node.feeds.watchers import Feeds
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.leader.serving.read_results import AnyRead
+from kvstore.node.leader.serving.reads import STEP_EFFORT_MAX
+from kvstore.node.leader.serving.spanning import groups_of
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.requests.backlog import Backlog
+from kvstore.node.requests.messages import (
+    FeedRequest,
+    HistoryRequest,
+    OutcomeRequest,
+    PageRequest,
+    ReadRequest,
+    Request,
+)
+from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.requests.redirects import Redirects
+from kvstore.node.requests.validation import check_bound, check_read
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.spreading import UsageCounter
+
+
+class ReadRouter:
+    """Counts what it serves, in `operations` by kind and in `usage` by keyspace."""
+
+    def __init__(
+        self,
+        *,
+        me: NodeId,
+        replicas: Replicas,
+        open_requests: OpenRequests,
+        redirects: Redirects,
+        feeds: Feeds,
+        first_readers: FirstReaders,
+        usage: UsageCounter,
+        operations: dict[str, int],
+    ) -> None:
+        self._me = me
+        self._replicas = replicas
+        self._open_requests = open_requests
+        self._redirects = redirects
+        self._feeds = feeds
+        self._first_readers = first_readers
+        self._usage = usage
+        self._operations = operations
+        self.page_backlog = Backlog[tuple[int, Request]]()
+        """Pages that wait for a later step, each with its handle."""
+
+    def read(self, out: StepOutput, handle: int, request: AnyRead, forwarded: bool) -> None:
+        place = self._replicas.place_of(request.group)
+        check_read(request, place)
+        partition = self._replicas.partition(request.group)
+        if partition is None:
+            self._redirects.to_leader(out, handle, request, self._redirects.find_replica(out, place), forwarded)
+            return
+        if not (isinstance(partition, LeaderPartition) or forwarded) and self._redirects.forward_if_recovering(
+            out, handle, request, partition
+        ):
+            return
+        if type(request) is PageRequest and not (isinstance(partition, LeaderPartition) and partition.raft.is_leader):
+            is_step_full = out.read_effort >= STEP_EFFORT_MAX  # a leader has a queue of its own
+            if self.page_backlog.defers((handle, request), is_step_full=is_step_full):
+                return
+        match request:
+            case ReadRequest():
+                self._operations["read"] += len(request.keys)
+                self._usage.operations[place.keyspace.id] += len(request.keys)
+            case PageRequest() | HistoryRequest():
+                self._operations["page"] += 1
+            case OutcomeRequest():
+                self._operations["outcome"] += 1
+        if isinstance(partition, LeaderPartition):
+            self._replicas.touch(partition.carrier.group)
+            if type(request) is ReadRequest and request.spans and request.lock and partition.raft.is_leader:
+                partition.carrier.active.update(
+                    self._replicas.partitions_beside(partition, groups_of(place.keyspace, request.keys))
+                )
+            partition.read(out, handle, request, forwarded=forwarded)
+        else:
+            assert not isinstance(request, HistoryRequest), "`check_read` refuses it in this mode"
+            self._replicas.touch(partition.group)
+            partition.read(out, handle, request, self._open_requests.deadline_of(handle))
+
+    def feed(self, out: StepOutput, handle: int, request: FeedRequest, forwarded: bool) -> None:
+        """Route a poll of a change feed. The first one of a keyspace waits until its log is retained for watches."""
+        place = self._replicas.place_of(request.group)
+        partition = self._replicas.partition(request.group)
+        check_bound(request.prefix)
+        if partition is None and request.after and place.keyspace.settings.mode == "leaderless":
+            raise NotReady(f"{self._me} has no replica of this partition, and each replica has a feed of its own")
+        if partition is None or (isinstance(partition, LeaderPartition) and not partition.raft.is_leader):
+            leader = partition.raft.leader if partition is not None else None
+            self._redirects.to_leader(
+                out, handle, request, leader or self._redirects.find_replica(out, place), forwarded
+            )
+        elif lacks_retention(partition):
+            self._first_readers.wait(out, handle, request, partition)
+        elif (
+            isinstance(partition, LeaderPartition)
+            or forwarded
+            or not self._redirects.forward_feed(out, handle, request, partition)
+        ):
+            self._feeds.on_request(out, handle, request, partition, place)
+
+    def read_key(self, group: GroupId, key: bytes, now: Millis) -> bytes | None:
+        """Return the value that a linearizable read of the key returns; None if it does not exist.
+
+        Raises NotReady if only a request can find out: in other modes, without a lease, if a prepared transaction may
+        have written the key, and for a value that may have expired. Raises Corruption for a damaged row.
+        """
+        partition = self._replicas.partition(group)
+        if not isinstance(partition, LeaderPartition) or self._open_requests.stopping:
+            raise NotReady("this replica does not serve direct reads")
+        state = partition.state
+        if state is None or state.open.locks or not partition.raft.has_lease(now):
+            raise NotReady("the value may change without a new entry")
+        row = state.read(key)
+        if row is not None and len(row) > 2:
+            raise NotReady("the value may have expired")
+        self._operations["read"] += 1
+        return None if row is None else row[1]
+
+    def resumed_pages(self, out: StepOutput) -> Iterator[tuple[int, Request]]:
+        """Yield the deferred pages that fit into this step. They have a budget of their own."""
+        effort_max = out.read_effort + STEP_EFFORT_MAX
+        return self.page_backlog.resume(lambda: out.read_effort < effort_max)

@@ -1,0 +1,103 @@
+"""Chooses the node that gets a request which this node cannot serve, and forwards it there.
+
+The routers call it if this node has no replica of a partition, does not lead it, or has a replica that is not fit to
+answer. A `Place` is a partition with its keyspace, and a `CausalHost` this node's replica of a leaderless or
+multileader partition. The `forward_...` methods return whether they have forwarded the request.
+"""
+
+from kvstore.core.errors import NoLeader, NotLeader, QuorumUnreachable
+from kvstore.core.ids import NodeId
+from kvstore.node.config import NodeConfig
+from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.members.liveness import Liveness
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.replicas.replica_factory import CausalHost
+from kvstore.node.requests.forwards import Forwards
+from kvstore.node.requests.messages import FeedRequest, OutcomeRequest, Request
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspace_table import Place
+
+
+class Redirects:
+    """Knows which peers are up, fast and near."""
+
+    def __init__(
+        self, me: NodeId, config: NodeConfig, liveness: Liveness, replicas: Replicas, forwards: Forwards
+    ) -> None:
+        self._me = me
+        self._config = config
+        self._liveness = liveness
+        self._replicas = replicas
+        self._forwards = forwards
+
+    def to_leader(self, out: StepOutput, handle: int, request: Request, to: NodeId | None, forwarded: bool) -> None:
+        """Forward a request to the presumed leader. Raises NoLeader if there is none.
+
+        One that a peer has `forwarded` is not passed on: NotLeader tells that peer where to send it.
+        """
+        if to is None or to == self._me:
+            raise NoLeader("the group has no leader right now; nothing was written")
+        if forwarded:
+            raise NotLeader(f"{to} is the leader", leader=to)
+        self._forwards.forward(out, handle, request, to)
+
+    def find_replica(self, out: StepOutput, place: Place) -> NodeId | None:
+        """Return a replica that is up.
+
+        If there is none, raises QuorumUnreachable in a mode without elections, and NoLeader if all were removed.
+        """
+        replicas = place.partition.replicas
+        found = self.preferred_replica(out, replicas)
+        if found is not None:
+            return found
+        nodes = self._replicas.ring.nodes if self._replicas.ring is not None else {}
+        is_lost = all(each in nodes and not nodes[each].is_member for each in replicas)
+        why = f"none of the key's replicas ({' '.join(replicas)}) is up; nothing was done"
+        if is_lost:
+            why += ". They were removed from the cluster: drop the keyspace, or run kvstore cluster recover"
+        if place.keyspace.settings.mode != "leader":
+            raise QuorumUnreachable(why, needed=1, got=0, replicas="")
+        if is_lost:
+            raise NoLeader(why)
+        return None
+
+    def preferred_replica(self, out: StepOutput, replicas: tuple[NodeId, ...]) -> NodeId | None:
+        """Return a replica that is up, preferably one without recent errors, then a fast one, then one in this zone.
+
+        It leads, or knows the leader.
+        """
+        nodes = self._replicas.ring.nodes if self._replicas.ring is not None else {}
+        zone = self._config.node.zone
+
+        def distance(peer: NodeId) -> tuple[int, float, bool]:
+            now = out.now.monotonic
+            is_far = peer not in nodes or nodes[peer].zone != zone
+            return self._forwards.avoided_ms(peer, now), self._liveness.slowness(peer, now), is_far
+
+        return min((peer for peer in replicas if self._liveness.is_up(peer)), key=distance, default=None)
+
+    def forward_if_recovering(self, out: StepOutput, handle: int, request: Request, host: CausalHost) -> bool:
+        """Forward a request if this node's multileader replica recovers, arrives or leaves, and another leader is up.
+
+        The same holds for a leaderless replica that coordinates no requests.
+        """
+        if isinstance(host, LeaderlessPartition):
+            if host.replica.is_coordinator or isinstance(request, OutcomeRequest):
+                return False
+        elif host.replica.is_serving and not host.replica.is_recovering:
+            return False
+        other = self.preferred_replica(out, tuple(host.replica.up))
+        if other is not None:
+            self._forwards.forward(out, handle, request, other)
+        return other is not None
+
+    def forward_feed(self, out: StepOutput, handle: int, request: FeedRequest, host: CausalHost) -> bool:
+        """Forward a poll that this node's multileader replica cannot serve, or whose cursor is older than its log."""
+        if isinstance(host, LeaderlessPartition) or host.continues_feed_in_merge(request.after):
+            return False
+        if self.forward_if_recovering(out, handle, request, host):
+            return True
+        other = self.preferred_replica(out, host.leaders_with_older_log(request.after))
+        if other is not None:
+            self._forwards.forward(out, handle, request, other)
+        return other is not None

@@ -1,0 +1,180 @@
+"""Takes a write to this node's replica of its partition, or forwards it to a node that can accept it.
+
+`RequestRouter` calls `write`. A batch is decoded and checked only on the node that accepts it. `forwarded` means that a
+request came from a peer and not from a client. A replica that got work is *touched*, so that the node lets it propose
+at the end of the step.
+
+A write may also be the commit of a transaction, which has one *share* for each of its partitions. If one Raft group is
+the *carrier* of them all, a single log entry decides it: a *joint commit*. Otherwise a coordinator runs a two-phase
+commit.
+"""
+
+from itertools import chain
+
+import msgspec
+
+from kvstore.core.commands import PutBatch
+from kvstore.core.errors import ClockTooFarAhead, TransactionConflict
+from kvstore.core.ids import GroupId, Index, KeyspaceId
+from kvstore.core.transaction_messages import PLAIN_BATCHES, CommitBatch, CommitRequest, Release
+from kvstore.node.causal.clock_refusals import ClockRefusals
+from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.leader.serving.spanning import refusal
+from kvstore.node.leader.state.edit_commands import check_edits
+from kvstore.node.leader.txn.joint_commit import JointCommit
+from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
+from kvstore.node.members.clock_guard import ClockGuard
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.replicas.replica_factory import CausalHost
+from kvstore.node.requests.default_ttl import share_with_ttl, with_default_ttl
+from kvstore.node.requests.messages import Acks, WriteRequest, Written
+from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.node.requests.redirects import Redirects
+from kvstore.node.requests.validation import check_transaction, check_write
+from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.write_admission import WriteAdmission
+from kvstore.placement.spreading import UsageCounter
+from kvstore.txn.coordinator import Coordinator
+from kvstore.txn.locks import TransactionId
+
+
+class WriteRouter:
+    """Counts what it accepts, in `operations` by kind and in `usage` by keyspace."""
+
+    def __init__(
+        self,
+        *,
+        replicas: Replicas,
+        open_requests: OpenRequests,
+        redirects: Redirects,
+        transaction_coordinators: TransactionCoordinators,
+        clock_guard: ClockGuard,
+        clock_rejections: ClockRefusals,
+        write_admission: WriteAdmission,
+        usage: UsageCounter,
+        operations: dict[str, int],
+    ) -> None:
+        self._replicas = replicas
+        self._open_requests = open_requests
+        self._redirects = redirects
+        self._transaction_coordinators = transaction_coordinators
+        self._clock_guard = clock_guard
+        self._clock_rejections = clock_rejections
+        self._write_admission = write_admission
+        self._usage = usage
+        self._operations = operations
+
+    def write(self, out: StepOutput, handle: int, request: WriteRequest, forwarded: bool) -> None:
+        """Route a write. If that raises KvError, nothing was done."""
+        place = self._replicas.place_of(request.group)
+        partition = self._replicas.partition(request.group)
+        if partition is None or (isinstance(partition, LeaderPartition) and not partition.carrier.raft.is_leader):
+            leader = partition.raft.leader if partition is not None else None
+            self._redirects.to_leader(
+                out, handle, request, leader or self._redirects.find_replica(out, place), forwarded
+            )
+            return
+        if place.keyspace.settings.ttl_ms:
+            request = with_default_ttl(request, place.keyspace.settings.ttl_ms)
+        batch = check_write(request, place, self._write_admission.check_write)
+        if type(batch) is not PutBatch:
+            check_edits(batch, self._replicas.metadata.level)
+        if isinstance(batch, CommitBatch):
+            assert isinstance(partition, LeaderPartition), "`check_write` refuses transactions in this mode"
+            self._commit_all(out, handle, request, partition, batch)
+            return
+        if isinstance(batch, (CommitRequest, Release)):
+            self._usage.operations[place.keyspace.id] += 1
+            self._on_transaction(out, handle, partition, batch, request.acks)
+            return
+        try:
+            self._clock_guard.check()
+        except ClockTooFarAhead:
+            # The conflict ledger keeps the refused values, so that an operator can restore them.
+            if not place.keyspace.settings.merges and isinstance(batch, PLAIN_BATCHES):
+                self._clock_rejections.add(out.now, place.partition.group, batch)
+            raise
+        if isinstance(partition, LeaderPartition):
+            partition.write(out, handle, request, batch)
+            self._replicas.touch(partition.carrier.group)
+        elif not forwarded and self._redirects.forward_if_recovering(out, handle, request, partition):
+            return
+        else:
+            assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses transactions in this mode"
+            partition.write(out, handle, request, batch, self._open_requests.deadline_of(handle))
+            self._replicas.touch(partition.group)
+        count = len(batch)
+        self._replicas.gathering.commands += count
+        self._operations["write"] += count
+        self._usage.operations[place.keyspace.id] += count
+
+    def _on_transaction(
+        self,
+        out: StepOutput,
+        handle: int,
+        partition: LeaderPartition | CausalHost,
+        batch: CommitRequest | Release,
+        acks: int,
+    ) -> None:
+        """Handle a message of a transaction that is for the leader and does not go into the log."""
+        assert isinstance(partition, LeaderPartition), "`check_write` refuses transactions in this mode"
+        if isinstance(batch, CommitRequest):
+            if acks != Acks.ALL and self._commit_together(out, handle, partition, batch):
+                return
+            acks = Acks.ALL if acks == Acks.ALL else Acks.DEFAULT  # never fewer than the keyspace of a share requires
+            self._transaction_coordinators.begin(
+                out, handle, partition, batch, self._open_requests.deadline_of(handle), acks
+            )
+            return
+        partition.release(out, TransactionId(batch.client, batch.sequence))
+        self._replicas.touch_partition(partition.group)
+        out.reply(handle, Written(msgspec.msgpack.encode([]), partition.receipt()))
+
+    def _commit_together(self, out: StepOutput, handle: int, partition: LeaderPartition, commit: CommitRequest) -> bool:
+        """Let one log entry decide a transaction, if the group of its first partition carries all others, too.
+
+        Return False if that is not so. Raises the errors of `check_write`, ClockTooFarAhead or OperationExpired.
+        """
+        group = partition.carrier
+        found = {GroupId(number): self._replicas.partition(GroupId(number)) for number, _ in commit.shares}
+        partitions = {
+            n: each for n, each in found.items() if isinstance(each, LeaderPartition) and each.carrier is group
+        }
+        if not isinstance(group, SharedGroup) or len(partitions) < len(found):
+            return False
+        if any(each.waits_for_all_replicas for each in partitions.values()):
+            return False  # the coordinator waits for each log
+        self._clock_guard.check()
+        shares = {GroupId(number): share for number, share in Coordinator.of(partition.group, commit).shares.items()}
+        for number, share in shares.items():
+            place = self._replicas.place_of(number)
+            check_transaction(share, place, len(msgspec.msgpack.encode(share)), self._write_admission.check_write)
+            shares[number] = share_with_ttl(share, place.keyspace.settings.ttl_ms)
+        try:
+            group.joints.add(JointCommit.of_one(out, handle, shares, partitions))
+        except TransactionConflict:
+            partition.abort(out, handle, shares[partition.group])
+        self._replicas.touch(group.group)
+        self._replicas.gathering.commands += 1
+        return True
+
+    def _commit_all(
+        self, out: StepOutput, handle: int, request: WriteRequest, partition: LeaderPartition, batch: CommitBatch
+    ) -> None:
+        """Let one log entry decide many transactions. Raises ClockTooFarAhead or WrongPartition."""
+        group = partition.carrier
+        keyspace = KeyspaceId(partition.settings.keyspace)
+        if not isinstance(group, SharedGroup) or request.acks == Acks.ALL or partition.waits_for_all_replicas:
+            raise refusal("a batch of commits needs a shared group, and waits only for a majority")
+        self._clock_guard.check()
+        partitions = self._replicas.partitions_beside(partition, chain.from_iterable(batch.transactions))
+        joint = JointCommit.of_many(out, handle, partition, batch.transactions, partitions)
+        if not joint.partitions:
+            joint.reply(out, Index(0))
+            return
+        group.joints.add(joint)
+        self._replicas.touch(group.group)
+        self._replicas.gathering.commands += len(batch.transactions)
+        self._operations["write"] += joint.stamps
+        self._usage.operations[keyspace] += len(batch.transactions)

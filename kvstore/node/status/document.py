@@ -1,0 +1,204 @@
+"""The fields of a node's status report. `NodeStatus`, at the end, is the whole document.
+
+`report.py` fills it in, and the shell, `/api/v1/status` and monitoring get it as JSON. So the field names are a public
+interface.
+"""
+
+import msgspec
+
+from kvstore.node.metadata.level_raise import LevelStatus
+from kvstore.node.status.members import MemberStatus, MoveStatus
+from kvstore.node.storage.lost_writes import Loss
+from kvstore.node.storage.scrubber import ScrubStatus
+from kvstore.replication.leaderless.hedging import HedgingCounts
+from kvstore.replication.leaderless.staleness import StalenessCounts
+
+
+class PeerStatus(msgspec.Struct, frozen=True):
+    """Another node, as seen by this one."""
+
+    up: bool
+    heard_ms_ago: int | None
+    clock_ahead_ms: int
+    suspicion: float
+    """How likely it has failed: φ of `node/members/failure_detector.py`. From 3 on, other nodes are preferred."""
+    patience_ms: int
+    """How long leaderless reads wait for it before they query one more replica."""
+
+
+class PeerProgress(msgspec.Struct, frozen=True):
+    """Progress of a follower, as known to its leader."""
+
+    node: str
+    pace: str
+    match: int
+    next: int
+    inflight: int
+    recovering: bool
+    down: bool
+
+
+class GroupStatus(msgspec.Struct, frozen=True):
+    """One replica on this node."""
+
+    group: int
+    keyspace: str
+    partition: int
+    role: str
+    leader: str | None
+    term: int
+    commit: int
+    applied: int
+    last: int
+    log_start: int
+    standing: str
+    quiesced: bool
+    unflushed_rows: int
+    followers: list[PeerProgress]
+    """What the leader knows of the others; empty on followers."""
+    mode: str = "leader"
+    expired_rows: int = 0
+    """Leader mode: expired values that this node has removed from its disk."""
+    replicas: list[str] = []
+    """Leaderless and multileader: the nodes of all replicas, this one included."""
+    hints: dict[str, int] = {}
+    """Leaderless: keys with hints for other replicas, by replica."""
+    hints_dropped: int = 0
+    read_repairs: int = 0
+    exchanges: int = 0
+    """Leaderless: comparisons with other replicas that this one began and completed."""
+    exchanged_keys: int = 0
+    """Leaderless: keys that these comparisons repaired, on either side."""
+    siblings_max: int = 0
+    """Leaderless: the largest number of siblings that a key had here."""
+    damaged_rows: int = 0
+    collected: int = 0
+    """Leaderless: tombstones removed since the start."""
+    staleness: StalenessCounts | None = None
+    """Leaderless: how stale replicas were, as found by reads of two or more of them in the last hour."""
+    lacks: str = ""
+    """The merge function of the keyspace, if this node does not have it. The replica then answers no clients."""
+    lag: dict[str, int] = {}
+    """Multileader: writes applied here that other leaders did not have on disk at their last message, by leader."""
+    topology: str = ""
+    """Multileader: which leaders send their writes to which others."""
+    hub: str | None = None
+    """The hub of a star topology at present, as known to this leader."""
+    raft_group: int | None = None
+    """Leader mode: the group that carries the partition. Term, indexes and followers are those of its log."""
+
+
+class HintsStatus(msgspec.Struct, frozen=True):
+    """Hints of leaderless replicas and of this node as a fallback node; counts are since the start."""
+
+    waiting: dict[str, int]
+    """Keys for which replicas on this node have hints in memory, by target."""
+    kept: dict[str, int]
+    """Hints on disk for partitions without a replica on this node, by target."""
+    returned: int
+    dropped: int
+    """Hints for which there was no space, or whose target is gone. Anti-entropy repairs their keys."""
+    refused: int
+    """Records that were not accepted as hints, by this node or by others at its request."""
+
+
+class ConflictsStatus(msgspec.Struct, frozen=True):
+    """The conflict ledger of this node; counts are since the start."""
+
+    dropped: dict[str, int]
+    """Values that were dropped or refused here, by reason."""
+    kept: int
+    """Entries that can be listed and restored, older ones included."""
+    kept_bytes: int
+    pushed_out: int
+    """Entries that were removed before their time, for lack of space."""
+
+
+class TransactionsStatus(msgspec.Struct, frozen=True):
+    """Transactions in the partitions that this node leads; counts are since its start."""
+
+    committed: int
+    """Transactions that the partitions of this node committed."""
+    refused: int
+    """Transactions that failed because of a conflict."""
+    recovered: int
+    """Transactions that their coordinator left open when it was lost, and that a participant ended."""
+    prepared: int
+    """Transactions that are prepared here and wait for a decision elsewhere. They lock keys."""
+    locked_keys: int
+
+
+class MergeFunctionStatus(msgspec.Struct, frozen=True):
+    """Work of a merge function since the node's start."""
+
+    merges: int
+    """Keys whose siblings became one value."""
+    failures: int
+    """Keys whose siblings stayed, because the function failed."""
+    last_failure: str
+
+
+class OfflineLeaderStatus(msgspec.Struct, frozen=True):
+    """An offline leader (`placement/nodes.py`); in an embedded database, a node of the home cluster."""
+
+    name: str
+    keyspace: str
+    prefix: str
+    connected: bool
+    lag: int | None
+    """Writes applied here that it lacked at its last message to this node; None without a message since the start."""
+    heard_ms: int
+    """Time of that message, in ms since 1970; 0: unknown."""
+
+
+class NodeStatus(msgspec.Struct, frozen=True):
+    """The whole report. `healthy` is this node's own view: it knows of no `problems`."""
+
+    node: str
+    cluster: str
+    timeline: int
+    zone: str
+    incarnation: str
+    founded: bool
+    ready: bool
+    healthy: bool
+    problems: list[str]
+    epoch: int
+    leads: int
+    replicas: int
+    requests_open: int
+    bytes_open: int
+    storage_bytes: int
+    storage_bytes_max: int
+    clock_ahead_ms: int
+    peers: dict[str, PeerStatus]
+    hints: HintsStatus
+    hedged: HedgingCounts
+    merge_functions: dict[str, MergeFunctionStatus]
+    """The merge functions of this node, by NAME@VERSION."""
+    groups: list[GroupStatus]
+    scrub: ScrubStatus
+    conflicts: ConflictsStatus
+    transactions: TransactionsStatus
+    format_level: LevelStatus
+    outside: list[OfflineLeaderStatus] = []
+    """Multileader: the offline leaders."""
+    unlisted: dict[int, int] = {}
+    """Partitions that `groups` leaves out, by their Raft group. They have the state of its listed ones."""
+    keyspaces: int = 0
+    warnings: list[str] = []
+    """What an operator should change, though the node is healthy: certificates, and missing protection."""
+    members: dict[str, MemberStatus] = {}
+    moves: list[MoveStatus] = []
+    partitions_lacking_replicas: int = 0
+    quotas: dict[str, tuple[int, int]] = {}
+    """The size and the quota of each keyspace that has one, and a replica here."""
+    redis: str = ""
+    """The address at which the node listens for Redis clients; empty: none."""
+    operations: dict[str, int] = {}
+    """Operations that the node has served since its start, by kind."""
+    call_durations: dict[str, list[int]] = {}
+    """Reads and writes since its start, in each bucket of `kvstore_request_seconds`; not cumulative."""
+    storage_free_bytes: int = 0
+    lost_writes: list[Loss] = []
+    """The losses that no operator has acknowledged."""

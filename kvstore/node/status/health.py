@@ -1,0 +1,179 @@
+"""Lists what keeps a node from being healthy, as sentences for an operator.
+
+The status report and the HTTP probes call `Health.problems`. It is this node's own view, and asks no peer. The
+*founding* is the first start of a cluster. A replica *recovers* while it copies data that this node has lost.
+"""
+
+from collections.abc import Iterator
+
+from kvstore.core.ids import NodeId
+from kvstore.core.merge_functions.merger import MergeFunctionRegistry
+from kvstore.node.config import NodeConfig
+from kvstore.node.members.clock_guard import ClockGuard
+from kvstore.node.members.identity import Identity
+from kvstore.node.members.liveness import Liveness
+from kvstore.node.members.member_tracker import MemberTracker
+from kvstore.node.metadata.state import is_being_founded
+from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.status.members import incomplete_keyspaces_problems, lost_partitions_problems
+from kvstore.node.status.readiness import counted_replicas
+from kvstore.node.storage.disk_health import DiskHealth
+from kvstore.node.storage.disk_space import NEARLY_FULL_BYTES, DiskSpace
+from kvstore.node.storage.lost_writes import LostWrites
+from kvstore.replication.raft.leader import ProgressState
+from kvstore.storage.engine import Engine
+from kvstore.storage.group_metadata import BEHIND
+
+NEARLY_FULL_PART = 10
+"""A disk is nearly full if less than `NEARLY_FULL_BYTES` are free, or less than this part of its capacity."""
+RECOVERY_ADVICE = "keep the other nodes running, or run kvstore cluster recover if their disks are lost, too"
+STALLED_DISK = "the disk has stalled, so other nodes lead where they can; check the device and its load"
+
+
+class Health:
+    """Reads the components that can have a problem."""
+
+    def __init__(
+        self,
+        *,
+        me: NodeId,
+        config: NodeConfig,
+        identity: Identity,
+        engine: Engine,
+        liveness: Liveness,
+        replicas: Replicas,
+        member_tracker: MemberTracker,
+        clock_guard: ClockGuard,
+        functions: MergeFunctionRegistry,
+        disk_space: DiskSpace,
+        disk_health: DiskHealth,
+        lost_writes: LostWrites,
+        damage: list[str],
+        refused_peers: dict[NodeId, str],
+    ) -> None:
+        self._me = me
+        self._config = config
+        self._identity = identity
+        self._engine = engine
+        self._liveness = liveness
+        self._replicas = replicas
+        self._member_tracker = member_tracker
+        self._clock_guard = clock_guard
+        self._functions = functions
+        self._disk_space = disk_space
+        self._disk_health = disk_health
+        self._lost_writes = lost_writes
+        self._damage = damage
+        self._refused_peers = refused_peers
+
+    def problems(self) -> list[str]:
+        """Return all present problems; none if the node is healthy."""
+        return [
+            *self._damaged_data(),
+            *self._missing_members(),
+            *self._recovering_replicas(),
+            *self._older_disks(),
+            *self._missing_merge_functions(),
+            *self._disk_and_clock(),
+        ]
+
+    def _damaged_data(self) -> Iterator[str]:
+        yield from [*map(str, self._lost_writes.losses), *self._damage, *self._refused_peers.values()]
+        if self._identity.founded and self._replicas.metadata_group.damage:
+            yield self._replicas.metadata_group.damage
+        yield from [
+            f"group {host.group} waits for a snapshot: its outdated rows were deleted to make room"
+            for host in self._replicas.raft_groups()
+            if host.has_discarded_rows
+        ]
+        yield from _far_behind(self._replicas)
+
+    def _missing_members(self) -> Iterator[str]:
+        if not self._identity.founded and self._member_tracker.must_ask:
+            yield f"waiting to join the cluster at {', '.join(self._config.cluster.join)}"
+        elif not self._identity.founded:
+            missing = [name for name, peer in self._liveness.peers.items() if not peer.up]
+            yield (f"waiting for the founding: no message of {', '.join(missing) or 'a peer that knows this node'} yet")
+        elif is_being_founded(self._replicas.metadata):
+            yield "this node has not received the keyspaces yet, or the cluster is being founded"
+        yield from [f"{name} is down" for name, peer in self._liveness.peers.items() if not peer.up]
+        without = sum(host.raft.leader is None for host in self._replicas.settled_raft_groups())
+        if without:
+            yield f"{without} groups have no leader" if without > 1 else "1 group has no leader"
+
+    def _recovering_replicas(self) -> Iterator[str]:
+        hosts = [host for host in counted_replicas(self._replicas, self._me) if host.group_metadata.is_recovering]
+        if merging := sum(isinstance(host, MultileaderPartition) for host in hosts):
+            yield (
+                f"{merging} multileader replicas are recovering from a long outage, or from the loss of this node's "
+                f"disk; {RECOVERY_ADVICE}"
+            )
+        if recovering := len(hosts) - merging:
+            yield f"{recovering} replicas are recovering from the loss of this node's disk; {RECOVERY_ADVICE}"
+        if any(
+            host.group_metadata.is_recovering and host.raft.is_only_voter
+            for host in self._replicas.settled_raft_groups()
+        ):
+            yield "the lost disk had the only replica of some partitions: kvstore cluster recover lists them"
+        yield from incomplete_keyspaces_problems(self._replicas.metadata)
+        yield from lost_partitions_problems(self._replicas.metadata)
+
+    def _older_disks(self) -> Iterator[str]:
+        if recovers_from_older_disk(self._replicas):
+            yield (
+                "this node's disk is an older copy, and the node catches up. If too few other nodes are up to date for "
+                "that, stop one such node and run: kvstore node accept-older DIR (writes that only newer disks "
+                "had are lost then)"
+            )
+        yield from [
+            f"{name} has an older disk: its messages are ignored"
+            for name, state in self._liveness.peers.items()
+            if state.is_behind
+        ]
+
+    def _missing_merge_functions(self) -> Iterator[str]:
+        yield from [f"merge function {name} was not admitted: {why}" for name, why in self._functions.refused.items()]
+        yield from [
+            f"{keyspace.name} is not served here: there is no merge function {keyspace.settings.function}"
+            for keyspace in self._replicas.metadata.keyspaces.with_own_replicas
+            if keyspace.settings.function and self._functions.get(keyspace.settings.function) is None
+            if any(self._me in partition.replicas for partition in keyspace.partitions)
+        ]
+
+    def _disk_and_clock(self) -> Iterator[str]:
+        if (lack := disk_space_problem(self._disk_space, self._engine)) is not None:
+            yield f"{lack}; free disk space, raise storage.map_bytes_max, or delete keys"
+        if self._disk_health.is_stalled:
+            yield STALLED_DISK
+        if self._clock_guard.ahead_ms > self._config.limits.clock_ahead_ms_max:
+            yield f"this node's clock is {self._clock_guard.ahead_ms} ms ahead of most others"
+        if (behind_ms := self._liveness.clock_behind_ms()) > self._config.limits.clock_ahead_ms_max:
+            yield f"this node's clock is {behind_ms} ms behind most others"
+
+
+def disk_space_problem(disk_space: DiskSpace, engine: Engine) -> str | None:
+    """Describe the problem if the disk is full or nearly full."""
+    free_bytes = disk_space.free_bytes
+    if disk_space.is_full:
+        return "the disk is full or the storage limit is reached: only deletes are accepted"
+    if free_bytes < max(NEARLY_FULL_BYTES, (engine.size_bytes() + free_bytes) // NEARLY_FULL_PART):
+        return f"the disk is nearly full: {max(0, free_bytes) >> 20} MiB are left, then only deletes are accepted"
+    return None
+
+
+def recovers_from_older_disk(replicas: Replicas) -> bool:
+    """Return whether replicas still catch up because the disk is an older copy (`storage/rollback.py`)."""
+    return any(host.group_metadata.disk == BEHIND and host.group_metadata.is_recovering for host in replicas.all())
+
+
+def _far_behind(replicas: Replicas) -> Iterator[str]:
+    """Describe the replicas that have kept their disk, but need a copy of the state. No other node may stop yet."""
+    for host in replicas.raft_groups():
+        for each in host.raft.followers():
+            is_voter = each.peer not in host.raft.configuration.learners
+            if each.pace == ProgressState.SNAPSHOT.value and is_voter and not (each.down or each.recovering):
+                yield f"{each.peer} is far behind in group {host.group}, and gets a snapshot"
+    leaders = (host.replica for host in replicas.multileader_partitions())
+    if copying := sum(each.state_transfer is not None and not each.is_recovering for each in leaders):
+        yield f"{copying} multileader replicas are far behind, and copy the state of another leader"

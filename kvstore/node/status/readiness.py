@@ -1,0 +1,132 @@
+"""Decides whether a node is *ready*: it can serve requests, and all its replicas have their data.
+
+The readiness probes of the server and the status report ask here. The *ring* is the node's copy of the table that says
+where each partition is; it comes from the metadata group, group 0.
+
+Orchestrators replace one machine after the other, and go on when the readiness probe passes. A node with a new disk can
+forward requests long before it has copied its data; if the next disk went then, the last copy could be lost.
+"""
+
+from collections.abc import Collection, Iterator
+
+from kvstore.core.ids import NodeId
+from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.members.liveness import Liveness
+from kvstore.node.metadata.state import is_being_founded
+from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.replicas.replica_factory import Host
+from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
+from kvstore.node.requests.open_requests import OpenRequests
+from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
+
+
+class Readiness:
+    """Answers from the present state of the replicas and peers."""
+
+    def __init__(
+        self,
+        me: NodeId,
+        liveness: Liveness,
+        replicas: Replicas,
+        lifecycle: ReplicaLifecycle,
+        open_requests: OpenRequests,
+    ) -> None:
+        self._me = me
+        self._liveness = liveness
+        self._replicas = replicas
+        self._lifecycle = lifecycle
+        self._open_requests = open_requests
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the node serves and has its data, so that the next node may be replaced."""
+        return self.is_serving and self.has_its_data
+
+    def is_ready_for(self, keyspace_name: str) -> bool:
+        """Return the same for one keyspace; with an empty name, for all. Raises UnknownKeyspace."""
+        if not keyspace_name:
+            return self.is_ready
+        ring = self._replicas.ring
+        if ring is None:
+            return False
+        keyspace = ring.keyspace(keyspace_name)
+        return self.can_serve(keyspace) and not lacks_data(self._replicas, self._me, keyspace)
+
+    @property
+    def is_serving(self) -> bool:
+        """Whether the node can serve: it has the present ring, does not stop, and its Raft groups have leaders."""
+        ring = self._replicas.ring
+        if ring is None or not self.has_present_ring or self._open_requests.stopping:
+            return False
+        return self._me in ring.nodes and all(
+            host.raft.leader is not None and not (isinstance(host, SharedGroup) and host.waits_for_first_partition)
+            for host in self._replicas.settled_raft_groups()
+        )
+
+    @property
+    def has_present_ring(self) -> bool:
+        """Whether the cluster is founded, and the node has applied an entry of the present leader of group 0.
+
+        Until then the ring is that of the rows, and the log may have a newer one.
+        """
+        group = self._replicas.metadata_group
+        if is_being_founded(self._replicas.metadata) or group.raft.leader is None:
+            return False
+        return group.state is None or group.state.applied.term == group.raft.term
+
+    @property
+    def has_its_data(self) -> bool:
+        """Whether the node knows all its replicas, and none of them waits for a copy."""
+        return (
+            self._replicas.ring is not None
+            and self._lifecycle.is_metadata_current()
+            and not lacks_data(self._replicas, self._me)
+        )
+
+    def can_serve(self, keyspace: Keyspace) -> bool:
+        """Return whether every partition has as many replicas up as the keyspace needs for reads and writes.
+
+        A node that is cut off from the majority cannot serve a keyspace in leader mode. It can still serve one in
+        multileader mode, and a leaderless one with small enough quorums.
+        """
+        return not self._open_requests.stopping and all(
+            self._is_served(keyspace, partition) for partition in keyspace.partitions
+        )
+
+    def _is_served(self, keyspace: Keyspace, partition: Partition) -> bool:
+        settings, host = keyspace.settings, self._replicas.raft_group(partition.carrier or partition.group)
+        if host is not None and self._replicas.is_settled(host):
+            return host.raft.leader is not None
+        up = sum(replica == self._me or self._liveness.is_up(replica) for replica in partition.replicas)
+        if settings.mode == "leader":
+            return reaches_majority(partition.replicas, self._liveness)
+        if settings.sloppy:
+            nodes = 1 + sum(peer.up for peer in self._liveness.peers.values())
+            return up >= settings.r and nodes >= settings.w
+        return up >= max(settings.r, settings.w)
+
+
+def counted_replicas(replicas: Replicas, me: str) -> Iterator[Host]:
+    """Yield the replicas that the cluster relies on: all but those that a move has yet to copy to this node."""
+    copying = (each for each in replicas.metadata.changes if each.present_step.can_cancel or each.is_cancelled)
+    arriving = {change.group for change in copying if me in change.arriving}
+    return (host for host in replicas.all() if host.group not in arriving)
+
+
+def lacks_data(replicas: Replicas, me: str, keyspace: Keyspace | None = None) -> bool:
+    """Return whether a replica of this keyspace, or of any, recovers or waits for a copy of its damaged state."""
+    lacking = {host.group for host in counted_replicas(replicas, me) if _is_incomplete(host)}
+    if keyspace is None:
+        return bool(lacking)
+    return any((partition.carrier or partition.group) in lacking for partition in keyspace.partitions)
+
+
+def _is_incomplete(host: Host) -> bool:
+    return bool(host.group_metadata.is_recovering) or (isinstance(host, RaftGroup) and host.raft.damaged)
+
+
+def reaches_majority(replicas: Collection[NodeId], liveness: Liveness) -> bool:
+    """Return whether more than half of these replicas are up; this node counts as up."""
+    up = sum(replica == liveness.identity.me or liveness.is_up(replica) for replica in replicas)
+    return up >= majority_of(len(replicas))

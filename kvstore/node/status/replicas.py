@@ -1,0 +1,186 @@
+"""Describes the replicas of a node for its status report: one entry for each partition, in one form for all modes.
+
+A *shared group* is a Raft group that replicates (*carries*) many partitions in one log. Each of them gets an entry with
+the figures of that log. A cluster may have so many that only the oldest are listed, and the others counted. A `Place`
+names a partition's keyspace and number; the metadata group and shared groups have none.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import msgspec
+
+from kvstore.core.ids import METADATA_GROUP, GroupId, Instant, PartitionId
+from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.metadata.state import Metadata
+from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.status.document import GroupStatus, PeerProgress
+from kvstore.placement.keyspace_table import Place
+from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
+
+LISTED_PARTITIONS_MAX = 4096
+"""Reports list this many partitions of shared groups. Of the further ones they list one for each group."""
+
+
+class ReplicaListing(NamedTuple):
+    """The replicas of a node. The counts include the unlisted partitions, but not the metadata group."""
+
+    entries: list[GroupStatus]
+    unlisted: dict[int, int]
+    """The number of partitions without an entry, by their Raft group."""
+    partition_count: int
+    led_count: int
+
+
+def list_replicas(replicas: Replicas, now: Instant) -> ReplicaListing:
+    entries: list[GroupStatus] = []
+    listed = listed_partitions(replicas.metadata)
+    unlisted = {}
+    unlisted_leads = 0
+    for host in replicas.raft_groups():
+        status = _group_status(host, _place_of(replicas, host.group))
+        if not isinstance(host, SharedGroup):
+            entries.append(status)
+            continue
+        entries += _partition_statuses(host, listed[host.group], status)
+        if rest := host.size - len(listed[host.group]):
+            unlisted[int(host.group)] = rest
+            unlisted_leads += rest * host.raft.is_leader
+    entries += [
+        _leaderless_status(host, _place_of(replicas, host.group), now) for host in replicas.leaderless_partitions()
+    ]
+    entries += [
+        _multileader_status(host, _place_of(replicas, host.group)) for host in replicas.multileader_partitions()
+    ]
+    partitions = [entry for entry in entries if entry.group != METADATA_GROUP]
+    return ReplicaListing(
+        entries,
+        unlisted,
+        partition_count=len(partitions) + sum(unlisted.values()),
+        led_count=unlisted_leads + sum(entry.role == "leader" for entry in partitions),
+    )
+
+
+def listed_partitions(metadata: Metadata) -> dict[GroupId, list[Place]]:
+    """Return the partitions of each shared group that reports list: the oldest ones, so all nodes list the same."""
+    listed: dict[GroupId, list[Place]] = {group.id: [] for group in metadata.groups}
+    left = LISTED_PARTITIONS_MAX
+    missing = {group.id for group in metadata.groups if group.size}
+    for keyspace in metadata.keyspaces:
+        if left <= 0 and not missing:
+            break
+        for number, partition in enumerate(keyspace.partitions):
+            if partition.carrier and (left > 0 or partition.carrier in missing):
+                listed[partition.carrier].append(Place(keyspace, PartitionId(number), partition))
+                missing.discard(partition.carrier)
+                left -= 1
+    return listed
+
+
+def _place_of(replicas: Replicas, group: GroupId) -> Place | None:
+    return None if replicas.ring is None else replicas.ring.place_of(group)
+
+
+def _group_status(host: RaftGroup, place: Place | None) -> GroupStatus:
+    state = host.state
+    return GroupStatus(
+        group=host.group,
+        keyspace=place.keyspace.name if place is not None else "",
+        partition=place.number if place is not None else 0,
+        role=host.raft.role.value,
+        leader=host.raft.leader,
+        term=host.raft.term,
+        commit=host.raft.commit,
+        applied=state.applied.index if state is not None else 0,
+        last=host.raft.last.index,
+        log_start=host.raft.log_start.index,
+        standing="recovering" if host.group_metadata.is_recovering else "voter",
+        quiesced=host.raft.quiesced,
+        unflushed_rows=state.dirty_rows if isinstance(state, PartitionState) else 0,
+        raft_group=host.group,
+        followers=[PeerProgress(*progress) for progress in host.raft.followers()],
+        expired_rows=state.expired_rows if isinstance(state, PartitionState) else 0,
+    )
+
+
+def _partition_statuses(host: SharedGroup, places: list[Place], status: GroupStatus) -> Iterator[GroupStatus]:
+    """Describe the partitions of a group that carries many: in the same form, with the log of the group."""
+    shared = host.state
+    for keyspace, number, partition in places:
+        state = shared.partitions.states.get(partition.group) if shared is not None else None
+        yield msgspec.structs.replace(
+            status,
+            group=partition.group,
+            keyspace=keyspace.name,
+            partition=number,
+            unflushed_rows=shared.unflushed_rows(partition.group) if shared is not None else 0,
+            expired_rows=state.expired_rows if state is not None else 0,
+        )
+
+
+def _leaderless_status(host: LeaderlessPartition, place: Place | None, now: Instant) -> GroupStatus:
+    """Describe a leaderless replica in the same form: it has no leader, and everything that it has is committed."""
+    replica = host.replica
+    last = host.replica.last.index
+    counts = replica.anti_entropy.counts if replica.anti_entropy is not None else Counts()
+    return GroupStatus(
+        group=host.group,
+        keyspace=place.keyspace.name if place is not None else "",
+        partition=place.number if place is not None else 0,
+        role="replica",
+        leader=None,
+        term=0,
+        commit=last,
+        applied=host.state.applied.index,
+        last=last,
+        log_start=host.state.flushed.index,
+        standing="recovering" if replica.is_recovering else "voter",
+        quiesced=False,
+        unflushed_rows=host.state.dirty_rows,
+        followers=[],
+        mode="leaderless",
+        replicas=sorted([replica.me, *replica.peers]),
+        hints={peer: count for peer in replica.peers if (count := replica.hints.count(peer))},
+        hints_dropped=replica.hints.dropped,
+        read_repairs=replica.reads.repairs,
+        exchanges=counts.exchanges,
+        exchanged_keys=counts.pulled + counts.pushed,
+        siblings_max=replica.sibling_counter.most_siblings,
+        damaged_rows=replica.row_repair.found,
+        collected=replica.tombstone_collector.collected,
+        lacks=host.missing_merge_function,
+        staleness=replica.reads.staleness.last_hour(now.monotonic),
+    )
+
+
+def _multileader_status(host: MultileaderPartition, place: Place | None) -> GroupStatus:
+    """Describe a multileader replica in the same form."""
+    replica = host.replica
+    last = host.replica.log.last
+    return GroupStatus(
+        group=host.group,
+        keyspace=place.keyspace.name if place is not None else "",
+        partition=place.number if place is not None else 0,
+        role="replica",
+        leader=None,
+        term=0,
+        commit=last,
+        applied=host.state.applied.index,
+        last=last,
+        log_start=replica.log.start_index,
+        standing="recovering" if replica.is_recovering else "voter",
+        quiesced=False,
+        unflushed_rows=host.state.dirty_rows,
+        followers=[],
+        mode="multileader",
+        replicas=sorted(replica.membership.serving),
+        damaged_rows=replica.row_repair.found,
+        lacks=host.missing_merge_function,
+        lag={link.peer: lag for link in replica.peers if (lag := link.lag(replica))},
+        topology=replica.settings.topology,
+        hub=replica.log_shipper.hub,
+    )
