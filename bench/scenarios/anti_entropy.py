@@ -70,7 +70,7 @@ class BenchReplica:
 
     def open(self) -> None:
         """Load the state as at a start: the tree is not built yet."""
-        self._state = CausalState(self._engine, 1, lww=False)
+        self._state = CausalState(self._engine, 1)
         self._counted = StateTree(self._state, BITS_MAX)
         self._end = self._state.applied.index
 

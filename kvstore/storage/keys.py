@@ -9,7 +9,7 @@ are adjacent.
     m data                       a state's applied index, and the data that must change with it
     m data e                     the latest expiry of a value whose row was removed, at format level 2
     m data f                     present if the change feed is retained (see `node/leader/group/log_retention.py`)
-    m data r                     the log rounds of a leaderless state (see `node/leaderless/log.py`)
+    m data r                     the log rounds of a leaderless state (see `node/leaderless/state.py`)
     m data s                     the seal of a partition that is being handed over (see `group_metadata.py`)
     v data key                   the current version of a key; leaderless: all its siblings and their context
     h data stamp                 a version that the write with this stamp replaced

@@ -121,7 +121,7 @@ def test_an_atomic_batch_is_written_whole_or_not_at_all(mode: str, tmp_path: Pat
 
 
 def test_siblings_that_are_too_large_to_read_can_be_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvstore.node.causal.causal_partition.RECORD_BYTES_MAX", 1_000)
+    monkeypatch.setattr("kvstore.node.causal.reader_view.RECORD_BYTES_MAX", 1_000)
     with kvstore.open(tmp_path / "data") as db:
         db.create_keyspace("carts", mode="leaderless", partitions=1, replicas=1)
         carts = db.keyspace("carts")

@@ -10,9 +10,11 @@ from chaos.mutations.patching import Rule, replace_with, return_false, return_tr
 from kvstore.core.causality import Context, Dot, Sibling, Versions, after_write
 from kvstore.core.ids import Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.node.causal import causal_partition, merkle_tree
+from kvstore.node.causal import merkle_tree, reader_view
 from kvstore.node.causal.state import CausalState
+from kvstore.node.leaderless import quorums
 from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.leaderless.state import LeaderlessState
 from kvstore.node.members.identity import Identity
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.leaderless import range_reads, replica, writes
@@ -76,7 +78,7 @@ def _compact_too_early(self: LeaderlessPartition, out: StepOutput) -> None:
         entry_log.compact(out.batch, self.group, Index(self.state.applied.index))
 
 
-def _skip_replay(self: CausalState, entry: Entry) -> None:
+def _skip_replay(self: LeaderlessState, entry: Entry) -> None:
     self.advance(LogPosition(entry.term, entry.index))
 
 
@@ -160,7 +162,7 @@ RULES = (
     Leaderless(
         "strict-is-strict",
         "A hint does not count for a strict write.",
-        replace_with(LeaderlessPartition, "_is_sloppy", return_true),
+        replace_with(quorums, "is_sloppy", return_true),
     ),
     Leaderless(
         "damage-is-mended",
@@ -203,12 +205,12 @@ RULES = (
         replace_with(LeaderlessPartition, "on_slice_done", _compact_too_early),
     ),
     Leaderless(
-        "log-is-replayed", "A node replays its log at the start.", replace_with(CausalState, "replay", _skip_replay)
+        "log-is-replayed", "A node replays its log at the start.", replace_with(LeaderlessState, "replay", _skip_replay)
     ),
     Leaderless(
         "expired-is-deleted",
         "Reads treat expired values as deleted.",
-        replace_with(causal_partition, "visible_at", _ignore_expiry),
+        replace_with(reader_view, "visible_at", _ignore_expiry),
     ),
     Leaderless(
         "trees-differ",

@@ -162,7 +162,7 @@ RULES = (
     _rule(
         "old-rings-are-not-used",
         "A replica that lost its disk takes no part until its node has recovered the metadata.",
-        wrap_with(LeaderlessPartition, "_read_ring", _always_current),
+        wrap_with(LeaderlessPartition, "_members_in", _always_current),
     ),
     _rule(
         "dead-replicas-replace-none",

@@ -2,6 +2,7 @@
 
 from chaos.mutations.patching import Rule, do_nothing, replace_with
 from kvstore.node.members.address_book import AddressBook
+from kvstore.node.multileader import offline_leaders
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.replication.multileader.tombstone_gc import TombstoneCollector
 from kvstore.server.peers.duplicate_nodes import DuplicateDetector
@@ -32,7 +33,7 @@ RULES = (
     Rule(
         "offline-writes-need-admission",
         "Where the last writer wins, an offline leader writes only after the cluster has admitted it.",
-        replace_with(MultileaderPartition, "_check_admitted", do_nothing),
+        replace_with(offline_leaders, "check_admitted", do_nothing),
         mode="multileader",
     ),
 )

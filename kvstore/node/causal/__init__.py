@@ -1,1 +1,25 @@
-"""What the leaderless and the multileader mode share."""
+"""What leaderless and multileader partitions share. In both, any replica accepts writes, and causality orders them.
+
+A partition inside a node; start here:
+
+    causal_partition.py  the base class of both modes
+    event_driven.py      turns the node's calls into events of a protocol
+    collected_writes.py  writes that wait to be replicated together
+    reader_view.py       expiry and merge functions for readers
+    previous_actor.py    whether a replica keeps its actor over a restart
+    client_records.py    validates records that clients bring
+
+Its data:
+
+    state.py             records in memory and on disk
+    operations.py        recent writes, to recognise retries
+    flush.py             writes records to their rows
+    merkle_tree.py       the tree with which replicas compare their records
+
+The values that conflicts dropped:
+
+    conflict_ledger.py   records them, and reads them for users
+    ledger_log.py        their rows, within limits of age and size
+    clock_refusals.py    writes that were refused because of a wrong clock
+    ledger_hand_over.py  the ledger of a node that leaves
+"""

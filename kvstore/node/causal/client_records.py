@@ -1,6 +1,11 @@
-"""Checks of records that clients bring with their own dots and stamps: in a restore, or as offline leaders.
+"""Validates the finished records and commits that clients bring: in the restore of a backup, or as offline leaders.
 
-Replicas store such records as they store those of other replicas, without further checks.
+Usually a replica builds these itself, and other replicas store them without checks. So the server's access rules and
+the loading of backups call this first, lest a number out of range make a record unreadable later.
+
+A *record* has the concurrent values of a key, its *siblings*. A *commit* is a batch of one leader's writes. Each write
+has a *dot*, which is the id of its writer (*actor*) and a counter, and a *stamp*, its time by the hybrid clock.
+`merges` says that the values are CRDTs, whose encoding is checked, too.
 """
 
 from typing import Final

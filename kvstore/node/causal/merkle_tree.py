@@ -1,11 +1,12 @@
-"""Merkle tree of a leaderless replica (`replication/merkle.py`) over the records of its `CausalState`.
+"""Keeps a Merkle tree over the records of a replica up to date, so that replicas can find where they differ.
 
-The state reports every change before it happens, which costs a write two hashes of records, one of the key and a few
-XORs. The tree is in memory only. After a start the records are counted once, page by page, in the order of their keys,
-while the replica works. Changes of keys before the cursor are counted at once, the others when the cursor gets there.
-Until it is at the end, the tree cannot be used (`is_complete`). It has no rows on disk: its leaves are in random
-order: their rows would be written about as often as those they describe, and each flush would have to read every row
-that it replaces.
+The hash of a key selects a leaf, and a leaf is the XOR of the digests of its records. A record is *counted* when its
+digest is in the tree. Leaderless anti-entropy and multileader state transfers compare such trees.
+
+The tree is in memory only. Its user calls `count` repeatedly, which reads the records page by page in key order while
+the replica works, until the tree `is_complete`. The state reports every change before it happens: one before the cursor
+is counted at once, the others when the cursor gets there. Storing the tree would not pay: its leaves would be written
+about as often as the rows, and each flush would have to read every row that it replaces.
 
 A damaged row cannot be counted. It counts as nothing until another record replaces it. If it was counted when it could
 still be read, everything is counted again.
@@ -13,12 +14,11 @@ still be read, everything is counted again.
 
 from collections.abc import Collection, Sequence
 
-from kvstore.node.causal.state import CausalState, Change
+from kvstore.node.causal.state import CausalState
 from kvstore.placement.hashing import digest_change, key_hash, record_digest
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import DigestPage
 from kvstore.replication.merkle import Tree
 from kvstore.replication.table_scans import readable_page
-from kvstore.storage.engine import DiskBatch
 
 PAGE_BYTES = 1 << 20
 """Size of the records that are read at once, which takes some milliseconds."""
@@ -26,8 +26,6 @@ PAGE_BYTES = 1 << 20
 
 class StateTree:
     """The tree over one state, which reports its changes to the tree from now on."""
-
-    has_rows = False
 
     def __init__(self, state: CausalState, bits: int) -> None:
         self.tree = Tree(bits)
@@ -44,7 +42,7 @@ class StateTree:
         return self._cursor is None
 
     def on_change(self, key: bytes, before: bytes | None, after: bytes) -> None:
-        """See `RowTree`."""
+        """Handle that a record is replaced. b"" stands for no record; `before` is None if its row is damaged."""
         if self._cursor is not None and key >= self._cursor:
             return
         if key in self.damaged_keys:  # counts as nothing, even if a copy in memory can be read
@@ -57,7 +55,7 @@ class StateTree:
         self.tree.change(digest, change, 0)
 
     def on_changes(self, keys: Sequence[bytes], hashes: list[int], old: list[int], new: list[int]) -> None:
-        """See `RowTree`."""
+        """Handle the same for many keys, with their hashes and the digests of their records before and after."""
         if self._cursor is None and not self.damaged_keys:
             self.tree.change_all(hashes, old, new)
             return
@@ -66,11 +64,9 @@ class StateTree:
                 self.tree.change(digest, 0 if key in self.damaged_keys else was, becomes)
                 self.damaged_keys.discard(key)
 
-    def put_rows(self, batch: DiskBatch, changes: list[Change]) -> None:
-        """Do nothing: the tree has no rows."""
-
     def _recount(self) -> None:
-        self.tree, self._cursor = Tree(self.tree.bits), b""
+        self.tree = Tree(self.tree.bits)
+        self._cursor = b""
         self.damaged_keys.clear()
 
     def count(self, limit: int) -> int:
@@ -91,6 +87,6 @@ class StateTree:
         hashed = [(key, key_hash(key), record) for key, record in records]
         if leaves is not None:
             mask = (1 << self.tree.bits) - 1
-            hashed = [each for each in hashed if each[1] & mask in leaves]
-        entries = [(key, record_digest(whole, record)) for key, whole, record in hashed]
+            hashed = [(key, hash_, record) for key, hash_, record in hashed if hash_ & mask in leaves]
+        entries = [(key, record_digest(hash_, record)) for key, hash_, record in hashed]
         return DigestPage(entries, upto, len(records) + len(unread))

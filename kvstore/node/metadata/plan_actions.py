@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from kvstore.core.errors import InvalidRequest, KvError
 from kvstore.core.ids import KeyspaceId, NodeId
 from kvstore.core.text_format import format_names, quoted
-from kvstore.node.leaderless.replica_changes import check_quorums_overlap
+from kvstore.node.leaderless.change_checks import check_quorums_overlap
 from kvstore.node.metadata.commands.apply import apply_change
 from kvstore.node.metadata.commands.plans import SetPlan
 from kvstore.node.metadata.plan_state import Activity, PlanState, Resize

@@ -11,7 +11,7 @@ all are done, the next step is proposed.
 from kvstore.core.errors import InvalidRequest, NotYetAvailable, Unavailable
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.node.leaderless.replica_changes import check_direct_move, is_outdated, must_cancel
+from kvstore.node.leaderless.change_checks import check_direct_move, is_outdated, must_cancel
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.commands.apply import apply_change
 from kvstore.node.metadata.commands.replicas import AdvanceChange, BeginChange, CancelChange

@@ -1,5 +1,15 @@
 """Partitions in multileader mode: one of the leaders inside a node.
 
-Start with `partition.py`, which serves clients and carries out the replica's effects. `state.py` stores its records and
-its log. `commit_backlog.py` limits the work of a step. The protocol is in `kvstore/replication/multileader`.
+    partition.py        requests of clients, effects of the protocol; start here
+    consistency.py      how many disks a write needs; levels of reads
+    session_waits.py    requests that wait for writes which their session has seen
+    offline_leaders.py  links to embedded databases, and what these refuse
+    why_not_gc.py       why a tombstone is kept
+    state.py            replay of the log, the tree for state transfers
+    commit_backlog.py   limits the writes of other leaders in one step
+    replica_change.py   progress of a move to other nodes
+    late_joiners.py     requests about the time before a replica was added
+    kept_log.py         unsent writes of an older disk
+
+The protocol is in `kvstore/replication/multileader`, and what leaderless mode uses too in `kvstore/node/causal`.
 """

@@ -1,9 +1,18 @@
-"""The part of a multileader replica in a change of replicas: reports its progress with each step.
+"""Reports how far a multileader replica is with a change that moves its partition to other nodes.
 
-`replication/multileader/membership.py` explains the steps.
+The node sends these reports to the metadata leader, which begins the next step when all replicas are done:
+
+    admitting  All leaders learn of the *arriving* ones, and report their clocks.
+    copying    The arriving leaders fetch the records.
+    joint      Each old leader waits until the arriving ones have what it had applied.
+    switching  The arriving leaders serve clients, in place of the *leaving* ones.
+    closing    The leaving leaders wait until the others have all their writes.
+    removing   The remaining leaders confirm the result.
+
+A report that is not done says in words what the replica waits for; operators see that in the status of the change.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.core.hybrid_clock import HybridClock, Stamp
 from kvstore.placement.replica_change import (
@@ -15,22 +24,21 @@ from kvstore.placement.replica_change import (
     ReplicaChange,
 )
 from kvstore.replication.multileader.membership import closing_waits_for, copying_waits_for, joint_waits_for
-
-if TYPE_CHECKING:
-    from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.replication.multileader.replica import MultileaderReplica
 
 _STAMP_BYTES: Final = 8
 
 
-def progress_of(host: "MultileaderPartition", change: ReplicaChange) -> Progress:
+def progress_of(replica: MultileaderReplica, change: ReplicaChange, missing_merge_function: str) -> Progress:
     """Return how far a replica is with the present step."""
-    replica, step, waits_for = host.replica, change.present_step, ""
+    step = change.present_step
+    waits_for = ""
     if step is MULTILEADER_ADMITTING:
         return Progress(True, value=replica.clock.latest.to_bytes(_STAMP_BYTES))
     if step is MULTILEADER_COPYING and replica.me in change.arriving:
         waits_for = copying_waits_for(replica)
-        if host.missing_merge_function:
-            waits_for = f"it lacks the merge function {host.missing_merge_function}: install it, or cancel the change"
+        if missing_merge_function:
+            waits_for = f"it lacks the merge function {missing_merge_function}: install it, or cancel the change"
     elif step is MULTILEADER_JOINT:
         waits_for = joint_waits_for(replica)
     elif step is MULTILEADER_CLOSING and replica.me in change.leaving:

@@ -1,4 +1,9 @@
-"""Requests that wait until a leader has applied what their sessions have seen (`core/session_token.py`)."""
+"""Holds the requests that reach a multileader replica before the writes that their session has already seen.
+
+A session must never see the data go back in time, even if it changes to another leader. So its requests carry a
+*vector*: for each writer (*actor*), the number of the last write that the session has seen. If the leader's own vector
+does not include that one, the partition adds the request here, and calls `on_applied` after each of its steps.
+"""
 
 from collections.abc import Callable
 from typing import NamedTuple
@@ -58,8 +63,9 @@ class SessionWaits:
 
     def pop_handles(self) -> list[int]:
         """Remove all requests. Return their handles."""
-        early, self._requests = self._requests, []
-        return [each.handle for each in early]
+        handles = [each.handle for each in self._requests]
+        self._requests = []
+        return handles
 
 
 def decode_seen(after: bytes, actor: int, counter: int) -> Context:

@@ -1,6 +1,10 @@
-"""State and log of one leader of a multileader partition, over the rows of an engine.
+"""Adds to the records of a replica (`CausalState`) what only multileader mode needs: its replay, and a temporary tree.
 
-Records are stored as in leaderless mode (`kvstore/node/causal/state.py`); only the content of the log differs.
+At a start the partition calls `open_log`. That applies the log entries which the rows lack, resolving concurrent writes
+by the keyspace's conflict `Policy`, and gives the protocol its access to the log on disk.
+
+A leader that is too far behind for the logs of the others fetches their records instead. To find those that differ,
+the protocol asks both sides for a Merkle tree (`build_tree`).
 """
 
 from kvstore.core.ids import GroupId, Index
@@ -23,8 +27,8 @@ RECORDS_PER_COUNT = 1_000
 class MultileaderState(CausalState):
     """The records of one leader; see `CausalState`."""
 
-    def __init__(self, engine: Engine, data: int, policy: Policy) -> None:
-        super().__init__(engine, data, lww=False)  # only matters for logs of leaderless mode
+    def __init__(self, engine: Engine, data_id: int, policy: Policy) -> None:
+        super().__init__(engine, data_id)
         self._policy = policy
         self._record_tree: StateTree
         self._tree_is_idle = True
@@ -60,20 +64,20 @@ class MultileaderState(CausalState):
         self.advance(LogPosition(entry.term, entry.index))
 
 
-def open_log(engine: Engine, group: GroupId, starts_after: Index, state: MultileaderState) -> Log:
+def open_log(engine: Engine, partition: GroupId, starts_after: Index, state: MultileaderState) -> Log:
     """Return the log on disk, after applying to the state what that lacks. Raises Corruption."""
     flushed = state.applied.index
-    entries = entry_log.load(engine, group, max(starts_after, Index(flushed - 1)))
+    entries = entry_log.load(engine, partition, max(starts_after, Index(flushed - 1)))
     for entry in entries:
         if entry.index > flushed:
             state.replay(entry)
 
     def read(after: Index, count: int) -> list[Numbered]:
-        found = entry_log.load(engine, group, after, count, READ_BYTES_MAX)
+        found = entry_log.load(engine, partition, after, count, READ_BYTES_MAX)
         return [(entry.index, decode_step(entry.payload)) for entry in found]
 
     def last_stored() -> Index:
-        return entry_log.last(engine, group)
+        return entry_log.last(engine, partition)
 
     last = entries[-1] if entries else None
     begins = Index(starts_after + 1) if starts_after else Index(0)

@@ -25,7 +25,8 @@ from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.read_results import AnyRead
-from kvstore.node.leaderless.hint_stores import HintStoreHost, HintStores
+from kvstore.node.leaderless.hint_store_host import HintStoreHost
+from kvstore.node.leaderless.hint_stores import HintStores
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup

@@ -10,6 +10,7 @@ from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, Instant,
 from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.voter_status import VoterStatus
+from kvstore.node.causal.causal_partition import PartitionServices
 from kvstore.node.config import NodeConfig
 from kvstore.node.leader.group.hand_over import SealedRows
 from kvstore.node.leader.group.log_retention import LogLimits
@@ -19,7 +20,7 @@ from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.read_results import AnyRead
 from kvstore.node.leader.state.mvcc_store import History
 from kvstore.node.leader.state.state_machine import PartitionState
-from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.leaderless.partition import LeaderlessPartition, TrafficLimits
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -79,7 +80,7 @@ class ReplicaFactory:
             batch_bytes=min(BATCH_BYTES, config.leaderless.exchange_bytes_per_s // 8),  # a slow link gets no bursts
         )
         self.throttle = Throttle(self._exchanges)
-        self._stops = OrderlyStops(liveness)
+        self._causal_services = PartitionServices(engine, clock, liveness, functions, OrderlyStops(liveness))
         self.hedging = Hedging(config.leaderless.hedged_reads_percent, Millis(config.leaderless.retry_ms))
         self._limits = LogLimits(config.raft.log_entries_max, config.raft.log_bytes_max)
         self._archives = NodeArchives()
@@ -199,38 +200,24 @@ class ReplicaFactory:
         return LeaderlessPartition(
             group,
             group_metadata,
-            me=self._me,
-            where=where,
-            engine=self._engine,
-            clock=self._clock,
+            ring,
+            self._causal_services,
             rng=Random(self._rng.getrandbits(64)),
             settings=self.leaderless_settings(where),
-            exchanges=self._exchanges,
-            throttle=self.throttle,
-            ring=ring,
+            limits=TrafficLimits(self._exchanges, self.throttle, self.hedging),
             now=now.monotonic,
-            is_down=self._liveness.is_down,
-            awaits_heartbeat=self._liveness.awaits_heartbeat,
-            slowness=self._liveness.slowness,
-            hedging=self.hedging,
-            functions=self.functions,
-            stops=self._stops,
         )
 
     def _open_multileader_partition(
         self, group: GroupId, group_metadata: GroupMetadata, where: Place, ring: Ring, now: Instant
     ) -> MultileaderPartition:
-        config, replica_set = self._config.multileader, ring.replica_set(group)
-        assert replica_set is not None, "a multileader partition has replicas of its own"
+        config = self._config.multileader
         return MultileaderPartition(
             group,
             group_metadata,
-            me=self._me,
-            where=where,
-            replica_set=replica_set,
+            ring,
+            self._causal_services,
             now=now.monotonic,
-            engine=self._engine,
-            clock=self._clock,
             rng=Random(self._rng.getrandbits(64)),
             settings=MultileaderSettings(
                 policy=policy_of(where.keyspace.settings.conflicts),
@@ -243,11 +230,6 @@ class ReplicaFactory:
                 log_bytes_max=config.log_bytes_max,
                 throttle=self._copy_throttle.charge,
             ).for_one_of(len(where.keyspace.partitions), is_offline_leader=where.keyspace.home is not None),
-            functions=self.functions,
-            stops=self._stops,
-            disk=self._liveness.identity.place,
-            has_checked_disk=self._liveness.has_checked_disk,
-            is_down=self._liveness.is_down,
         )
 
     def create_metadata(

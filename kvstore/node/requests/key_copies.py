@@ -9,7 +9,7 @@ import msgspec
 from kvstore.core.causality import encode_context, visible_at
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import GroupId, Millis
-from kvstore.node.causal.causal_partition import check_response_size
+from kvstore.node.causal.reader_view import check_response_size
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.replicas.registry import Replicas

@@ -11,7 +11,7 @@ from kvstore.core.commands import Command, Kind, batch_of, encode
 from kvstore.core.errors import FeedCompacted
 from kvstore.core.ids import GroupId, Index, NodeId, Term
 from kvstore.core.log_entries import Entry
-from kvstore.node.leaderless.log import LogTail
+from kvstore.node.leaderless.log_tail import LogTail
 from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,

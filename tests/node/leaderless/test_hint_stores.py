@@ -6,7 +6,7 @@ from kvstore.core.causality import EMPTY_VERSIONS, Sibling, Versions, encode
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.node.config import LeaderlessConfig
 from kvstore.node.effects import FrameArrived
-from kvstore.node.leaderless.hint_stores import HintStoreHost
+from kvstore.node.leaderless.hint_store_host import HintStoreHost
 from kvstore.node.requests.messages import (
     AdminResult,
     CreateKeyspaceRequest,

@@ -34,7 +34,7 @@ class Replica:
         self.open()
 
     def open(self) -> None:
-        self.state = CausalState(self.engine, DATA, lww=False)
+        self.state = CausalState(self.engine, DATA)
         self.tree = StateTree(self.state, BITS)
 
     def put(self, key: bytes, record: bytes) -> None:

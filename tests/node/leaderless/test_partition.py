@@ -314,7 +314,7 @@ def test_siblings_that_exceed_a_request_are_reported_and_replaced() -> None:
 
 
 def test_siblings_that_exceed_any_message_can_be_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvstore.node.causal.causal_partition.RECORD_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr("kvstore.node.causal.reader_view.RECORD_BYTES_MAX", 1 << 20)
     carts = Carts()
     on_both_sides(carts, b"l" * (1 << 20), b"r")
     refused = carts.answer(N2, ReadRequest(carts.group(), [b"k"]))
@@ -375,7 +375,7 @@ def test_the_writes_in_one_message_are_bounded(monkeypatch: pytest.MonkeyPatch) 
     host = carts.nodes[N1].replicas.leaderless_partition(carts.group())
     assert host is not None
     before = host.replica.last.index
-    monkeypatch.setattr("kvstore.node.causal.causal_partition.BATCH_BYTES_MAX", 1)
+    monkeypatch.setattr("kvstore.node.causal.collected_writes.BATCH_BYTES_MAX", 1)
     requested = [
         ClientRequest(client, put_of(carts, client, b"k%d" % client), Millis(1 << 40))
         for client in (1_000, 1_001, 1_002)

@@ -22,8 +22,8 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.node.causal import state as state_module
-from kvstore.node.causal.state import CausalState, Change
 from kvstore.node.leaderless.log import log_payload, read_payload
+from kvstore.node.leaderless.state import LeaderlessState
 from kvstore.node.replicas.raft_group import StateMachine
 from kvstore.node.storage import client_table
 from kvstore.node.storage.client_table import WINDOW_STAMPS
@@ -42,19 +42,13 @@ NOW = 20 * WINDOW_STAMPS
 
 
 class SumTree:
-    """The simplest tree: two leaves, each the sum of its records' checksums; None once it cannot be known."""
-
-    ROW = b"x"
-    has_rows = True
+    """The simplest tree: two leaves, each the sum of its records' checksums."""
 
     def __init__(self, engine: MemoryEngine) -> None:
-        self.on_disk = self.load(engine)
-        self.in_memory = list(self.on_disk)
-
-    @classmethod
-    def load(cls, engine: MemoryEngine) -> list[int]:
-        rows = [engine.get(cls.ROW + bytes([leaf])) for leaf in range(2)]
-        return [int.from_bytes(row or b"", "big") for row in rows]
+        try:
+            self.in_memory = self.sums(rows_of(engine))
+        except Corruption:  # tests with damaged rows do not check the sums
+            self.in_memory = [0, 0]
 
     @staticmethod
     def sums(records: dict[bytes, bytes]) -> list[int]:
@@ -66,13 +60,6 @@ class SumTree:
     def on_change(self, key: bytes, before: bytes | None, after: bytes) -> None:
         assert before is not None
         self.in_memory[_leaf(key)] ^= _term(key, before) ^ _term(key, after)
-
-    def put_rows(self, batch: DiskBatch, changes: list[Change]) -> None:
-        for key, before, after in changes:
-            assert before is not None
-            self.on_disk[_leaf(key)] ^= _term(key, before) ^ _term(key, after)
-        for leaf, total in enumerate(self.on_disk):
-            batch.put(self.ROW + bytes([leaf]), total.to_bytes(4, "big"))
 
 
 def _leaf(key: bytes) -> int:
@@ -93,7 +80,7 @@ class Replica:
         self.open()
 
     def open(self) -> None:
-        self.state = CausalState(self.engine, DATA, lww=self.lww)
+        self.state = LeaderlessState(self.engine, DATA, lww=self.lww)
         self.state.tree = self.tree = SumTree(self.engine)
         self.slice = DiskBatch()
         self.pieces = 0
@@ -290,10 +277,9 @@ class QuorumMachine(RuleBasedStateMachine):
                 assert state.outcome(client, sequence) in (counting or [None])
 
     @invariant()
-    def the_tree_describes_memory_and_its_rows_the_rows(self) -> None:
+    def the_tree_describes_the_records(self) -> None:
         known = {key: encode(versions) for key, versions in self.known.items()}
         assert self.replica.tree.in_memory == SumTree.sums(known)
-        assert SumTree.load(self.replica.engine) == SumTree.sums(rows_of(self.replica.engine))
 
 
 def digest_of(key: bytes, record: bytes) -> bytes:
@@ -466,13 +452,8 @@ def test_the_tree_is_notified_that_the_content_of_a_damaged_row_is_unknown(repli
     reported: list[tuple[bytes, bytes | None]] = []
 
     class Watch:
-        has_rows = True
-
         def on_change(self, key: bytes, before: bytes | None, after: bytes) -> None:
             reported.append((key, before))
-
-        def put_rows(self, batch: DiskBatch, changes: list[Change]) -> None:
-            reported.extend((key, before) for key, before, _ in changes)
 
     replica.take([(b"a", one(b"1"))], [])
     replica.flush()
@@ -480,7 +461,7 @@ def test_the_tree_is_notified_that_the_content_of_a_damaged_row_is_unknown(repli
     replica.state.tree = Watch()
     replica.take([(b"a", one(b"2", 2)), (b"a", one(b"3", 3)), (b"n", one(b"4", 4))], [])
     replica.flush()
-    assert reported == [(b"a", None), (b"a", encode(one(b"2", 2))), (b"n", b""), (b"a", None), (b"n", b"")]
+    assert reported == [(b"a", None), (b"a", encode(one(b"2", 2))), (b"n", b"")]
 
 
 def test_the_tree_sees_the_record_on_its_way_to_the_disk_and_not_the_row(replica: Replica) -> None:
@@ -499,7 +480,7 @@ def test_a_log_that_has_the_record_of_a_damaged_row_repairs_it_at_a_start(replic
         replica.continue_flush(rows_max=1)
     damage(replica.engine, value_prefix(DATA) + b"a")
     replica.engine.reopen()
-    state = CausalState(replica.engine, DATA, lww=False)
+    state = LeaderlessState(replica.engine, DATA, lww=False)
     with pytest.raises(Corruption):
         state.known(b"a")
     state.replay(replica.log[0])
@@ -539,7 +520,7 @@ def test_damaged_answers_fail_their_readers_and_stop_no_flush(replica: Replica) 
     replica.take([(b"a", one(b"1"))], [(7, 5, NOW + 1)])
     replica.flush()
     damage(replica.engine, outcome_key(DATA, 7, 0))
-    state = CausalState(replica.engine, DATA, lww=False)
+    state = LeaderlessState(replica.engine, DATA, lww=False)
     with pytest.raises(Corruption):
         state.outcome(7, 5)
     assert state.outcome(7, 256) is None

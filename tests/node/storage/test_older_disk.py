@@ -77,7 +77,7 @@ def test_the_status_of_an_empty_node_names_the_recovery_if_a_majority_is_lost():
 
 @pytest.mark.detects("tombstones-await-kept-log", "kept-logs-are-announced")
 def test_a_write_to_an_older_disk_does_not_undo_a_later_delete(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvstore.node.multileader.partition.RESTORED_PER_STEP", 1)  # as if the log were long
+    monkeypatch.setattr("kvstore.node.multileader.kept_log.RESTORED_PER_STEP", 1)  # as if the log were long
     with SimCluster(nodes=3, seed=1, mode="multileader", conflicts="lww", partitions=1) as cluster:
         clients = [cluster.client(near=name) for name in (N1, N2, N3)]
         db = clients[0]

@@ -207,7 +207,7 @@ async def test_an_atomic_batch_is_whole_and_stays_in_one_partition(cluster: InPr
 
 
 async def test_siblings_too_large_to_be_read_can_be_deleted(kv: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kvstore.node.causal.causal_partition.RECORD_BYTES_MAX", 1_000)
+    monkeypatch.setattr("kvstore.node.causal.reader_view.RECORD_BYTES_MAX", 1_000)
     await put(kv, b"42", b"l" * 600)
     await put(kv, b"42", b"r" * 600)
     async with refused(errors.RequestTooLarge, INVALID) as reported:

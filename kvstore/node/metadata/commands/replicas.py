@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from kvstore.core.errors import InvalidRequest, Unavailable
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.text_format import format_names, quoted
-from kvstore.node.leaderless.replica_changes import check_quorums_overlap, must_cancel
+from kvstore.node.leaderless.change_checks import check_quorums_overlap, must_cancel
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.keyspaces import REPLICAS_MAX, Partition
 from kvstore.placement.replica_change import KIND_OF_MODE, RAFT_ABANDONED, Kind, ReplicaChange, lineage_after

@@ -1,0 +1,95 @@
+"""Remembers the recent writes of a leaderless or multileader replica, so that a retry is not executed twice.
+
+An *operation* is one write of a client, named by the client's id and a sequence number. Its *stamp* is the time of the
+hybrid clock at which it was written. The replication protocols record operations and look them up through
+`CausalState`, which also flushes them. They are stored in a `ClientTable`, as in leader mode, with a *window* of recent
+answers for each client.
+
+Writes of other replicas arrive in any order of their stamps. So the age of an operation is counted from the largest
+stamp that was ever recorded, and it is forgotten at the age of `WINDOW_STAMPS`.
+"""
+
+from contextlib import suppress
+
+from kvstore.core.commands import Status, WriteBatch
+from kvstore.core.errors import Corruption
+from kvstore.node.storage.answers import Answer
+from kvstore.node.storage.client_table import WINDOW_STAMPS, ClientTable, expired
+from kvstore.replication.leaderless.messages import Run
+
+_WRITTEN = int(Status.WRITTEN)
+
+
+class RecentOperations:
+    """The operations that one replica has accepted. Lookups in a damaged row raise Corruption."""
+
+    def __init__(self, client_table: ClientTable, stamp: int) -> None:
+        self._client_table = client_table
+        self.stamp = stamp
+        """The largest stamp that was ever recorded."""
+
+    def remember(self, client: int, sequence: int, stamp: int) -> None:
+        """Record an operation whose write was accepted. Until the next flush, the log must have it, too."""
+        window = self._client_table.window(client)
+        if stamp > self.stamp:
+            self.stamp = stamp
+            if sequence > window.sequence_max:
+                window.written(sequence, 1, stamp)
+                return
+        elif stamp < self.stamp - WINDOW_STAMPS:
+            return  # outdated already
+        # Recorded as if decided now, so that the last answer of a row is its latest.
+        window.record_answer(sequence, (_WRITTEN, stamp, self.stamp))
+
+    def remember_all(self, client: int, sequence: int, count: int, stamp: int) -> None:
+        """Record `count` operations that are new (`is_new`), at consecutive stamps."""
+        if stamp <= self.stamp:
+            for offset in range(count):
+                self.remember(client, sequence + offset, stamp + offset)
+            return
+        self.stamp = stamp + count - 1
+        self._client_table.window(client).written(sequence, count, stamp)
+
+    def remember_once(self, client: int, sequence: int, stamp: int) -> None:
+        """Record an operation, unless an interrupted flush has written it."""
+        try:
+            is_known = self.outcome(client, sequence) is not None
+        except Corruption:
+            is_known = False
+        if is_known:
+            self.stamp = max(self.stamp, stamp)
+        else:
+            self.remember(client, sequence, stamp)
+
+    def is_new(self, client: int, sequence: int) -> bool:
+        """Return whether no operation of the client is recorded from this one on."""
+        return sequence > self._client_table.window(client).sequence_max
+
+    def outcome(self, client: int, sequence: int) -> Answer | None:
+        """Return (status, stamp) of an accepted operation; None if it is unknown or forgotten. Raises Corruption."""
+        if sequence > self._client_table.window(client).sequence_max:
+            return None  # the usual case
+        answer = self._client_table.recorded(client, sequence)
+        if answer is None:
+            return None
+        status, stamp = answer[:2]
+        return (status, stamp) if stamp >= self.stamp - WINDOW_STAMPS else None
+
+    def runs_below(self, start: bytes, bound: int, limit: int) -> tuple[list[Run], bytes]:
+        """Return a page of the flushed operations below the stamp `bound`, and the `start` of the next page."""
+        return self._client_table.written_runs(start, bound - WINDOW_STAMPS, bound, limit)
+
+    def known_outcome(self, client: int, sequence: int) -> Answer | None:
+        """Return the same for a client; None if it was not executed. Raises OperationExpired if that is unknown."""
+        answer = self.outcome(client, sequence)
+        if answer is None and not self.is_new(client, sequence):
+            if self._client_table.recorded(client, sequence) is not None:
+                raise expired(client, sequence)
+            self._client_table.check_age(client, sequence, self.stamp - WINDOW_STAMPS)
+        return answer
+
+    def check_age(self, batch: WriteBatch) -> None:
+        """Refuse a retry whose first answer is forgotten: it could be executed twice. Raises OperationExpired."""
+        if not self.is_new(batch.client, batch.first):
+            with suppress(Corruption):  # found again when the batch is executed
+                self.known_outcome(batch.client, batch.first)

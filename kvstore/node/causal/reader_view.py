@@ -1,0 +1,71 @@
+"""Prepares the stored records of a leaderless or multileader partition for the clients that read them.
+
+A *record* has all concurrent values of a key, its *siblings*, in encoded form. A reader does not get the expired ones.
+If the keyspace has a *merge function*, the reader gets its result as the only value. The stored record does not change.
+The partition calls this for each answer, and keeps pages and answers within the limits that are defined here.
+"""
+
+from kvstore.core.causality import most_siblings, visible_at
+from kvstore.core.errors import RequestTooLarge
+from kvstore.core.ids import Millis
+from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
+from kvstore.core.merge_functions.merger import MergeFunctionRegistry, Merger
+from kvstore.node.leader.serving.read_results import PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX, encode_rows
+from kvstore.node.requests.messages import PageRequest
+from kvstore.node.step_output import StepOutput
+from kvstore.placement.keyspaces import Settings
+from kvstore.replication.leaderless.reads import TOO_LARGE
+
+PAGE_RECORDS_MAX = 10_000
+
+
+class ReaderView:
+    """How the records of a keyspace with these settings look to readers. `now` is always a wall time."""
+
+    def __init__(self, settings: Settings, functions: MergeFunctionRegistry) -> None:
+        self.merger: Merger | None = functions.get(settings.function)
+        """None if the keyspace has no merge function, or the node lacks it."""
+        self._keeps_whole_records = settings.mode == "leaderless" and settings.merges
+        """A leaderless CRDT stays even if it is empty: it has the removed elements."""
+
+    def unexpired(self, record: bytes, now: Millis) -> bytes:
+        """Return a record without its expired values."""
+        return record if self._keeps_whole_records else visible_at(record, now)
+
+    def visible(self, records: list[bytes], now: Millis) -> list[bytes | None]:
+        """Return the records of a read by keys; None for a key without one. Raises RequestTooLarge."""
+        check_response_size(records)
+        return [self._for_reader(record, now) if record else None for record in records]
+
+    def encode_page(self, out: StepOutput, records: list[tuple[bytes, bytes]], now: Millis) -> bytes:
+        """Encode the (key, record) pairs of a scan."""
+        return encode_rows(out, [(key, self._for_reader(record, now)) for key, record in records])
+
+    def siblings_after_write(self, stored: int) -> int:
+        """Return how many siblings readers will get of a key with this many stored ones."""
+        return stored if self.merger is None else min(stored, 1)
+
+    def siblings_in_read(self, stored: int, visible: list[bytes | None]) -> int:
+        """Return the largest number of siblings of one key, for the receipt of a read."""
+        return stored if self.merger is None else most_siblings(filter(None, visible))
+
+    def _for_reader(self, record: bytes, now: Millis) -> bytes:
+        unexpired = self.unexpired(record, now)
+        return unexpired if self.merger is None else self.merger.merge_for_reader(unexpired, now)
+
+
+def page_limits(request: PageRequest) -> tuple[int, int]:
+    """Return how many records and how many bytes a page may have."""
+    return request.limit or PAGE_RECORDS_MAX, min(request.bytes_max or PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX)
+
+
+def check_response_size(records: list[bytes]) -> None:
+    """Check that the records fit into a message. Raises RequestTooLarge."""
+    size = sum(map(len, records))
+    if len(records) > 1 and size > REQUEST_BYTES_MAX:
+        raise RequestTooLarge(TOO_LARGE)
+    if size > RECORD_BYTES_MAX:
+        raise RequestTooLarge(
+            f"the siblings of this key make {size >> 20} MiB, and at most {RECORD_BYTES_MAX >> 20} fit into a "
+            "message: they cannot be resolved any more, but delete removes them"
+        )

@@ -1,0 +1,45 @@
+"""Handles the requests about the past that a multileader replica cannot answer, because it was added later.
+
+A new replica copies the records of the others, but not their logs, nor the operations whose values were replaced. So
+the partition asks here before it tells a client that a write never happened, or that a watch cannot continue.
+
+Changes of replicas are numbered. `joined` is the number of the change that added this replica, and 0 for one of the
+first; a smaller number means an older replica.
+"""
+
+from kvstore.core.errors import (
+    OperationExpired,
+)
+from kvstore.core.ids import Index, NodeId
+from kvstore.core.limits import OUTCOME_WINDOW_MS
+from kvstore.core.session_token import decode_position
+from kvstore.placement.replica_change import ReplicaSet
+from kvstore.replication.multileader.replica import MultileaderReplica
+
+
+def check_remembers_operations(replicas: ReplicaSet, joined: int, open_for_ms: int) -> None:
+    """Raise OperationExpired if all replicas that could know a recent operation have been removed.
+
+    The oldest replica answers for the others. It does not know its age after a restart, only how long it has been open.
+    """
+    is_oldest = joined and joined <= min(replicas.joined_by(node) or 0 for node in replicas.replicas)
+    if is_oldest and open_for_ms < OUTCOME_WINDOW_MS:
+        raise OperationExpired(
+            "all replicas of the partition have moved, and the new ones do not know all earlier operations: the "
+            "write may have happened; read the key"
+        )
+
+
+def leaders_with_older_log(
+    replica: MultileaderReplica, replicas: ReplicaSet, joined: int, cursor: bytes
+) -> tuple[NodeId, ...]:
+    """Return the oldest leaders that are up, if this one's log begins after the cursor of a watch.
+
+    Raises InvalidRequest or Corruption.
+    """
+    if not joined or not cursor or replica.is_recovering:
+        return ()
+    if replica.log.find_position(decode_position(cursor), replica.vector, Index(0)) is not None:
+        return ()
+    numbers = {peer: replicas.joined_by(peer) or 0 for peer in replica.up}
+    return tuple(peer for peer, number in numbers.items() if number == min(numbers.values()) < joined)
