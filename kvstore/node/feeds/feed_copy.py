@@ -1,7 +1,7 @@
 """Copies the end of a change feed to a new leaderless or multileader replica, so that cursors outlive the old replicas.
 
 This is the end of the step "copying" of a move. The new replica fetches the feed of one old replica, its *source*, page
-by page (`feed_history.py`), until its own log has the rest (`CausalFeed.continuation`). A copy that fails does not stop
+by page (`feed_history.py`), until its own log has the rest (the feed's `continuation`). A copy that fails does not stop
 the move: the replica then has no history, and answers older cursors with FeedCompacted.
 
 The reports on moves call `waits_for` at each heartbeat of the new replica's node. The request router calls `on_request`
@@ -74,7 +74,8 @@ class FeedCopies:
         feed.check(out.now.monotonic)
         is_first = not request.after
         try:
-            page, position = _read_page(feed, feed.first_position if is_first else decode_context(request.after))
+            start = feed.first_position if is_first else decode_context(request.after)
+            page, position = _read_page(feed, start)
         except FeedCompacted:
             is_first = True
             page, position = _read_page(feed, feed.first_position)
@@ -91,7 +92,7 @@ class FeedCopies:
         if history is None or not history.is_copying:
             return
         if (page.copy, page.after) != (history.began, history.position):
-            return
+            return  # the answer to an earlier request
         if page.is_first:
             history.clear()
             history.source_end = decode_context(page.log_end)

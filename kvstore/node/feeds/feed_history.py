@@ -27,6 +27,7 @@ class FeedHistory:
     def __init__(self, source: NodeId | None, now: Millis, gives_up_at: Millis) -> None:
         self.source = source
         self.began = now
+        """Identifies this copy, so that late pages of an earlier one are ignored."""
         self.gives_up_at = gives_up_at
         self.is_copying = True
         self.request_at = now

@@ -67,6 +67,7 @@ class LogFeed:
         self._partition_place = place
         self.decoded: DecodedEntries[list[CountedChanges]] = DecodedEntries()
         self._has_lease = False
+        """Whether `check` found that no other leader can have a longer log."""
         self._removals = LaterRemovals()
 
     # ── the partition ────────────────────────────────────────────────────────────────────────────────────────────

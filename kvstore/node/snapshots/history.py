@@ -78,6 +78,7 @@ class HistoryReader:
         self._cursors = cursors
         share_bytes = state_bytes // STATE_PER_HISTORY // max(1, len(spans))
         self._share_bytes = min(PARTITION_BYTES_MAX, max(PARTITION_BYTES_MIN, share_bytes))
+        """The limit for the history of each partition, unless a running watch needs more."""
         self._group = group
         self._spans = spans
         self._archive = archive
@@ -88,6 +89,7 @@ class HistoryReader:
         self._work = self._read(log, upto)
         self._number = -1
         self._part = (b"", False)
+        """The part with that number, and whether it is the last."""
 
     @property
     def has_begun(self) -> bool:

@@ -43,6 +43,7 @@ ITEM_BYTES: Final = 5
 """Counted for the beginning of a partition, and for each item in addition to its content."""
 _TABLES: Final = sorted(STATE_TABLES)
 _COMPLETE: Final = b"\xff"
+"""The value of `uncopied` when all rows were sent."""
 _NAME_AT: Final = 1 + DATA_ID_BYTES
 
 
@@ -53,6 +54,7 @@ class _State:
     partition: GroupId
     data_id: int
     row: PartitionRow | None = None
+    """The settings and position of the partition in its group; None for the group's own rows."""
     uncopied: bytes = b""
     """The name from which rows were not sent yet."""
     due_rows: dict[bytes, None] = field(default_factory=dict)
@@ -87,13 +89,17 @@ class RollingSnapshot:
         self._states = {OWN_ROWS: self._own}
         self._by_data_id: dict[bytes, _State] = {}
         self._removed: deque[GroupId] = deque()
+        """Partitions that the receiver has yet to remove."""
         self._changed: dict[GroupId, _State] = {}
+        """The states with due rows or ranges."""
         self._incomplete: deque[_State] = deque()
+        """The states with rows that were never sent."""
         self._written: dict[tuple[bytes, bytes | None], None] = {}
         """Keys and ranges whose writes have ended since the round began."""
         self._written_bytes = 0
         self._round_ends_at = 0
         self._number = 0
+        """The number of the last part."""
         self._snapshot: Snapshot | None = None
         self._last: Part | None = None
         self.mark = LOG_START
@@ -192,7 +198,7 @@ class RollingSnapshot:
         state = self._by_data_id.get(key[1:_NAME_AT])
         name = key[:1] + key[_NAME_AT:]
         if state is None or name >= state.uncopied:
-            return
+            return  # the copy has yet to reach the row, or its partition is gone
         self._changed[state.partition] = state
         if end is None:
             state.due_rows[name] = None

@@ -232,7 +232,9 @@ class ClientTable:
             if limit <= 0:
                 return runs, key[len(first_key) :]
             client = int.from_bytes(key[-16:-8], "big")
-            for first, more, status, stamp, decided in _parts_in(key, record) if _is_undamaged(record) else ():
+            if not _is_undamaged(record):
+                continue
+            for first, more, status, stamp, decided in _parts_in(key, record):
                 limit -= more + 1
                 count = min(more + 1, bound - decided + more)
                 if status == _WRITTEN and decided >= oldest and count > 0:

@@ -56,6 +56,7 @@ class DiskHealth:
         self._probation_left_ms = 0
         self._since_stall_ms = PROBATION_MS
         self._settled_ms = 0
+        """For how long the same disks have been bad."""
         self._bad: dict[NodeId, DiskCondition] = {}
         """The running nodes whose disks are not good."""
 

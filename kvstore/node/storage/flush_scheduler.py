@@ -170,13 +170,8 @@ class FlushScheduler:
         self._is_postponed = False
         if self._groups_to_free:
             self._free(replicas, FREED_PER_STEP)
-        while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= out.now.monotonic):
-            group = next(iter(self._waiting))
-            del self._waiting[group]
-            if self._may_wait_longer(replicas.host(group), out.now.monotonic):
-                self._waiting[group] = Millis(out.now.monotonic + self._config.flush_interval_ms)
-            else:
-                self._due[group] = None
+        if self._waiting:
+            self._end_waits(replicas, out.now.monotonic)
         if self._being_written:
             return
         if not self._slice_groups:
@@ -196,6 +191,16 @@ class FlushScheduler:
             self._pauses.begin_slice(out.now.monotonic)
             if self._build_piece(out, replicas, is_hurried):
                 self._write_slice(out)
+
+    def _end_waits(self, replicas: Replicas, now: Millis) -> None:
+        """Make the groups due that have waited long enough, or all if space is short."""
+        while self._waiting and (self._is_short_of_space or next(iter(self._waiting.values())) <= now):
+            group = next(iter(self._waiting))
+            del self._waiting[group]
+            if self._may_wait_longer(replicas.host(group), now):
+                self._waiting[group] = Millis(now + self._config.flush_interval_ms)
+            else:
+                self._due[group] = None
 
     def _may_wait_longer(self, replica: Host | None, now: Millis) -> bool:
         """Return whether a group has only a few writes in each of many partitions, so that it should collect more."""
