@@ -11,8 +11,8 @@ from chaos.simulation.checks.oracle import Violation
 from kvstore.core.errors import NotReady, UnknownKeyspace
 from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.voter_status import VoterStatus
+from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.serving.reads import LeaderPartitionReads
-from kvstore.node.leader.state.mvcc_store import PartitionRows
 from kvstore.node.leaderless.hint_stores import HintStores
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.replicas.registry import Replicas

@@ -14,7 +14,7 @@ are adjacent.
     v data key                   the current version of a key; leaderless: all its siblings and their context
     h data stamp                 a version that the write with this stamp replaced
     e data instant key           empty: the current version of the key expires then (milliseconds since 1970)
-    x data client sequence       an open transaction (see `node/leader/txn/transactions.py`)
+    x data client sequence       an open transaction (see `node/leader/state/transactions.py`)
     o data client sequence       outcomes of one client's writes (see `node/storage/client_table.py`)
     q data client sequence       the same for runs of successful writes, at format level 2
     r data stamp                 the reply to an edit, at format level 2 (see `node/leader/state/edit_replies.py`)

@@ -12,7 +12,7 @@
     range_index.py   the locked ranges of both kinds
     coordinator.py   two-phase commit over replicated logs
 
-Everything here is pure. `leader/txn/transactions.py` applies log entries, `node/leader/txn/transaction_coordinator.py`
+Everything here is pure. `leader/state/transactions.py` applies log entries, `leader/txn/transaction_coordinator.py`
 sends the requests, and `core/transaction_messages.py` defines the bytes.
 
 Crashes do not block a commit. Each participant is a replicated log, and so is the anchor, whose log entry is the

@@ -54,7 +54,7 @@ USES_PROTOBUF = ("kvstore.wire", "kvstore.server", "kvstore.client", "kvstore.ga
 PURE_DEPENDENCIES = {
     "mmh3": ("kvstore.placement",),  # hashes keys
     "msgspec": PURE,  # immutable records with a binary encoding
-    "zlib_ng": ("kvstore.core", "kvstore.storage", "kvstore.wire", "kvstore.node.leader.state.row_format"),  # checksums
+    "zlib_ng": ("kvstore.core", "kvstore.storage", "kvstore.wire", "kvstore.node.leader.rows.row_format"),  # checksums
     "google": ("kvstore.wire",),  # google.protobuf
 }
 

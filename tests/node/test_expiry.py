@@ -9,7 +9,7 @@ from kvstore.core.ids import NodeId
 from kvstore.core.limits import TTL_MS_MAX
 from kvstore.node.config import StorageConfig
 from kvstore.node.leader.serving.partition import LeaderPartition
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.requests.messages import (
     AdminResult,

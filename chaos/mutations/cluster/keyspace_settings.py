@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.backup.take import BackupRun
 from kvstore.core.log_entries import AlterPartition
-from kvstore.node.leader.state.mvcc_store import History
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.rows.mvcc_store import History
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.requests.messages import DropKeyspaceRequest
 from kvstore.server.admin.alter_keyspace import KeyspaceAlteration

@@ -6,9 +6,9 @@ from typing import Any
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.core import edits, typed_values
 from kvstore.node.feeds.expiry_feed import ExpiryFeed
+from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.state import edit_commands, write_batches
 from kvstore.node.leader.state.edit_replies import EditReplies
-from kvstore.node.leader.state.mvcc_store import PartitionRows
 
 
 def _without_expiry(apply_edit: Callable[..., edits.Edited]) -> Callable[..., edits.Edited]:

@@ -10,15 +10,15 @@ from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import AdoptPartition, Seal
 from kvstore.node.leader.group.hand_over import SealedRows
+from kvstore.node.leader.group.partition_changes import PartitionChanges, SharedPartitionChanges
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.serving import partition
 from kvstore.node.leader.serving.reads import LeaderPartitionReads
-from kvstore.node.leader.state import state_machine
+from kvstore.node.leader.state import partition_state as state_machine
 from kvstore.node.leader.state.carried_partitions import CarriedPartitions
-from kvstore.node.leader.state.partition_changes import PartitionChanges, SharedPartitionChanges
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
-from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.placement.hand_over import MetadataView
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.feed_archive import FeedArchive

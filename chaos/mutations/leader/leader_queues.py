@@ -7,8 +7,8 @@ from typing import Any
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.transactions import lock_turn
 from kvstore.node.leader.group.apply_budget import ApplyBudget, may_take_long
-from kvstore.node.leader.state.mvcc_store import PartitionRows
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.rows.mvcc_store import PartitionRows
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
 from kvstore.node.replicas.registry import WriteGathering
 from kvstore.txn.lock_queue import LockQueue

@@ -6,7 +6,7 @@ from typing import Any
 from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, return_false, return_true, wrap_with
 from kvstore.core.ids import Millis, NodeId
 from kvstore.core.voter_status import VoterStatus
-from kvstore.node.leader.group.member_changes import MemberChanges
+from kvstore.node.replicas.member_changes import MemberChanges
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.snapshots.history import HistoryReader
 from kvstore.placement.replica_change import RAFT_PREPARING, ReplicaChange

@@ -9,11 +9,10 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, return_true
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import GroupEntry, LogPosition, OpenPartitions
 from kvstore.node.leader.group.shared_group import SharedGroup
-from kvstore.node.leader.state import shared_state
+from kvstore.node.leader.state import shared_state, transactions
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedEntry, SharedState
-from kvstore.node.leader.state.state_machine import PartitionState
-from kvstore.node.leader.txn import transactions
-from kvstore.node.leader.txn.transactions import JointShare
+from kvstore.node.leader.state.transactions import JointShare
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.client_table import ClientTable
 from kvstore.node.storage.state_store import StateStore

@@ -7,12 +7,12 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, return_fals
 from kvstore.core.commands import WriteBatch
 from kvstore.core.ids import Index, Millis
 from kvstore.node.leader.group.partition_group import PartitionGroup
+from kvstore.node.leader.rows.flush import Flush, PartitionMeta
+from kvstore.node.leader.rows.memtable import NEVER, TtlIndex
+from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.serving import read_results
 from kvstore.node.leader.state import write_batches
-from kvstore.node.leader.state.flush import Flush, PartitionMeta
-from kvstore.node.leader.state.memtable import NEVER, TtlIndex
-from kvstore.node.leader.state.mvcc_store import PartitionRows
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.node import Node
 from kvstore.node.requests.forwards import Forwards

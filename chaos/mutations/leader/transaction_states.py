@@ -3,7 +3,7 @@
 from chaos.mutations.patching import Rule, replace_with, return_false
 from kvstore.client.transactions.acquisition import Acquisition
 from kvstore.client.transactions.read_write_set import ReadWriteSet
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.state.partition_state import PartitionState
 
 RULES = (
     Rule(

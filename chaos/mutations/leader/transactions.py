@@ -12,13 +12,14 @@ from kvstore.core.commands import Result, Status, StoredValue
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.transaction_messages import DecisionQuery, LockRequest, LogBatch, PrepareRequest
 from kvstore.node.leader.group.proposals import ClosedTimestamps, Proposals
+from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.serving import partition, reads, spanning
 from kvstore.node.leader.serving.partition import LeaderPartition
-from kvstore.node.leader.state import state_machine
-from kvstore.node.leader.state.mvcc_store import PartitionRows
-from kvstore.node.leader.state.state_machine import PartitionState
-from kvstore.node.leader.txn import joint_commit, transactions
-from kvstore.node.leader.txn.transactions import OpenTransactions
+from kvstore.node.leader.state import partition_state as state_machine
+from kvstore.node.leader.state import transactions
+from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.leader.state.transactions import OpenTransactions
+from kvstore.node.leader.txn import joint_commit
 from kvstore.node.storage.answers import Answer
 from kvstore.node.storage.client_table import ClientTable
 from kvstore.txn.coordinator import Coordinator, LogRequest, Phase

@@ -48,10 +48,10 @@ from kvstore.core.transaction_messages import (
 )
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.effects import Effects
+from kvstore.node.leader.rows.flush import load_meta
 from kvstore.node.leader.serving.partition import LeaderPartition
-from kvstore.node.leader.state.flush import load_meta
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
-from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.requests.messages import (
     Acks,

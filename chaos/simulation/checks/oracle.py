@@ -48,8 +48,8 @@ from kvstore.core.log_entries import (
     has_commands,
 )
 from kvstore.core.transaction_messages import PrepareRequest, decode_logged
-from kvstore.node.leader.state.mvcc_store import History, PageRow, Row
-from kvstore.node.leader.state.row_format import Version
+from kvstore.node.leader.rows.mvcc_store import History, PageRow, Row
+from kvstore.node.leader.rows.row_format import Version
 
 Result = tuple[int, int]
 """(status, stamp) of one command."""

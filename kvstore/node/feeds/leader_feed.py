@@ -42,7 +42,7 @@ from kvstore.node.feeds.later_removals import LaterRemovals, SearchPaused
 from kvstore.node.feeds.log_reader import LogReader, StretchEnd
 from kvstore.node.leader.group.log_retention import archived_writes_after
 from kvstore.node.leader.serving.partition import LeaderPartition
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.requests.messages import Receipt
 from kvstore.node.storage.answers import DECIDED, STAMP, STATUS, Answer
 from kvstore.node.storage.client_table import WINDOW_STAMPS

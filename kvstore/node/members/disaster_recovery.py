@@ -22,10 +22,10 @@ import msgspec
 from kvstore.core.errors import InvalidRequest, NotReady, NotYetAvailable, Unavailable
 from kvstore.core.ids import METADATA_GROUP, NodeId, Term, timeline_after
 from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.node.leader.group.member_changes import configuration_version
 from kvstore.node.metadata.commands.recovery import Recover, recovered
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.pending_writes import PendingWrites
+from kvstore.node.replicas.member_changes import configuration_version
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.replicas.replica_factory import CausalHost, Host
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle

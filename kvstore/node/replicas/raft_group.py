@@ -11,7 +11,7 @@ from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.leader.group.log_retention import LogCompaction, LogLimits
-from kvstore.node.leader.group.member_changes import MemberChanges, preference_of
+from kvstore.node.replicas.member_changes import MemberChanges, preference_of
 from kvstore.node.snapshots.parts import Part
 from kvstore.node.snapshots.receiver import SnapshotReceiver
 from kvstore.node.snapshots.store import SnapshotStore

@@ -16,10 +16,10 @@ from kvstore.node.leader.group.hand_over import SealedRows
 from kvstore.node.leader.group.log_retention import LogLimits
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
 from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.rows.mvcc_store import History
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.read_results import AnyRead
-from kvstore.node.leader.state.mvcc_store import History
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition, TrafficLimits
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup

@@ -12,7 +12,7 @@ import msgspec
 
 from kvstore.core.ids import METADATA_GROUP, GroupId, Instant, PartitionId
 from kvstore.node.leader.group.shared_group import SharedGroup
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition

@@ -20,7 +20,7 @@ from kvstore.core.checksummed import CHECKSUM_BYTES
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import Instant, KeyspaceId, Millis
 from kvstore.core.watch_groups import quota_of
-from kvstore.node.leader.state.row_format import expiry_of
+from kvstore.node.leader.rows.row_format import expiry_of
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.storage.row_sizes import SCAN_ROWS, TableScan, continue_pass
 from kvstore.node.storage.scrubber import data_of

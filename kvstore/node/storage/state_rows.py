@@ -13,7 +13,7 @@ from struct import Struct
 from kvstore.core.checksummed import verified_body
 from kvstore.core.errors import Corruption
 from kvstore.core.log_entries import LOG_START, LogPosition
-from kvstore.node.leader.state.row_format import unpack_superseded
+from kvstore.node.leader.rows.row_format import unpack_superseded
 from kvstore.storage.engine import DiskBatch, Reader, Snapshot
 from kvstore.storage.keys import (
     EDIT_REPLY,

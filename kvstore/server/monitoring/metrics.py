@@ -19,8 +19,8 @@ from prometheus_client.registry import Collector
 from kvstore.core import errors
 from kvstore.core.ids import METADATA_GROUP, GroupId, Instant
 from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
-from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.replicas.registry import Replicas

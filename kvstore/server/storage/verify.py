@@ -29,7 +29,7 @@ from kvstore.core.checksummed import verified_body
 from kvstore.core.errors import ConfigError, Corruption, KvError, Unavailable
 from kvstore.core.ids import GroupId
 from kvstore.core.text_format import quoted
-from kvstore.node.leader.state.row_format import unpack_superseded
+from kvstore.node.leader.rows.row_format import unpack_superseded
 from kvstore.node.storage.state_rows import check_row
 from kvstore.server.storage.data_directory import (
     ENGINE_FOLDER,

@@ -1,7 +1,7 @@
 """The steps of a range delete."""
 
 from kvstore.client.aio import range_delete
-from kvstore.node.leader.state import mvcc_store
+from kvstore.node.leader.rows import mvcc_store
 from kvstore.testing import SimCluster
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.client.rpc.scan import ScanCursor
-from kvstore.node.leader.state import gaps, mvcc_store
+from kvstore.node.leader.rows import gaps, mvcc_store
 from kvstore.testing import SimCluster
 
 KEYS = [b"k%03d" % number for number in range(300)]

@@ -13,7 +13,7 @@ from kvstore.client.rpc.request_batch import CALL_OPERATIONS_MAX
 from kvstore.client.rpc.routing import Route
 from kvstore.core.errors import Corruption, KvError, Overloaded, PreconditionFailed, StorageFull, ValueTooLarge
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
-from kvstore.node.leader.state import mvcc_store
+from kvstore.node.leader.rows import mvcc_store
 from kvstore.node.requests.messages import WriteRequest
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.storage.write_admission import WriteAdmission

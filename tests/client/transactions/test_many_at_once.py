@@ -62,7 +62,7 @@ def test_waiting_transactions_cost_other_writes_nothing(cluster, monkeypatch):
 
 
 def test_a_read_of_the_past_passes_a_limited_number_of_versions(cluster, monkeypatch):
-    monkeypatch.setattr("kvstore.node.leader.state.mvcc_store.NEWER_VERSIONS_MAX", 20)
+    monkeypatch.setattr("kvstore.node.leader.rows.mvcc_store.NEWER_VERSIONS_MAX", 20)
 
     async def main():
         await cluster.db.put_many({"warm": b"old", "hot": b"old"})

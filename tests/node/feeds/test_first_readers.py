@@ -5,8 +5,7 @@ from itertools import islice
 import pytest
 
 from kvstore.core.errors import FeedCompacted
-from kvstore.node.leader.group import log_retention
-from kvstore.node.leader.state import partition_changes
+from kvstore.node.leader.group import log_retention, partition_changes
 from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest
 from kvstore.node.snapshots import history as snapshot_history
 from kvstore.server.monitoring.metrics import raft_group_metrics

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from kvstore.node import node
+from kvstore.node.leader.rows.mvcc_store import ROW_EFFORT
 from kvstore.node.leader.serving import reads
-from kvstore.node.leader.state.mvcc_store import ROW_EFFORT
 from kvstore.node.requests import read_router
 from kvstore.replication.leaderless import range_reads
 from kvstore.replication.leaderless.replica import LeaderlessReplica

@@ -10,9 +10,9 @@ from kvstore.core.commands import Command, CommandBatch, EntryPayload, Kind, enc
 from kvstore.core.errors import Corruption, MalformedFrame
 from kvstore.core.ids import GroupId, Index, NodeId, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
-from kvstore.node.leader.state.memtable import NEVER
-from kvstore.node.leader.state.mvcc_store import History
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.rows.memtable import NEVER
+from kvstore.node.leader.rows.mvcc_store import History
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.snapshots.parts import Part, decode_part
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.storage import state_store

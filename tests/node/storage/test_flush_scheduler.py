@@ -9,8 +9,8 @@ from kvstore.core.commands import Command, Kind, Status, decode_results
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import ClientRequest, Effects, Event, Persisted, RowsWritten
+from kvstore.node.leader.rows.flush import Flush
 from kvstore.node.leader.serving.partition import LeaderPartition
-from kvstore.node.leader.state.flush import Flush
 from kvstore.node.requests.messages import AdminResult, CreateKeyspaceRequest, DropKeyspaceRequest, Failure, Written
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.flush_scheduler import PIECES_PER_SLICE
@@ -451,8 +451,8 @@ def test_a_paused_flush_resumes_by_itself() -> None:
 
 
 def test_a_slice_copies_a_limited_size_of_replaced_values(monkeypatch):
-    monkeypatch.setattr("kvstore.node.leader.state.flush.SUPERSEDED_BYTES_MAX", 20_000)
-    monkeypatch.setattr("kvstore.node.leader.state.flush.SUPERSEDED_ROWS_AT_ONCE", 2)
+    monkeypatch.setattr("kvstore.node.leader.rows.flush.SUPERSEDED_BYTES_MAX", 20_000)
+    monkeypatch.setattr("kvstore.node.leader.rows.flush.SUPERSEDED_ROWS_AT_ONCE", 2)
     sizes, next_slice = [], Flush.next_slice
 
     def measured(self, batch, *limits):

@@ -9,7 +9,7 @@ import pytest
 
 from kvstore.core import errors
 from kvstore.core.versions import Version
-from kvstore.node.leader.state import mvcc_store
+from kvstore.node.leader.rows import mvcc_store
 from kvstore.node.status.readiness import Readiness
 from kvstore.server.grpc_api import kv_service
 from kvstore.v1 import admin_pb2

@@ -9,7 +9,7 @@ from kvstore.core.checksummed import with_checksum
 from kvstore.core.errors import ConfigError, Unavailable
 from kvstore.core.ids import ClusterId, GroupId, Index, NodeId, Term
 from kvstore.core.log_entries import Entry, HardState, LogPosition
-from kvstore.node.leader.state.row_format import pack_superseded
+from kvstore.node.leader.rows.row_format import pack_superseded
 from kvstore.server.storage.data_directory import ENGINE_FOLDER, JOURNAL_FILE, MANIFEST_FILE, DataDirectory
 from kvstore.server.storage.verify import FINDINGS_MAX, VerifyReport, verify_directory
 from kvstore.storage import entry_log

@@ -6,9 +6,9 @@ from kvstore.core.commands import decode_payload
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import Entry, GroupEntry, PartitionSettings, Share, encode_entry
 from kvstore.core.transaction_messages import decode_logged
-from kvstore.node.leader.state.mvcc_store import History
+from kvstore.node.leader.rows.mvcc_store import History
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
-from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.group_metadata import PartitionRow

@@ -8,8 +8,8 @@ from kvstore.core.crdt.state import Refusal
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import Entry
-from kvstore.node.leader.state.mvcc_store import PageRow, Row
-from kvstore.node.leader.state.row_format import Version
+from kvstore.node.leader.rows.mvcc_store import PageRow, Row
+from kvstore.node.leader.rows.row_format import Version
 from kvstore.node.storage.answers import Answer
 from kvstore.node.storage.client_table import WINDOW_STAMPS
 

@@ -12,7 +12,7 @@ from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import Entry, has_commands, shares_of
 from kvstore.core.transaction_messages import PLAIN_BATCHES, Decision, PrepareRequest, decode_logged
 from kvstore.node.effects import LostKey
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.state.partition_state import PartitionState
 
 
 def written_keys(

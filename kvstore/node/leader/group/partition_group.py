@@ -25,13 +25,13 @@ from kvstore.core.log_entries import Entry, LogPosition, Seal
 from kvstore.node.leader.group.contradicted_writes import all_keys, written_keys
 from kvstore.node.leader.group.history_sender import HistorySender
 from kvstore.node.leader.group.log_retention import LogLimits
+from kvstore.node.leader.group.partition_changes import PartitionChanges
 from kvstore.node.leader.group.proposals import ClosedTimestamps, Proposals
 from kvstore.node.leader.group.rolling_sender import RollingSender
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.reads import ReadConfirmation
-from kvstore.node.leader.state.partition_changes import PartitionChanges
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
-from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.leader.txn.joint_commit import JointCommitQueue
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.snapshots.history import LogSpan

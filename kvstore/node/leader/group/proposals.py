@@ -34,9 +34,9 @@ from kvstore.core.log_entries import Entry, GroupEntry, LogPosition, PartitionCh
 from kvstore.core.ranges import KeyRange, KeySet
 from kvstore.core.transaction_messages import Decision, DecisionForgotten, DecisionQuery, PrepareRequest, keys_written
 from kvstore.node.leader.group.apply_budget import ApplyBudget
+from kvstore.node.leader.rows.memtable import NEVER
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.queued_writes import QueuedWrite, refuse
-from kvstore.node.leader.state.memtable import NEVER
 from kvstore.node.requests.messages import Acks, Failure, Receipt, Written
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.answers import Answers

@@ -15,10 +15,10 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import Entry, Seal
 from kvstore.node.leader.group.log_retention import SharedLogCompaction
+from kvstore.node.leader.group.partition_changes import SharedPartitionChanges
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
-from kvstore.node.leader.state.partition_changes import SharedPartitionChanges
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
-from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.snapshots.history import LogSpan
 from kvstore.node.snapshots.receiver import SharedSnapshotReceiver
 from kvstore.node.step_output import StepOutput

@@ -26,15 +26,15 @@ from kvstore.core.transaction_messages import (
     keys_written,
     latest_earlier_stamp,
 )
+from kvstore.node.leader.rows.mvcc_store import History
 from kvstore.node.leader.serving.queued_writes import BlockedWrites, QueuedWrite
 from kvstore.node.leader.serving.read_results import AnyRead
 from kvstore.node.leader.serving.reads import LeaderPartitionReads
 from kvstore.node.leader.serving.spanning import check_spanning_write, refusal_of_locked, runs_of
-from kvstore.node.leader.state.mvcc_store import History
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.leader.state.transactions import NO_PREPARED_LOCKS
 from kvstore.node.leader.state.write_batches import check_rows
 from kvstore.node.leader.txn.drop_fence import check_drop_fence
-from kvstore.node.leader.txn.transactions import NO_PREPARED_LOCKS
 from kvstore.node.requests.messages import Acks, ReadRequest, Receipt, WriteRequest
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.answers import Answers

@@ -7,7 +7,7 @@ from kvstore.core.errors import OutcomeUnknown
 from kvstore.core.log_entries import Run
 from kvstore.core.transaction_messages import LogBatch, keys_written
 from kvstore.node.leader.serving.spanning import refusal_of_locked
-from kvstore.node.leader.txn.transactions import Admission
+from kvstore.node.leader.state.transactions import Admission
 from kvstore.node.step_output import StepOutput
 
 if TYPE_CHECKING:

@@ -15,9 +15,9 @@ from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.ranges import is_within
-from kvstore.node.leader.state.mvcc_store import ROW_EFFORT, Row
-from kvstore.node.leader.state.row_format import Version
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.rows.mvcc_store import ROW_EFFORT, Row
+from kvstore.node.leader.rows.row_format import Version
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.requests.messages import (
     Found,
     HistoryRequest,

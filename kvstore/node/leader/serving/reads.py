@@ -42,8 +42,8 @@ from kvstore.node.leader.serving.spanning import (
     read_with_free_locks,
     refusal_of_locked,
 )
-from kvstore.node.leader.state.state_machine import PartitionState
-from kvstore.node.leader.txn.transactions import Admission
+from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.leader.state.transactions import Admission
 from kvstore.node.requests.messages import (
     Failure,
     Found,

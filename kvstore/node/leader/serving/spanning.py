@@ -29,6 +29,7 @@ from kvstore.core.ids import GroupId, Millis
 from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.core.log_entries import Run, parts_of
 from kvstore.core.transaction_messages import LOCK_BATCH_BYTES_MAX, decode_lock_batch
+from kvstore.node.leader.rows.mvcc_store import ROW_EFFORT, Row
 from kvstore.node.leader.serving.read_results import (
     encode_values,
     finds_undecided,
@@ -36,9 +37,8 @@ from kvstore.node.leader.serving.read_results import (
     has_expired,
     read_page,
 )
-from kvstore.node.leader.state.mvcc_store import ROW_EFFORT, Row
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
-from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.leader.state.write_batches import check_rows
 from kvstore.node.requests.messages import PageFound, PageRequest, ReadLevel, ReadRequest, Receipt
 from kvstore.node.step_output import StepOutput

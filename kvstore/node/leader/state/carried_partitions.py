@@ -10,10 +10,10 @@ from heapq import heappop, heappush
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import AdoptPartition, LogPosition, OpenPartitions, Seal
-from kvstore.node.leader.state.flush import GroupMeta, load_meta
-from kvstore.node.leader.state.memtable import NEVER, PutBuffer
-from kvstore.node.leader.state.mvcc_store import History
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.rows.flush import GroupMeta, load_meta
+from kvstore.node.leader.rows.memtable import NEVER, PutBuffer
+from kvstore.node.leader.rows.mvcc_store import History
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.storage.amortized import DeferredFree
 from kvstore.storage.engine import Engine

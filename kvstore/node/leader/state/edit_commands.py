@@ -17,7 +17,7 @@ from kvstore.node.leader.state.edit_replies import KeptReply
 from kvstore.node.storage.answers import Answer
 
 if TYPE_CHECKING:
-    from kvstore.node.leader.state.state_machine import PartitionState
+    from kvstore.node.leader.state.partition_state import PartitionState
 
 ENTRY_BYTES_MAX: Final = 16 << 20
 _EDIT, _WRITTEN, _UNCHANGED = int(Kind.EDIT), int(Status.WRITTEN), int(Status.NOT_FOUND)

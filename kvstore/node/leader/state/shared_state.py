@@ -34,13 +34,13 @@ from kvstore.core.log_entries import (
     has_commands,
 )
 from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
+from kvstore.node.leader.rows.flush import GroupFlush, GroupMeta, load_group_meta
+from kvstore.node.leader.rows.memtable import NEVER, size_of
+from kvstore.node.leader.rows.mvcc_store import COLLECTED_BYTES_MIN, COLLECTED_ROWS_MIN
 from kvstore.node.leader.state.carried_partitions import CarriedPartitions
-from kvstore.node.leader.state.flush import GroupFlush, GroupMeta, load_group_meta
-from kvstore.node.leader.state.memtable import NEVER, size_of
-from kvstore.node.leader.state.mvcc_store import COLLECTED_BYTES_MIN, COLLECTED_ROWS_MIN
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.leader.state.transactions import JointShare, apply_together, commit_puts, has_valid_puts
 from kvstore.node.leader.state.write_batches import as_puts
-from kvstore.node.leader.txn.transactions import JointShare, apply_together, commit_puts, has_valid_puts
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.storage.answers import Answer, Answers
 from kvstore.storage.engine import DiskBatch, Engine

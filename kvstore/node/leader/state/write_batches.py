@@ -15,7 +15,7 @@ from kvstore.node.leader.state.edit_commands import apply_edit, redo_edit, with_
 from kvstore.node.storage.answers import Answer, Answers, Window
 
 if TYPE_CHECKING:
-    from kvstore.node.leader.state.state_machine import PartitionState
+    from kvstore.node.leader.state.partition_state import PartitionState
 
 _PUT, _DELETE, _UPDATE = int(Kind.PUT), int(Kind.DELETE), int(Kind.UPDATE)  # members of an enum are slow to look up
 _EDIT, _ABSENT = int(Kind.EDIT), int(Condition.ABSENT)

@@ -16,9 +16,9 @@ from kvstore.core.transaction_messages import Shares
 from kvstore.node.leader.group.apply_budget import Turn, beyond_budget, range_rows
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.queued_writes import QueuedWrite, refuse
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.leader.state.transactions import KEY_IS_LOCKED
 from kvstore.node.leader.state.write_batches import check_rows
-from kvstore.node.leader.txn.transactions import KEY_IS_LOCKED
 from kvstore.node.requests.messages import Acks, Written
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.answers import Answer, Answers

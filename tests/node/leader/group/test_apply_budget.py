@@ -7,7 +7,7 @@ from kvstore.errors import PreconditionFailed
 
 from kvstore.node.leader.group.apply_budget import ROWS_MAX, ApplyBudget, Turn
 from kvstore.node.leader.group.proposals import Proposals
-from kvstore.node.leader.state.mvcc_store import PartitionRows
+from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.testing import SimCluster
 
 

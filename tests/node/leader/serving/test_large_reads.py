@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.node.config import RaftConfig
 from kvstore.node.effects import ClientRequest
-from kvstore.node.leader.state.mvcc_store import PartitionRows
+from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.requests.messages import Failure, Found, PageFound, PageRequest, ReadLevel, ReadRequest
 from tests.support.node.three_nodes import SteppedCluster
 

@@ -19,9 +19,9 @@ from kvstore.core.transaction_messages import (
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import ClientRequest
 from kvstore.node.leader.group import log_retention
+from kvstore.node.leader.rows.memtable import ROW_OVERHEAD_BYTES
 from kvstore.node.leader.serving import spanning as spanning_requests
-from kvstore.node.leader.state.memtable import ROW_OVERHEAD_BYTES
-from kvstore.node.leader.state.state_machine import PartitionState
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.requests.messages import (
     Acks,
     AdminResult,

@@ -9,7 +9,8 @@ from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry
 from kvstore.core.transaction_messages import digest_of
-from kvstore.node.leader.state import gaps, mvcc_store, state_machine
+from kvstore.node.leader.rows import gaps, mvcc_store
+from kvstore.node.leader.state import partition_state as state_machine
 from tests.support.node.crashing_state import Replica
 from tests.support.node.partition_model import PartitionModel
 

@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.node.leader.state.memtable import ROW_OVERHEAD_BYTES, MemoryTable
-from kvstore.node.leader.state.row_format import Version
+from kvstore.node.leader.rows.memtable import ROW_OVERHEAD_BYTES, MemoryTable
+from kvstore.node.leader.rows.row_format import Version
 from kvstore.node.storage.amortized import DeferredFree
 
 KEYS = st.sampled_from([b"a", b"b", b"c", b"dd"])

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.core.errors import Corruption
-from kvstore.node.leader.state.row_format import (
+from kvstore.node.leader.rows.row_format import (
     BEHIND_MAX,
     behind_of,
     committed_of,

@@ -36,11 +36,12 @@ from kvstore.core.log_entries import (
     parts_of,
 )
 from kvstore.core.transaction_messages import Check, Decision, PrepareRequest, decode_logged
-from kvstore.node.leader.state import memtable, shared_state
-from kvstore.node.leader.state.flush import load_meta
-from kvstore.node.leader.state.mvcc_store import COLLECTED_ROWS_MIN
+from kvstore.node.leader.rows import memtable
+from kvstore.node.leader.rows.flush import load_meta
+from kvstore.node.leader.rows.mvcc_store import COLLECTED_ROWS_MIN
+from kvstore.node.leader.state import shared_state
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
-from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.node.storage.flush_scheduler import PIECE_ROWS_MAX
 from kvstore.storage.engine import DiskBatch

@@ -12,9 +12,10 @@ from kvstore.core.errors import HistoryGone
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import CLIENT_ID_MAX, Index, Term
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.node.leader.state import flush, gaps, state_machine
-from kvstore.node.leader.state.memtable import NEVER
-from kvstore.node.leader.state.mvcc_store import History, Row
+from kvstore.node.leader.rows import flush, gaps
+from kvstore.node.leader.rows.memtable import NEVER
+from kvstore.node.leader.rows.mvcc_store import History, Row
+from kvstore.node.leader.state import partition_state as state_machine
 from kvstore.node.storage import client_table
 from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.storage.engine import DiskBatch
@@ -63,7 +64,7 @@ class PartitionMachine(RuleBasedStateMachine):
         self.patch.setattr(client_table, "WINDOWS_MAX", windows)  # so few clients are remembered between flushes
         self.patch.setattr(state_machine, "RUN_WRITES", 2 + windows)
         self.patch.setattr(flush, "SLACK", slack)
-        self.patch.setattr("kvstore.node.leader.state.mvcc_store.LARGE_VALUE_BYTES", 0)
+        self.patch.setattr("kvstore.node.leader.rows.mvcc_store.LARGE_VALUE_BYTES", 0)
         self.patch.setattr(flush, "SUPERSEDED_ROWS_AT_ONCE", slack)
         self.patch.setattr(flush, "SUPERSEDED_BYTES_MAX", 1 + 20 * windows)
         self.patch.setattr(flush, "NEW_KEYS_MIN", 1 + windows)

@@ -20,7 +20,7 @@ from kvstore.core.transaction_messages import (
     PrepareRequest,
     RangeCheck,
 )
-from kvstore.node.leader.state import state_machine
+from kvstore.node.leader.state import partition_state as state_machine
 from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import HISTORY, table_range, value_prefix

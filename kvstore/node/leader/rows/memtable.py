@@ -25,7 +25,7 @@ from typing import Any, Final, NamedTuple
 from kvstore.core.commands import PutBatch
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import Run
-from kvstore.node.leader.state.row_format import Version
+from kvstore.node.leader.rows.row_format import Version
 from kvstore.node.storage.amortized import DeferredFree, SortedRuns
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import EXPIRY, expiry_key, table_range

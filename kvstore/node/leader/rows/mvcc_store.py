@@ -17,10 +17,10 @@ from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX, Stamp, last_stamp
 from kvstore.core.ids import Millis
 from kvstore.core.limits import MERGED_VALUES_BYTES_MAX, REQUEST_BYTES_MAX
 from kvstore.core.transaction_messages import digest_of
-from kvstore.node.leader.state.flush import AlteredSettings, load_meta
-from kvstore.node.leader.state.gaps import GapFinder, Gaps
-from kvstore.node.leader.state.memtable import NO_WRITES, MemoryTable, TtlIndex, expiry_of_row, key_of_row
-from kvstore.node.leader.state.row_format import (
+from kvstore.node.leader.rows.flush import AlteredSettings, load_meta
+from kvstore.node.leader.rows.gaps import GapFinder, Gaps
+from kvstore.node.leader.rows.memtable import NO_WRITES, MemoryTable, TtlIndex, expiry_of_row, key_of_row
+from kvstore.node.leader.rows.row_format import (
     BY_VALUE,
     DROPPED,
     Version,

@@ -55,8 +55,8 @@ from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import LOG_START, LogPosition
-from kvstore.node.leader.state.memtable import BufferedPuts, MemoryTable
-from kvstore.node.leader.state.row_format import (
+from kvstore.node.leader.rows.memtable import BufferedPuts, MemoryTable
+from kvstore.node.leader.rows.row_format import (
     BEHIND_MAX,
     DROPPED,
     behind_of,
@@ -72,7 +72,7 @@ from kvstore.storage.engine import DiskBatch, Engine, Reader
 from kvstore.storage.keys import expiry_key, history_key, history_keys, meta_key, value_prefix
 
 if TYPE_CHECKING:
-    from kvstore.node.leader.state.state_machine import PartitionState
+    from kvstore.node.leader.state.partition_state import PartitionState
 
 SLACK = 4
 COUNTED_VERSIONS_MAX = BEHIND_MAX // SLACK

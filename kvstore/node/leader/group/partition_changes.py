@@ -25,8 +25,8 @@ from kvstore.core.log_entries import (
     SealPartition,
     UnsealPartition,
 )
+from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
-from kvstore.node.leader.state.state_machine import PartitionState
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import MetadataView, Stage, partition_settings
 from kvstore.placement.keyspaces import Keyspace

@@ -9,7 +9,7 @@ from bisect import bisect_left, bisect_right
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from kvstore.node.leader.state.memtable import MemoryTable
+from kvstore.node.leader.rows.memtable import MemoryTable
 
 GAP_KEYS_MIN: Final = 32
 """Fewer keys are examined about as fast as a scan begins again behind them."""

@@ -54,7 +54,7 @@ from kvstore.txn.locks import LockTable, Prepared, PreparedLocks, TransactionId
 from kvstore.txn.validation import ValidationFailure, find_conflict, writes_of
 
 if TYPE_CHECKING:
-    from kvstore.node.leader.state.state_machine import PartitionState
+    from kvstore.node.leader.state.partition_state import PartitionState
 
 NO_PREPARED_LOCKS: Final = PreparedLocks()
 KEY_IS_LOCKED: Final = "another transaction has locked a key that this one writes; nothing was written: run it again"

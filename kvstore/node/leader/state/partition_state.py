@@ -43,12 +43,11 @@ from kvstore.core.transaction_messages import (
     TransactionBatch,
     decode_logged,
 )
+from kvstore.node.leader.rows.flush import AlteredSettings, Flush, PartitionMeta
+from kvstore.node.leader.rows.memtable import NO_WRITES, BufferedPuts, MemoryTable, columns_of
+from kvstore.node.leader.rows.mvcc_store import COLLECTED_ROWS_MIN, History, PartitionRows
 from kvstore.node.leader.state.edit_replies import EditReplies, KeptReply
-from kvstore.node.leader.state.flush import AlteredSettings, Flush, PartitionMeta
-from kvstore.node.leader.state.memtable import NO_WRITES, BufferedPuts, MemoryTable, columns_of
-from kvstore.node.leader.state.mvcc_store import COLLECTED_ROWS_MIN, History, PartitionRows
-from kvstore.node.leader.state.write_batches import apply_batch, redo_batch
-from kvstore.node.leader.txn.transactions import (
+from kvstore.node.leader.state.transactions import (
     OpenTransactions,
     apply_decision,
     apply_decision_forgotten,
@@ -56,6 +55,7 @@ from kvstore.node.leader.txn.transactions import (
     apply_prepare,
     redo_prepare,
 )
+from kvstore.node.leader.state.write_batches import apply_batch, redo_batch
 from kvstore.node.storage.amortized import DEFERRED_ENTRIES_MIN, DeferredFree
 from kvstore.node.storage.answers import Answer, Answers
 from kvstore.node.storage.client_table import PARTS_PER_ROW, ClientTable
