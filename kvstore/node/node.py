@@ -371,7 +371,9 @@ class Node:
             functions=self.functions,
             refused_peers=self.refused_peers,
         )
-        self._hand_over_member = HandOverMember(self, self._report_sender.send)
+        self._hand_over_member = HandOverMember(
+            self.me, self.replicas.host, self.flush_scheduler, self._report_sender.send
+        )
         self.ledger_hand_over = LedgerHandOver(
             self.ledger, self.engine, self.liveness, self.forwards.notify, lambda: self.ring
         )

@@ -81,11 +81,11 @@ def test_a_value_expires_everywhere_without_requests(cluster: SteppedCluster) ->
     cluster.run(written_at + 9_900 - cluster.now)
     assert all(host.raft.quiesced for host in hosts(cluster)), "nothing happens while it is there"
     before = states(cluster)[0].applied.index
-    assert all(state.read(b"0") is not None for state in states(cluster))
+    assert all(state.rows.read(b"0") is not None for state in states(cluster))
     cluster.run(1_500)
     assert len(states(cluster)) == 3
-    assert all(state.read(b"%d" % number) is None for state in states(cluster) for number in range(50))
-    assert all(state.read(KEY) is not None for state in states(cluster))
+    assert all(state.rows.read(b"%d" % number) is None for state in states(cluster) for number in range(50))
+    assert all(state.rows.read(KEY) is not None for state in states(cluster))
     assert before < states(cluster)[0].applied.index <= before + 3, "one entry is for many"
     cluster.run(10_000)
     assert all(host.raft.quiesced for host in hosts(cluster)), "it is quiet until the next one"
@@ -104,7 +104,7 @@ def test_expired_rows_and_their_index_leave_every_disk(cluster: SteppedCluster) 
         cluster.start(name)
     cluster.run(10_000)  # the new leader finds in the index which values need a log entry to expire
     assert not any(list(engine.scan(EXPIRY, b"f")) for engine in engines)
-    data = {state.data for state in states(cluster)}
+    data = {state.data_id for state in states(cluster)}
     rows = [key for engine in engines for key, _ in engine.scan(VALUE, b"w") if int.from_bytes(key[1:5], "big") in data]
     assert [key[5:] for key in rows] == [KEY] * 3
     assert all(state.expired_rows == 50 for state in states(cluster))
@@ -150,7 +150,7 @@ def test_conditions_and_deletes_are_judged_by_the_log(cluster: SteppedCluster) -
     assert write(cluster, KEY, 1_000, condition=Condition.ABSENT) == Status.WRITTEN
     assert write(cluster, KEY) == Status.WRITTEN, "a put without a ttl stays, whatever it replaces"
     cluster.run(5_000)
-    assert all(state.read(KEY) is not None for state in states(cluster))
+    assert all(state.rows.read(KEY) is not None for state in states(cluster))
 
 
 @pytest.mark.parametrize("ttl_ms", [-1, TTL_MS_MAX + 1])
@@ -175,7 +175,7 @@ def put(carts: Carts, at: NodeId, value: bytes, ttl_ms: int, context: dict[int, 
 
 def digests(carts: Carts) -> set[bytes]:
     found = [node.replicas.get(carts.group(KEY)) for node in carts.nodes.values()]
-    return {host.state.digest(KEY) for host in found if isinstance(host, LeaderlessPartition)}
+    return {host.state.rows.digest(KEY) for host in found if isinstance(host, LeaderlessPartition)}
 
 
 @pytest.mark.detects("expired-is-deleted")

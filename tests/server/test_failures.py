@@ -42,7 +42,7 @@ async def cluster(tmp_path: Path) -> AsyncIterator[InProcessCluster]:
 
 def is_flushed(cluster: InProcessCluster, name: str) -> bool:
     state = state_of(cluster, name)
-    return state is not None and state.read(b"key") is not None and all(
+    return state is not None and state.rows.read(b"key") is not None and all(
         host.state is not None and not host.state.is_flushing and not host.state.needs_flush
         for host in cluster.runtimes[name].node.replicas.all()
     )  # fmt: skip
@@ -55,7 +55,7 @@ def state_of(cluster: InProcessCluster, name: str):  # type: ignore[no-untyped-d
 
 
 def data_of(cluster: InProcessCluster, name: str) -> int:
-    return state_of(cluster, name).data
+    return state_of(cluster, name).data_id
 
 
 async def with_rotten_value(cluster: InProcessCluster, name: str) -> None:
@@ -155,7 +155,7 @@ def has_it(cluster: InProcessCluster, name: str) -> bool:
     if host is None or host.state is None or host.group_metadata.is_recovering:
         return False
     try:
-        return host.state.read(b"key") is not None
+        return host.state.rows.read(b"key") is not None
     except Corruption:
         return False
 

@@ -7,7 +7,7 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, return_fals
 from kvstore.node.backup import service
 from kvstore.node.leader.group.log_retention import SharedLogCompaction
 from kvstore.node.leader.state.carried_partitions import CarriedPartitions
-from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.leader.state.partition_flusher import PartitionFlusher
 from kvstore.node.requests import read_router
 from kvstore.storage.feed_archive import FeedArchive
 
@@ -38,7 +38,7 @@ RULES = (
     Rule(
         "retention-on-disk",
         "A feed stays retained after a restart and in a snapshot.",
-        replace_with(PartitionState, "_put_retention", do_nothing),
+        replace_with(PartitionFlusher, "put_retention", do_nothing),
     ),
     Rule(
         "retention-is-adopted",

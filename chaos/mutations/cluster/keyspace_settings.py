@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.backup.take import BackupRun
 from kvstore.core.log_entries import AlterPartition
-from kvstore.node.leader.rows.mvcc_store import History
+from kvstore.node.leader.rows.history import History
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.requests.messages import DropKeyspaceRequest
@@ -18,7 +18,7 @@ from kvstore.server.admin.alter_keyspace import KeyspaceAlteration
 def _collect_by_new_history(alter: Callable[..., bool]) -> Callable[..., bool]:
     def broken(self: PartitionState, stamp: int, change: AlterPartition) -> bool:
         has_effect = alter(self, stamp, change)
-        self._flushed_history = self._history
+        self.rows.flushed_history = self.rows.history
         return has_effect
 
     return broken

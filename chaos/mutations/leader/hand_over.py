@@ -9,13 +9,15 @@ from chaos.mutations.patching import Rule, combine, do_nothing, replace_with, wr
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import GroupId
 from kvstore.core.log_entries import AdoptPartition, Seal
-from kvstore.node.leader.group.hand_over import SealedRows
-from kvstore.node.leader.group.partition_changes import PartitionChanges, SharedPartitionChanges
+from kvstore.node.leader.group.partition_changes import PartitionChanges
 from kvstore.node.leader.group.partition_group import PartitionGroup
+from kvstore.node.leader.group.shared_changes import SharedPartitionChanges
 from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.level1.group import SinglePartitionGroup
+from kvstore.node.leader.level1.sealed_rows import Level1SealedRows
 from kvstore.node.leader.serving import partition
 from kvstore.node.leader.serving.reads import LeaderPartitionReads
-from kvstore.node.leader.state import partition_state as state_machine
+from kvstore.node.leader.state import partition_flusher
 from kvstore.node.leader.state.carried_partitions import CarriedPartitions
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
@@ -28,7 +30,7 @@ def _write_while_sealing(self: PartitionChanges, partition: GroupId, state: Part
     return state is not None
 
 
-def _ignore_seal(self: PartitionGroup, partition: GroupId) -> PartitionState | None:
+def _ignore_seal(self: PartitionGroup, partition: GroupId) -> object:
     return self._state.partition(partition) if isinstance(self._state, SharedState) else self._state
 
 
@@ -79,12 +81,12 @@ RULES = (
     Rule(
         "seal-on-disk",
         "A seal is written with the rows, and outlives a restart.",
-        replace_with(state_machine, "put_seal", do_nothing),
+        replace_with(partition_flusher, "put_seal", do_nothing),
     ),
     Rule(
         "adopt-what-is-flushed",
         "A partition is handed over only after its rows are complete on disk.",
-        combine(*(replace_with(kind, "flushed_seal", _unflushed_seal) for kind in (PartitionGroup, SharedGroup))),
+        combine(*(replace_with(kind, "flushed_seal", _unflushed_seal) for kind in (SinglePartitionGroup, SharedGroup))),
     ),
     Rule(
         "unseal-only-what-is-cancelled",
@@ -104,7 +106,7 @@ RULES = (
     Rule(
         "adopted-rows-leave-the-source",
         "The source group of a hand-over loses the data id when the target takes it.",
-        replace_with(SealedRows, "take", do_nothing),
+        replace_with(Level1SealedRows, "take", do_nothing),
     ),
     Rule(
         "adoption-rewrites-the-index",

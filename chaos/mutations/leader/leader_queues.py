@@ -8,7 +8,6 @@ from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.client.transactions import lock_turn
 from kvstore.node.leader.group.apply_budget import ApplyBudget, may_take_long
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
-from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
 from kvstore.node.replicas.registry import WriteGathering
 from kvstore.txn.lock_queue import LockQueue
@@ -41,10 +40,10 @@ def _prefer_cached_stamp(stamp_of: Function) -> Function:
     return lambda self, key: self._large_stamps.get(key) or stamp_of(self, key)
 
 
-def _keep_cached_stamps(begin_flush: Function) -> Function:
+def _keep_cached_stamps(freeze: Function) -> Function:
     def broken(self: PartitionRows, *arguments: Any) -> Any:
         stamps = dict(self._large_stamps)
-        flush = begin_flush(self, *arguments)
+        flush = freeze(self, *arguments)
         self._large_stamps = stamps
         return flush
 
@@ -93,6 +92,6 @@ RULES = (
     Rule(
         "cached-stamps-end-with-flushes",
         "The cached stamps of large values are dropped when a flush begins.",
-        wrap_with(PartitionState, "begin_flush", _keep_cached_stamps),
+        wrap_with(PartitionRows, "freeze", _keep_cached_stamps),
     ),
 )

@@ -6,7 +6,7 @@ from typing import Any
 from chaos.mutations.patching import Rule, replace_with, wrap_with
 from kvstore.core.ids import GroupId, Index, Millis
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.node.leader.group.log_retention import LogCompaction
+from kvstore.node.replicas.log_compaction import LogCompaction
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.disk_space import DiskSpace, needs_disk_space
 from kvstore.replication.raft import append as append_module

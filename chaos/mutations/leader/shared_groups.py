@@ -9,10 +9,11 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, return_true
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import GroupEntry, LogPosition, OpenPartitions
 from kvstore.node.leader.group.shared_group import SharedGroup
-from kvstore.node.leader.state import shared_state, transactions
+from kvstore.node.leader.state import joint_transactions, shared_entry
+from kvstore.node.leader.state.joint_transactions import JointShare
 from kvstore.node.leader.state.partition_state import PartitionState
-from kvstore.node.leader.state.shared_state import SharedEntry, SharedState
-from kvstore.node.leader.state.transactions import JointShare
+from kvstore.node.leader.state.shared_entry import SharedEntry
+from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.client_table import ClientTable
 from kvstore.node.storage.state_store import StateStore
@@ -24,7 +25,7 @@ from kvstore.storage.engine import DiskBatch
 def _write_group_row_first(flush_slice: Callable[..., int]) -> Callable[..., int]:
     def broken(self: SharedState, batch: DiskBatch, rows_max: int) -> int:
         if self._flush is not None:
-            self._flush.after.put(batch, self.data)
+            self._flush.after.put(batch, self.data_id)
         return flush_slice(self, batch, rows_max)
 
     return broken
@@ -50,7 +51,7 @@ def _apply_again(partition: Callable[..., Any]) -> Callable[..., Any]:
     def broken(self: SharedState, number: GroupId) -> PartitionState | None:
         state: PartitionState | None = partition(self, number)
         if state is not None and state.has_applied(self.applied.index + 1):
-            state.applied = LogPosition(self.applied.term, Index(self.applied.index + state.offset))
+            state.rows.applied = LogPosition(self.applied.term, Index(self.applied.index + state.offset))
         return state
 
     return broken
@@ -70,7 +71,7 @@ def _forget_received(keep_partitions: Callable[..., Any]) -> Callable[..., Any]:
 
 def _decide_again(shares: list[JointShare], decided: JointShare) -> list[Any]:
     rest = [each for each in shares if not each.is_ahead and not each.state.is_redoing]
-    return transactions.apply_together(rest) if rest else []
+    return joint_transactions.apply_together(rest) if rest else []
 
 
 def _decide_separately(apply_together: Callable[..., list[Any]]) -> Callable[..., list[Any]]:
@@ -121,7 +122,7 @@ RULES = (
     Rule(
         "joint-outcome-is-recorded",
         "A transaction that is applied again has the outcome that partitions ahead have recorded.",
-        replace_with(transactions, "_redo_together", _decide_again),
+        replace_with(joint_transactions, "_redo_together", _decide_again),
         mode="transactions",
     ),
     Rule(
@@ -137,7 +138,7 @@ RULES = (
     Rule(
         "all-shares-or-none",
         "A transaction over several partitions of a group is written in all of them or in none.",
-        wrap_with(shared_state, "apply_together", _decide_separately),
+        wrap_with(shared_entry, "apply_together", _decide_separately),
         mode="transactions",
     ),
 )

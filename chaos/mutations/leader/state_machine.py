@@ -7,12 +7,15 @@ from chaos.mutations.patching import Rule, do_nothing, replace_with, return_fals
 from kvstore.core.commands import WriteBatch
 from kvstore.core.ids import Index, Millis
 from kvstore.node.leader.group.partition_group import PartitionGroup
-from kvstore.node.leader.rows.flush import Flush, PartitionMeta
-from kvstore.node.leader.rows.memtable import NEVER, TtlIndex
+from kvstore.node.leader.rows.expiry import NEVER, TtlIndex
+from kvstore.node.leader.rows.flush import Flush
+from kvstore.node.leader.rows.meta_rows import PartitionMeta
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
+from kvstore.node.leader.rows.reclaimer import Reclaimer
 from kvstore.node.leader.serving import read_results
 from kvstore.node.leader.state import write_batches
 from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.node import Node
 from kvstore.node.requests.forwards import Forwards
@@ -36,7 +39,7 @@ def _write_index_first(next_slice: Callable[..., int]) -> Callable[..., int]:
     def broken(self: Flush, batch: DiskBatch, *limits: int) -> int:
         rows = next_slice(self, batch, *limits)
         if not self.is_done:
-            self.after.put(batch, self._data)
+            self.after.put(batch, self._data_id)
         return rows
 
     return broken
@@ -49,26 +52,27 @@ def _discard_rows(flush_slice: Callable[..., int]) -> Callable[..., int]:
 def _forget_redo(init: Callable[..., None]) -> Callable[..., None]:
     def broken(self: PartitionState, *args: Any, **options: Any) -> None:
         init(self, *args, **options)
-        self._meta = self._meta._replace(redo_until=Index(0))
+        self.rows.meta = self.rows.meta._replace(redo_until=Index(0))
 
     return broken
 
 
 def _use_local_clock(finish: Callable[..., bool]) -> Callable[..., bool]:
     def broken(self: PartitionGroup, out: StepOutput, *, may_propose: bool) -> bool:
-        if self.state is not None:
-            self.state.log_time = max(self.state.log_time, out.now.wall)
+        state = self.state.rows if isinstance(self.state, PartitionState) else self.state
+        if isinstance(state, PartitionRows | SharedState):
+            state.log_time = max(state.log_time, out.now.wall)
         return finish(self, out, may_propose=may_propose)
 
     return broken
 
 
 def _remove_unflushed(remove: Callable[..., None]) -> Callable[..., None]:
-    def broken(self: PartitionState, *args: Any, **kwargs: Any) -> None:
-        meta = self._meta
-        self._meta = PartitionMeta(meta.applied, self.stamp, meta.redo_until)
+    def broken(self: Reclaimer, *args: Any, **kwargs: Any) -> None:
+        meta = self._rows.meta
+        self._rows.meta = PartitionMeta(meta.applied, self._rows.stamp, meta.redo_until)
         remove(self, *args, **kwargs)
-        self._meta = meta
+        self._rows.meta = meta
 
     return broken
 
@@ -155,7 +159,7 @@ RULES = (
     Rule(
         "expired-rows-wait",
         "An expired row is removed only when no entry decided before its expiry can be applied again.",
-        wrap_with(PartitionRows, "remove_expired", _remove_unflushed),
+        wrap_with(Reclaimer, "remove_expired", _remove_unflushed),
     ),
     Rule(
         "opening-is-written",

@@ -3,7 +3,7 @@
 from chaos.mutations.patching import Rule, replace_with, return_false
 from kvstore.client.transactions.acquisition import Acquisition
 from kvstore.client.transactions.read_write_set import ReadWriteSet
-from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.leader.rows.mvcc_store import PartitionRows
 
 RULES = (
     Rule(
@@ -15,7 +15,7 @@ RULES = (
     Rule(
         "expired-reads-wait",
         "A value that a prepared transaction has read is not reported as expired before the decision.",
-        replace_with(PartitionState, "expired_reads", lambda self: set()),
+        replace_with(PartitionRows, "expired_reads", lambda self, locks: set()),
         mode="transactions",
     ),
     Rule(

@@ -11,14 +11,15 @@ from kvstore.client.transactions.requests import SharedCall, TransactionEnd
 from kvstore.core.commands import Result, Status, StoredValue
 from kvstore.core.errors import TransactionConflict
 from kvstore.core.transaction_messages import DecisionQuery, LockRequest, LogBatch, PrepareRequest
-from kvstore.node.leader.group.proposals import ClosedTimestamps, Proposals
+from kvstore.node.leader.group.closed_timestamps import ClosedTimestamps
+from kvstore.node.leader.group.proposals import Proposals
 from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.serving import partition, reads, spanning
+from kvstore.node.leader.serving.admission import KEY_IS_LOCKED
 from kvstore.node.leader.serving.partition import LeaderPartition
-from kvstore.node.leader.state import partition_state as state_machine
-from kvstore.node.leader.state import transactions
+from kvstore.node.leader.state import apply_batches, shared_entry, transactions
+from kvstore.node.leader.state.open_transactions import OpenTransactions
 from kvstore.node.leader.state.partition_state import PartitionState
-from kvstore.node.leader.state.transactions import OpenTransactions
 from kvstore.node.leader.txn import joint_commit
 from kvstore.node.storage.answers import Answer
 from kvstore.node.storage.client_table import ClientTable
@@ -105,25 +106,25 @@ def _drop_earlier_attempts(alone: Callable[..., TransactionEnd]) -> Callable[...
     return broken
 
 
-def _admit_everything(shares: Any, unlocked: Any) -> bool:
-    return all(number in unlocked for number in shares)
+def _admit_everything(out: Any, shares: Any, partitions: Any) -> bool:
+    return all(number in partitions for number in shares)
 
 
 def _ignore_writes(self: LeaderPartition, state: PartitionState, key: bytes, lock: LockRequest) -> bool:
     return self.admission.locks.is_free(lock, key)
 
 
-def _move_stamp_early(apply_batches: Callable[..., Any]) -> Callable[..., Any]:
+def _move_stamp_early(apply: Callable[..., Any]) -> Callable[..., Any]:
     def broken(self: PartitionState, index: int, stamp: int, batches: list[LogBatch]) -> Any:
-        answers = apply_batches(self, index, stamp, batches)
-        self.stamp = stamp + sum(map(len, batches))
+        answers = apply(self, index, stamp, batches)
+        self.rows.stamp = stamp + sum(map(len, batches))
         return answers
 
     return broken
 
 
 def _refuse_from_memory(self: LeaderPartition, out: Any, handle: int, *_: Any) -> None:
-    self.fail(out, [handle], TransactionConflict(transactions.KEY_IS_LOCKED))
+    self.fail(out, [handle], TransactionConflict(KEY_IS_LOCKED))
 
 
 def _rule(name: str, description: str, broken: Any) -> Rule:
@@ -174,7 +175,7 @@ RULES = (
     _rule(
         "inquiries-decide",
         "A transaction that the anchor reports as not committed never commits.",
-        replace_with(state_machine, "apply_decision_query", _answer_without_record),
+        replace_with(apply_batches, "apply_decision_query", _answer_without_record),
     ),
     _rule(
         "transactions-once",
@@ -249,12 +250,12 @@ RULES = (
     _rule(
         "batched-commits-are-admitted",
         "A commit in a batch gets a stamp after its snapshot, like one that is sent alone.",
-        replace_with(joint_commit, "_is_usual", _admit_everything),
+        replace_with(joint_commit, "_try_to_admit", _admit_everything),
     ),
     _rule(
         "stamp-moves-between-entries",
         "Every replica validates the transactions of an entry with the stamp of the previous entry.",
-        wrap_with(PartitionState, "apply_batches", _move_stamp_early),
+        wrap_with(shared_entry, "apply_batches", _move_stamp_early),
     ),
     _rule(
         "checks-at-the-entrys-time",

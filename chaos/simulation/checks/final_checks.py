@@ -378,7 +378,7 @@ class LeaderFinalChecks(FinalChecks):
             wall = machine.wall_at(self._cluster.now)
             partitions = machine.node.replicas.leader_partitions() if machine.node is not None else ()
             states = [partition.state for partition in partitions]
-            ahead = max(ahead, *(state.log_time - wall for state in states if state is not None), 0)
+            ahead = max(ahead, *(state.rows.log_time - wall for state in states if state is not None), 0)
         return ahead * MILLI
 
     def _write_expiring(self, group: GroupId) -> None:
@@ -398,7 +398,7 @@ class LeaderFinalChecks(FinalChecks):
             for machine in self._cluster.up()
             if machine.node is not None and isinstance(host := machine.node.replicas.get(group), LeaderPartition)
         ]
-        return any(state is None or state.read(key.encode()) is not None for state in states)
+        return any(state is None or state.rows.read(key.encode()) is not None for state in states)
 
 
 def _hands_over(machine: Machine) -> bool:

@@ -48,7 +48,7 @@ from kvstore.core.transaction_messages import (
 )
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.effects import Effects
-from kvstore.node.leader.rows.flush import load_meta
+from kvstore.node.leader.rows.meta_rows import load_meta
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
@@ -227,7 +227,7 @@ class Invariants:
         if isinstance(state, PartitionState) and not machine.has_bit_rot:
             # An interrupted flush has written some rows too early: the rows match the index again when it has been
             # repeated.
-            seen.consistent_from = max(begun, load_meta(machine.disk.engine, state.data).redo_until)
+            seen.consistent_from = max(begun, load_meta(machine.disk.engine, state.data_id).redo_until)
         if isinstance(state, SharedState) and not machine.has_bit_rot:
             until = [
                 (load_meta(machine.disk.engine, row.data_id).redo_until, row.offset)
@@ -589,7 +589,7 @@ def check_state(oracle: GroupOracle, state: PartitionState, name: str, check: st
         return  # its position may be one that the next group uses, too; the rows are checked there
     try:
         _check_outcomes(oracle, state, name)
-        rows, _ = state.page(b"", b"", 0, 1 << 40, False)
+        rows, _ = state.rows.page(b"", b"", 0, 1 << 40, False)
     except Corruption as error:
         raise Violation(check, f"group {oracle.group}: {name} cannot read its state: {error}") from error
     expected = oracle.rows(state.applied.index)

@@ -48,7 +48,8 @@ from kvstore.core.log_entries import (
     has_commands,
 )
 from kvstore.core.transaction_messages import PrepareRequest, decode_logged
-from kvstore.node.leader.rows.mvcc_store import History, PageRow, Row
+from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.rows.mvcc_store import PageRow, Row
 from kvstore.node.leader.rows.row_format import Version
 
 Result = tuple[int, int]

@@ -47,7 +47,7 @@ class RaftSource(Source):
             state is None or group_state is None or not partition.carrier.is_healthy
         ):  # without a leader it may fall far behind
             raise NotReady(f"the replica on {me} has no leader, or is catching up with it")
-        if not state.is_consistent or state.has_applied(group_state.applied.index + 1):
+        if not state.rows.is_consistent or state.has_applied(group_state.applied.index + 1):
             raise catching_up(me)
         super().__init__(me, {LOG: state.applied.index}, state.stamp)
         self._partition = partition
@@ -55,7 +55,7 @@ class RaftSource(Source):
         self._writes = ExecutedWrites(partition, me, place, reader)
 
     def _rows(self, start: bytes, end: bytes, bytes_max: int) -> tuple[Sequence[Any], bytes]:
-        return self._state.page(start, end, 0, bytes_max, keys_only=False, may_be_empty=True)
+        return self._state.rows.page(start, end, 0, bytes_max, keys_only=False, may_be_empty=True)
 
     def log(self, after: bytes) -> BackupAnswer:
         self.check_applied(after)
@@ -149,7 +149,7 @@ class ExecutedWrites(LogFeed):
         """
         if not self._may_be_forgotten(answer, stamp):
             return answer is not None and answer[STATUS] == _WRITTEN and answer[STAMP] == stamp
-        newest = self._state.row_stamp(key)
+        newest = self._state.rows.row_stamp(key)
         if not 0 < newest <= stamp:
             raise FeedCompacted("it is not known any more which writes of the log were executed")
         return newest == stamp

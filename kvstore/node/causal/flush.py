@@ -9,7 +9,7 @@ it, as `redo_until`: a replay of the log must merge the entries up to there with
 """
 
 from kvstore.core.checksummed import with_checksum
-from kvstore.node.leader.rows.flush import PartitionMeta
+from kvstore.node.leader.rows.meta_rows import PartitionMeta
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import value_prefix
 

@@ -29,7 +29,7 @@ from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.log_entries import LogPosition
 from kvstore.node.causal.flush import CausalFlush
 from kvstore.node.causal.operations import RecentOperations
-from kvstore.node.leader.rows.flush import PartitionMeta, load_meta
+from kvstore.node.leader.rows.meta_rows import PartitionMeta, load_meta
 from kvstore.node.storage.amortized import DeferredFree, SortedRuns
 from kvstore.node.storage.client_table import PARTS_PER_ROW, ClientTable
 from kvstore.placement.hashing import key_hash, record_digest

@@ -35,33 +35,33 @@ class ExpiryFeed(LogFeed):
         super().check(now)
         if not self.partition.carrier.carries_partitions:
             raise NotYetAvailable("expirations need format level 2, and a keyspace that has moved to shared groups")
-        if not self._state.keeps_history:
+        if not self._state.rows.keeps_history:
             raise InvalidRequest("expirations need a keyspace that keeps history: `keyspace alter` can set it")
 
     @property
     def next_expiry(self) -> Millis:
         """The time of the log from which on there may be a change without a write."""
-        return self._state.next_expiry()
+        return self._state.rows.next_expiry()
 
     @property
     def end_position(self) -> Context:
-        return ExpiryMark(self._state.log_time).added_to(super().end_position)
+        return ExpiryMark(self._state.rows.log_time).added_to(super().end_position)
 
     def mark_of(self, position: Context) -> ExpiryMark:
         """Raises InvalidRequest."""
-        return ExpiryMark.of(position, self._state.log_time)
+        return ExpiryMark.of(position, self._state.rows.log_time)
 
     def after(self, position: Context) -> Iterator[ChangeBatch]:
         state = self._state
         mark = self.mark_of(position)
-        if mark < ExpiryMark(state.removed_expiry):
+        if mark < ExpiryMark(state.rows.removed_expiry):
             raise FeedCompacted("values have expired since the cursor, and are older than the keyspace's history")
         for batch in super().after(position):
             expired = [row for _, change in batch.rows for row in self._expired_before(change, mark)]
             reached = mark.added_to(decode_context(batch.position))
             yield batch._replace(position=encode_context(reached), rows=expired + batch.rows)
         end = super().end_position
-        for expires, key, stamp in state.expired_after(*mark):
+        for expires, key, stamp in state.rows.expired_after(*mark):
             reached = ExpiryMark(expires, key).added_to(end)
             yield ChangeBatch(encode_context(reached), expires << COUNTER_BITS, [_row_of(key, stamp, expires)])
 
@@ -70,7 +70,7 @@ class ExpiryFeed(LogFeed):
         if row is UNKNOWN_CHANGE:
             return
         change = _CHANGES.decode(row)
-        stamp, _, expires = self._state.version_before(change.key, change.stamp) or (0, None, 0)
+        stamp, _, expires = self._state.rows.version_before(change.key, change.stamp) or (0, None, 0)
         if 0 < expires <= change.stamp >> COUNTER_BITS and ExpiryMark(expires, change.key) > mark:
             yield _row_of(change.key, stamp, expires)
 

@@ -40,7 +40,7 @@ from kvstore.node.feeds.decoded_entries import DecodedEntries
 from kvstore.node.feeds.feed import LogOffset
 from kvstore.node.feeds.later_removals import LaterRemovals, SearchPaused
 from kvstore.node.feeds.log_reader import LogReader, StretchEnd
-from kvstore.node.leader.group.log_retention import archived_writes_after
+from kvstore.node.leader.group.archiving import archived_writes_after
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.requests.messages import Receipt
@@ -238,7 +238,7 @@ class LogFeed:
         answer = self._state.client_table.recorded(batch.client, command.sequence)
         if not self._may_be_forgotten(answer, stamp):
             return answer is not None and answer[STATUS] == _WRITTEN and answer[STAMP] == stamp
-        newest = next((written_at for written_at, _, _ in self._state.versions_of(command.key)), 0)
+        newest = next((written_at for written_at, _, _ in self._state.rows.versions_of(command.key)), 0)
         if newest == stamp or 0 < newest < stamp:
             return newest == stamp
         if batch.atomic or command.condition != Condition.NONE or command.kind == Kind.EDIT:
@@ -276,7 +276,7 @@ class LogFeed:
 
     def _may_have_version(self, key: bytes, stamp: int) -> bool:
         """Return whether the key has or may have had a version with this stamp. In doubt the change is sent again."""
-        stamps = [written_at for written_at, _, _ in self._state.versions_of(key)]
+        stamps = [written_at for written_at, _, _ in self._state.rows.versions_of(key)]
         return stamp in stamps or not stamps or min(stamps) > stamp
 
     def _change(self, command: Command, stamp: int, wall: Millis, client: int, sequence: int) -> FeedChange:
@@ -285,6 +285,6 @@ class LogFeed:
         """
         if command.is_put:
             return FeedChange(command.key, stamp, command.value, command.expiry(wall), client, sequence)
-        version = None if command.kind == Kind.DELETE else self._state.version_from(command.key, stamp)
+        version = None if command.kind == Kind.DELETE else self._state.rows.version_from(command.key, stamp)
         _, value, expires = version or (0, None, 0)
         return FeedChange(command.key, stamp, value, expires, client, sequence)

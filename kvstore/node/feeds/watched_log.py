@@ -16,7 +16,7 @@ from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import Entry, decode_entry, has_commands
 from kvstore.node.feeds.log_reader import LogReader
 from kvstore.node.leader.group.shared_group import SharedGroup
-from kvstore.node.leader.state.carried_partitions import ExpiryQueue
+from kvstore.node.leader.rows.expiry import ExpiryQueue
 
 ENTRIES_MAX: Final = 256
 """After more new entries, as after a time without waiting requests, all partitions are visited."""

@@ -19,7 +19,6 @@ from kvstore.core.errors import Corruption, KvError, NoLeader, NotLeader, Outcom
 from kvstore.core.ids import METADATA_GROUP, ClusterId, Index, Millis, NodeId, Term, TimelineId
 from kvstore.core.log_entries import GROUPS_LEVEL, Entry
 from kvstore.node.config import LimitsConfig
-from kvstore.node.leader.group.log_retention import LogLimits
 from kvstore.node.metadata.commands.access import ChangeAccess
 from kvstore.node.metadata.commands.apply import Change, encode_change
 from kvstore.node.metadata.commands.cluster import FormCluster, RaiseLevel
@@ -30,6 +29,7 @@ from kvstore.node.metadata.keyspace_planning import with_defaults
 from kvstore.node.metadata.request_planning import plan_request
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE, Metadata, is_being_founded
 from kvstore.node.metadata.state_machine import MetadataState, level_of_row
+from kvstore.node.replicas.log_compaction import LogLimits
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.requests.handles import NO_HANDLE
 from kvstore.node.requests.messages import AdminResult, Answer, ChangeRequest, CreateKeyspaceRequest, Failure

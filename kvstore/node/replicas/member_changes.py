@@ -1,4 +1,8 @@
-"""The part of a Raft group's leader in a change of its replicas (`placement/replica_change.py`).
+"""Moves a Raft group to other nodes: its leader logs the members that each step of the change requires.
+
+The metadata group (group 0) decides the steps, and begins the next one when `drive` reports that the present one is
+done. A *learner* gets the log and does not vote; a *joint* configuration needs majorities of both the old and the new
+voters. In each step the leader
 
     preparing    does nothing. Each new node confirms that it has opened the replica of this change. Before that it may
                  have one from an earlier time, which would catch up, be promoted, and then be deleted
@@ -14,18 +18,15 @@ If the new voters have no living majority, "switching" logs the members without 
 configuration. Both have the same version, so only one of them is committed, and the confirmation names which.
 """
 
-from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Iterable
 
-from kvstore.core.ids import METADATA_GROUP, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import RAFT_ABANDONED, RAFT_PREPARING, Progress, ReplicaChange, ReplicaSet
 from kvstore.replication.raft import membership
 from kvstore.replication.raft.configuration import Membership
-from kvstore.replication.raft.effects import ChangeRequested, PreferenceChanged
-
-if TYPE_CHECKING:
-    from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.replication.raft.effects import ChangeRequested, Effects, Event, PreferenceChanged
+from kvstore.replication.raft.replica import RaftReplica
 
 MemberChange = tuple[NodeId, Membership]
 
@@ -53,10 +54,12 @@ def preference_of(group: int, replica_set: ReplicaSet, unfit: frozenset[NodeId])
 class MemberChanges:
     """Logs nothing unless this replica leads."""
 
-    def __init__(self, group: "RaftGroup") -> None:
-        self._group, self._raft = group, group.raft
+    def __init__(self, group: GroupId, raft: RaftReplica, step_replica: Callable[[StepOutput, Event], Effects]) -> None:
+        self._group = group
+        self._raft = raft
+        self._step_replica = step_replica
 
-    def drive(self, out: StepOutput, change: ReplicaChange) -> Progress | None:
+    def drive(self, out: StepOutput, change: ReplicaChange, dead: frozenset[NodeId]) -> Progress | None:
         """Log what the present step lacks, and return how far it is."""
         if change.present_step == RAFT_PREPARING:
             return Progress(True)
@@ -66,8 +69,8 @@ class MemberChanges:
             return Progress(False, "a recovery has forced this voter, and is incomplete: run `cluster recover` again")
         version = version_of(change)
         if self._raft.configurations.latest.version < version:
-            changes, joint = self._changes_of(change)
-            self._group.step_replica(out, ChangeRequested(tuple(changes), joint, version))
+            changes, joint = self._changes_of(change, dead)
+            self._step_replica(out, ChangeRequested(tuple(changes), joint, version))
         waits_for = self._waits_for(change)
         is_abandoned = change.is_last_step and not waits_for and set(self._raft.voters) != set(change.after)
         return Progress(not waits_for, waits_for, value=RAFT_ABANDONED if is_abandoned else b"")
@@ -80,11 +83,11 @@ class MemberChanges:
         changes += [(node, Membership.REMOVED) for node in present.learners if node not in wanted]
         if changes:
             version = self._raft.configurations.latest.version
-            self._group.step_replica(out, ChangeRequested(tuple(changes), version=version))
+            self._step_replica(out, ChangeRequested(tuple(changes), version=version))
 
-    def _changes_of(self, change: ReplicaChange) -> tuple[list[MemberChange], bool]:
+    def _changes_of(self, change: ReplicaChange, dead: frozenset[NodeId]) -> tuple[list[MemberChange], bool]:
         """Return the changes of the present step, and whether they need a joint configuration."""
-        if change.is_cancelled or (change.is_last_step and change.lacks_new_majority(self._group.replica_set.dead)):
+        if change.is_cancelled or (change.is_last_step and change.lacks_new_majority(dead)):
             return [(node, self._without_replica) for node in change.arriving], False
         if not change.is_last_step:
             return [(node, Membership.LEARNER) for node in change.arriving], False
@@ -98,11 +101,12 @@ class MemberChanges:
     @property
     def _without_replica(self) -> Membership:
         """Every node follows the log of group 0."""
-        return Membership.LEARNER if self._group.group == METADATA_GROUP else Membership.REMOVED
+        return Membership.LEARNER if self._group == METADATA_GROUP else Membership.REMOVED
 
     def _waits_for(self, change: ReplicaChange) -> str:
         """Return why the present step is not complete; empty if it is."""
-        raft, version = self._raft, version_of(change)
+        raft = self._raft
+        version = version_of(change)
         latest = raft.configurations.latest
         if latest.version > version:
             return "the group is in a later step already"
@@ -122,7 +126,8 @@ class MemberChanges:
 
     def _behind(self, nodes: Iterable[NodeId]) -> str:
         """Describe those of these nodes that have not caught up."""
-        raft, reasons = self._raft, []
+        raft = self._raft
+        reasons = []
         for each in raft.followers():
             if each.peer not in nodes or membership.has_caught_up(raft, each.peer):
                 continue

@@ -1,7 +1,12 @@
-"""A Raft replica inside a node, with its rows on disk and the state machine that it feeds.
+"""Connects a Raft replica, which does no I/O, to the node's disk, its peers and a state machine.
 
-The replica's effects become rows in the batch and messages in the frames of the node's step. Committed entries are
-applied by the two subclasses: `partition_group.py` and `kvstore/node/metadata/group.py`.
+The node passes it messages, timers and completed disk writes. `step_replica` turns the replica's effects into rows and
+messages in `out`, the output of the node's step. Subclasses apply the committed entries: `PartitionGroup` those with
+the keys of users, and `MetadataGroup` those that describe the cluster.
+
+Applied entries stay in memory until a *flush* writes them, in *slices* of one commit each. The log may be cut after
+that. A follower that needs entries which were cut gets a snapshot, in chunks; its *mark* is the log position that it
+stands for.
 """
 
 from typing import Protocol
@@ -10,7 +15,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import Entry, LogPosition
 from kvstore.core.voter_status import VoterStatus
-from kvstore.node.leader.group.log_retention import LogCompaction, LogLimits
+from kvstore.node.replicas.log_compaction import LogCompaction, LogLimits
 from kvstore.node.replicas.member_changes import MemberChanges, preference_of
 from kvstore.node.snapshots.parts import Part
 from kvstore.node.snapshots.receiver import SnapshotReceiver
@@ -37,10 +42,10 @@ from kvstore.storage.group_metadata import NO_DATA, GroupMetadata, put_metadata
 
 
 class StateMachine(Protocol):
-    """Interface of both kinds of state machines."""
+    """What a group needs to flush its state machine."""
 
-    applied: LogPosition
-
+    @property
+    def applied(self) -> LogPosition: ...
     @property
     def flushed(self) -> LogPosition: ...
     @property
@@ -59,7 +64,7 @@ class StateMachine(Protocol):
 
 
 class RaftGroup:
-    """Common part of both kinds of groups: executes the effects of the replica, and flushes the state."""
+    """Executes the effects of the replica, and flushes the state."""
 
     def __init__(
         self,
@@ -68,14 +73,19 @@ class RaftGroup:
         group_metadata: GroupMetadata,
         snapshots: SnapshotStore,
         limits: LogLimits,
+        receiver: SnapshotReceiver | None = None,
     ) -> None:
-        self.group, self.raft, self.group_metadata = group, raft, group_metadata
+        self.group = group
+        self.raft = raft
+        self.group_metadata = group_metadata
         self._snapshots = snapshots
         if group_metadata.staging:
-            mark, cursor = group_metadata.staging_mark, group_metadata.staging_cursor
+            mark = group_metadata.staging_mark
+            cursor = group_metadata.staging_cursor
             raft.incoming_snapshot = IncomingSnapshot(mark, raft.term, cursor)
-        self.compaction, self.receiver = LogCompaction(self, limits), SnapshotReceiver(group, snapshots)
-        self.members = MemberChanges(self)
+        self.compaction = self._create_compaction(limits)
+        self.receiver = receiver or SnapshotReceiver(group, snapshots)
+        self.members = MemberChanges(group, raft, self.step_replica)
         self.voters: tuple[NodeId, ...] = ()
         self.unfit_to_lead: frozenset[NodeId] = frozenset()
         """The nodes with bad disks (`storage/disk_health.py`)."""
@@ -100,6 +110,9 @@ class RaftGroup:
     def state(self) -> StateMachine | None:
         """The state machine; None while a snapshot is being installed."""
         raise NotImplementedError
+
+    def _create_compaction(self, limits: LogLimits) -> LogCompaction:
+        return LogCompaction(self, limits)
 
     def _open_state(self) -> None:
         """Open the state with the rows of `self.group_metadata.data_id`."""
@@ -152,7 +165,8 @@ class RaftGroup:
         if effects.committed and self.state is not None:
             self._on_committed(out, effects.committed)
         if effects.contradiction is not None:
-            first, log = effects.contradiction.first, self.raft.log
+            first = effects.contradiction.first
+            log = self.raft.log
             self._on_contradiction(out, None if first is None else log.between(Index(first - 1), log.last.index))
             self._drop_state()
         if effects.reads_ready or effects.reads_failed:
@@ -169,7 +183,8 @@ class RaftGroup:
 
     def _set_alarm(self, alarm: Millis | None) -> None:
         """Set the time for other work. `wake_at` is the earlier one of this and the replica's."""
-        self._alarm, self.wake_at = alarm, self._replica_wake_at
+        self._alarm = alarm
+        self.wake_at = self._replica_wake_at
         if alarm is not None and (self.wake_at is None or alarm < self.wake_at):
             self.wake_at = alarm
 
@@ -210,7 +225,8 @@ class RaftGroup:
 
     def follow_replicas(self, out: StepOutput, replica_set: ReplicaSet) -> None:
         """Handle that the metadata has other replicas for the group, or another step of their change."""
-        self.replica_set, self.voters = replica_set, replica_set.nodes
+        self.replica_set = replica_set
+        self.voters = replica_set.nodes
         self.raft.down |= replica_set.dead - {self.raft.me}
         self._follow_preference(out)
 
@@ -227,12 +243,13 @@ class RaftGroup:
     def start_with_replicas(self, replica_set: ReplicaSet) -> None:
         """Take over the replica set before the first step."""
         preference = preference_of(self.group, replica_set, self.unfit_to_lead)
-        self.raft.preferred_leader, self.raft.drained = preference.leader, preference.drained
+        self.raft.preferred_leader = preference.leader
+        self.raft.drained = preference.drained
         self.raft.down |= replica_set.dead - {self.raft.me}
 
     def change_progress(self, out: StepOutput, change: ReplicaChange) -> Progress | None:
         """Return how far this replica is with the present step of a change; None if it has nothing to report."""
-        return self.members.drive(out, change)
+        return self.members.drive(out, change, self.replica_set.dead)
 
     def announce_commit(self, out: StepOutput) -> None:
         """Send heartbeats now and not at the next tick, so that followers apply at once what was just committed."""

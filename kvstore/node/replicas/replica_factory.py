@@ -12,18 +12,17 @@ from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.causal.causal_partition import PartitionServices
 from kvstore.node.config import NodeConfig
-from kvstore.node.leader.group.hand_over import SealedRows
-from kvstore.node.leader.group.log_retention import LogLimits
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
+from kvstore.node.leader.group.sealed_rows import SealedRows
 from kvstore.node.leader.group.shared_group import SharedGroup
-from kvstore.node.leader.rows.mvcc_store import History
+from kvstore.node.leader.level1.group import SinglePartitionGroup
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.read_results import AnyRead
-from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leaderless.partition import LeaderlessPartition, TrafficLimits
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.replicas.log_compaction import LogLimits
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.snapshots.throttle import MoveThrottle
 from kvstore.node.step_output import StepOutput
@@ -150,13 +149,7 @@ class ReplicaFactory:
             return self._open_multileader_partition(group, group_metadata, where, ring, now)
         raft, group_metadata = self._create_raft_replica(batch, group, group_metadata, replicas, replicas[0], now)
         settings = partition_settings(where.keyspace)
-
-        def open_state(data: int) -> PartitionState:
-            history = History(settings.history_versions, settings.history_seconds)
-            is_alone, value_bytes_max = raft.is_only_voter, settings.value_bytes_max
-            return PartitionState(self._engine, data, history, alone=is_alone, value_bytes_max=value_bytes_max)
-
-        return PartitionGroup(group, raft, group_metadata, self._context, open_state)
+        return SinglePartitionGroup(group, raft, group_metadata, self._context, engine=self._engine, settings=settings)
 
     def create_shared_group(
         self,

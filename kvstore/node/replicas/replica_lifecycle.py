@@ -13,9 +13,9 @@ from kvstore.core.ids import METADATA_GROUP, GroupId, Index, Instant, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import NodeConfig
-from kvstore.node.leader.group.hand_over import SealedRows
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_group import SharedGroup
+from kvstore.node.leader.level1.sealed_rows import Level1SealedRows
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
@@ -57,7 +57,7 @@ class ReplicaLifecycle:
         """Dropped groups, with the index in group 0's log that dropped them. Their rows are deleted when that is
         flushed.
         """
-        self._sealed_rows = SealedRows(engine, self._snapshots, self._partition_group, self._close_emptied)
+        self._sealed_rows = Level1SealedRows(engine, self._snapshots, self._partition_group, self._close_emptied)
         self._floor: Index | None = None
         self._kept: dict[GroupId, GroupMetadata] = {}
         """Data of replicas from an older disk, kept until they have recovered (`storage/rollback.py`)."""

@@ -56,7 +56,7 @@ def _applied_copy(partition: LeaderPartition, key: bytes, wall: Millis) -> KeyCo
     group_state = partition.carrier.state
     if state is None or group_state is None:
         raise NotReady("it is installing a snapshot, or the partition is moving")
-    row = state.read(key)
+    row = state.rows.read(key)
     if row is not None and len(row) > 2 and row[2] <= wall:
         row = None
     return KeyCopy(

@@ -17,7 +17,7 @@ from kvstore.node.feeds.watchers import Feeds
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.read_results import AnyRead
 from kvstore.node.leader.serving.reads import STEP_EFFORT_MAX
-from kvstore.node.leader.serving.spanning import groups_of
+from kvstore.node.leader.serving.spanning import partition_ids_of
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.backlog import Backlog
 from kvstore.node.requests.messages import (
@@ -87,8 +87,8 @@ class ReadRouter:
         if isinstance(partition, LeaderPartition):
             self._replicas.touch(partition.carrier.group)
             if type(request) is ReadRequest and request.spans and request.lock and partition.raft.is_leader:
-                partition.carrier.active.update(
-                    self._replicas.partitions_beside(partition, groups_of(place.keyspace, request.keys))
+                partition.carrier.queues.add_active(
+                    self._replicas.partitions_beside(partition, partition_ids_of(place.keyspace, request.keys))
                 )
             partition.read(out, handle, request, forwarded=forwarded)
         else:
@@ -129,7 +129,7 @@ class ReadRouter:
         state = partition.state
         if state is None or state.open.locks or not partition.raft.has_lease(now):
             raise NotReady("the value may change without a new entry")
-        row = state.read(key)
+        row = state.rows.read(key)
         if row is not None and len(row) > 2:
             raise NotReady("the value may have expired")
         self._operations["read"] += 1

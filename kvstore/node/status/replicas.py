@@ -118,7 +118,7 @@ def _partition_statuses(host: SharedGroup, places: list[Place], status: GroupSta
             keyspace=keyspace.name,
             partition=number,
             unflushed_rows=shared.unflushed_rows(partition.group) if shared is not None else 0,
-            expired_rows=state.expired_rows if state is not None else 0,
+            expired_rows=state.reclaimer.expired_rows if state is not None else 0,
         )
 
 

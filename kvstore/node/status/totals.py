@@ -27,7 +27,7 @@ def transactions_status(replicas: Replicas, transaction_coordinators: Transactio
         refused=sum(host.admission.refused for host in hosts),
         recovered=transaction_coordinators.recovered,
         prepared=sum(len(state.open.locks.prepared) for state in states if state is not None),
-        locked_keys=sum(len(host.admission.locks) for group in leading for host in group.active.values()),
+        locked_keys=sum(len(host.admission.locks) for group in leading for host in group.queues.active.values()),
     )
 
 

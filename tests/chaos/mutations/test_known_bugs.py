@@ -94,7 +94,7 @@ def snapshot_during_compaction():
     state = cluster.nodes[follower].replicas.get(cluster.group_of(b"0")).state
     for key, handle in written.items():
         is_applied = handle in cluster.answers and cluster.answers[handle].receipt.index <= state.applied.index
-        assert (state.read(key)[1] == b"later") == is_applied, "the snapshot mixes two instants"
+        assert (state.rows.read(key)[1] == b"later") == is_applied, "the snapshot mixes two instants"
 
 
 def damage_on_a_minority():
@@ -114,7 +114,7 @@ def damage_on_a_minority():
     for name in (damaged, behind, leader):
         cluster.start(name)
         cluster.run(3_000)
-    assert all(node.replicas.get(group).state.read(b"k") for node in cluster.nodes.values()), "the write is lost"
+    assert all(node.replicas.get(group).state.rows.read(b"k") for node in cluster.nodes.values()), "the write is lost"
 
 
 def power_cut_of_all_nodes():

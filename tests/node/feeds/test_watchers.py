@@ -81,7 +81,7 @@ def test_crdts_are_delivered_with_their_new_state(watched: Watched) -> None:
         watched.write(Command(sequence, UPDATE, b"visits", add))
     (first, second) = [change.value for change in changes(watched.request(watched.position))]
     state = watched.cluster.nodes[watched.leader].replicas.get(watched.group).state  # type: ignore[union-attr]
-    assert first != second and state.read(b"visits")[1] == second  # type: ignore[union-attr, index]
+    assert first != second and state.rows.read(b"visits")[1] == second  # type: ignore[union-attr, index]
 
 
 def test_a_new_leader_continues_where_the_old_one_stopped(watched: Watched) -> None:

@@ -85,7 +85,7 @@ def test_replicas_have_the_same_settings_after_changes_during_moves_and_crashes(
         db.cluster.wait(timeout=120)
         cluster.sleep(1)
         states = [each for node in nodes_of(cluster) for each in node.replicas.leader_partitions()]
-        found = {(each.group, each.state.altered) for each in states}
+        found = {(each.group, each.state.rows.altered) for each in states}
         assert len(states) == 6 and [altered.revision for _, altered in found] == [6, 6]
 
 

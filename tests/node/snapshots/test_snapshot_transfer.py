@@ -10,9 +10,9 @@ from kvstore.core.commands import Command, CommandBatch, EntryPayload, Kind, enc
 from kvstore.core.errors import Corruption, MalformedFrame
 from kvstore.core.ids import GroupId, Index, NodeId, Term
 from kvstore.core.log_entries import LOG_START, Entry, LogPosition
-from kvstore.node.leader.rows.memtable import NEVER
-from kvstore.node.leader.rows.mvcc_store import History
-from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.leader.level1.state import SinglePartitionState
+from kvstore.node.leader.rows.expiry import NEVER
+from kvstore.node.leader.rows.history import History
 from kvstore.node.snapshots.parts import Part, decode_part
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.storage import state_store
@@ -34,7 +34,7 @@ class Source:
 
     def __init__(self) -> None:
         self.engine = MemoryEngine()
-        self.state = PartitionState(self.engine, DATA, HISTORY_KEPT)
+        self.state = SinglePartitionState(self.engine, DATA, HISTORY_KEPT)
         self.sequence = 0
 
     def write(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
@@ -106,10 +106,10 @@ def test_the_copy_equals_the_state_for_any_size_of_parts(source: Source, chunk_b
     assert {part.mark for part in parts} == {LogPosition(Term(1), Index(40))}
     engine = copied(parts)
     assert bare(engine, COPY) == bare(source.engine, DATA)
-    copy = PartitionState(engine, COPY, HISTORY_KEPT)
+    copy = SinglePartitionState(engine, COPY, HISTORY_KEPT)
     assert copy.applied == source.state.applied and copy.stamp == source.state.stamp
     for number in range(20):
-        assert copy.versions_of(b"key%02d" % number) == source.state.versions_of(b"key%02d" % number)
+        assert copy.versions_of(b"key%02d" % number) == source.state.rows.versions_of(b"key%02d" % number)
         assert copy.outcome(7, number + 1) == source.state.outcome(7, number + 1)
     assert copy.next_expiry() == source.state.next_expiry() < NEVER
 

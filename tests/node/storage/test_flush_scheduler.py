@@ -333,7 +333,7 @@ def test_after_a_crash_in_the_middle_of_a_flush_everything_is_as_it_was(alone: S
     host = host_of(alone, N1, b"k0")
     assert host.state is not None and isinstance(answer, Written)
     stamps = [result.stamp for result in decode_results(answer.results)]
-    assert [host.state.read(command.key) for command in again] == [(stamp, b"new") for stamp in stamps]
+    assert [host.state.rows.read(command.key) for command in again] == [(stamp, b"new") for stamp in stamps]
     retried = alone.answer(N1, alone.batch(again))
     assert isinstance(retried, Written)
     assert [(one.status, one.stamp) for one in decode_results(retried.results)] == [
@@ -388,7 +388,7 @@ def test_rows_wait_until_the_log_that_they_come_from_is_on_disk() -> None:
     assert isinstance(nodes.answer(leader, nodes.put(b"key", b"v")), Written)
     nodes.run(1_000)
     host = host_of(nodes, follower, b"key")
-    assert host.state is not None and host.state.read(b"key") is not None, "it has applied it"
+    assert host.state is not None and host.state.rows.read(b"key") is not None, "it has applied it"
     assert nodes.rows_of.get(leader) == 1 and not nodes.rows_of.get(follower)
     nodes.release()
     nodes.run(1_000)

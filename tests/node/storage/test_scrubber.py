@@ -209,4 +209,4 @@ def test_what_is_committed_beyond_a_snapshot_is_applied_to_it(single_groups: boo
     cluster.step = step
     step(follower, held)
     cluster.run(300)
-    assert cluster.nodes[follower].replicas.partition(group).state.read(b"key")[1] == b"only in the log"
+    assert cluster.nodes[follower].replicas.partition(group).state.rows.read(b"key")[1] == b"only in the log"

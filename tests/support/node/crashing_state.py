@@ -6,7 +6,8 @@ from kvstore.core.commands import decode_payload
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import Entry, GroupEntry, PartitionSettings, Share, encode_entry
 from kvstore.core.transaction_messages import decode_logged
-from kvstore.node.leader.rows.mvcc_store import History
+from kvstore.node.leader.level1.state import SinglePartitionState
+from kvstore.node.leader.rows.history import History
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.snapshots.store import SnapshotStore
@@ -45,7 +46,7 @@ class Replica:
 
     def open(self) -> None:
         if self.level == 1:
-            self.machine = PartitionState(self.engine, DATA, History(*self.history))
+            self.machine = SinglePartitionState(self.engine, DATA, History(*self.history))
         else:
             self._open_group()
         self.slice = DiskBatch()
@@ -57,7 +58,7 @@ class Replica:
         rows = {PARTITION: PartitionRow(GROUP, DATA, PartitionSettings(1, *self.history, VALUE_BYTES_DEFAULT))}
         snapshots = SnapshotStore(self.engine, 1_000, DATA + 1)
         self.machine = SharedState(
-            GROUP, self.engine, GROUP_DATA, rows, snapshots, alone=False, sealed_rows=pytest.fail
+            GROUP, self.engine, GROUP_DATA, rows, snapshots.states, alone=False, sealed_rows=pytest.fail
         )
         while self.machine.applied.index < self.state.applied.index:
             self.machine.apply(self._log[self.machine.applied.index + 1])

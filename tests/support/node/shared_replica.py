@@ -37,7 +37,9 @@ class Replica:
     def open(self) -> None:
         self.snapshots = SnapshotStore(self.engine, 1000, next_data_id(self.engine))
         rows = dict(load_partitions(self.engine))
-        self.state = SharedState(GROUP, self.engine, DATA, rows, self.snapshots, alone=False, sealed_rows=pytest.fail)
+        self.state = SharedState(
+            GROUP, self.engine, DATA, rows, self.snapshots.states, alone=False, sealed_rows=pytest.fail
+        )
         self.slice: DiskBatch | None = None
 
     def apply(self, entry: Entry) -> list[object]:

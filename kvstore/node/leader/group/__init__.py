@@ -1,1 +1,21 @@
-"""The Raft group that replicates partitions in leader mode."""
+"""The Raft group that carries partitions, and its components.
+
+partition_group.py       the order of the work in a step
+shared_group.py          its subclass that clusters run
+group_state.py           what it needs of its state machine
+partition_queues.py      partitions with waiting requests
+proposals.py             log entries of writes, and their answers
+apply_budget.py          limits the work of entries
+read_confirmation.py     leases and ReadIndex
+closed_timestamps.py     which snapshot reads are final
+partition_changes.py     entries that alter and seal partitions
+shared_changes.py        entries that open, adopt and drop them
+hand_over.py             the stages of a move to another group
+sealed_rows.py           passes the rows on
+log_retention.py         cuts the log, and keeps what watches need
+log_usage.py             busy and quiet keyspaces
+archiving.py             copies writes out of the log
+rolling_sender.py        sends snapshots
+history_sender.py        sends recent writes after them
+contradicted_writes.py   committed writes that the cluster has lost
+"""

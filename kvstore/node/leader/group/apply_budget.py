@@ -1,5 +1,7 @@
 """Limits the work of applying the entries that a leader has proposed.
 
+`Proposals` calls `defer` before it builds entries. A *handle* identifies a client's request.
+
 Replicas apply an entry in one step, and two kinds of short writes may take long: a commit reads its ranges again, and
 an update rewrites a whole set or map. Those that do not fit wait until an entry is applied. Other writes wait only
 behind one of these that has the same client and key.
@@ -19,6 +21,7 @@ from kvstore.core.errors import Corruption
 from kvstore.core.ids import Index
 from kvstore.core.log_entries import parts_of
 from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest
+from kvstore.node.leader.rows.row_format import VALUE
 from kvstore.node.leader.serving.queued_writes import QueuedWrite
 
 ROWS_MAX = 20_000
@@ -45,14 +48,15 @@ def rows_of(write: QueuedWrite) -> int:
     """Return the work of a write that `may_take_long`."""
     if type(write.batch) is not CommandBatch:
         return range_rows([write.batch])
-    rows, host = 0, write.partition
+    rows = 0
+    host = write.partition
     for partition, part in parts_of(write.batch, write.runs) if write.runs else [(host.group, write.batch)]:
         state = host.carrier.state_of(partition)
         for key in [command.key for command in part.commands if command.kind == _UPDATE]:
             rows += UPDATE_ROWS
             with suppress(Corruption):  # found again when the write is applied
-                row = None if state is None or rows >= ROWS_MAX else state.read(key)
-                rows += 0 if row is None else len(row[1]) // UPDATE_BYTES_PER_ROW
+                row = None if state is None or rows >= ROWS_MAX else state.rows.read(key)
+                rows += 0 if row is None else len(row[VALUE]) // UPDATE_BYTES_PER_ROW
     return rows
 
 
@@ -62,7 +66,8 @@ def beyond_budget(rows: Iterable[int]) -> set[int]:
     >>> beyond_budget([15_000, 15_000, 0, 1])
     {3}
     """
-    late, used_rows = set(), 0
+    late = set()
+    used_rows = 0
     for place, count in enumerate(rows):
         if count and used_rows >= ROWS_MAX:
             late.add(place)
@@ -112,7 +117,8 @@ class ApplyBudget:
 
     def _take_turns(self, turns: Mapping[int, Turn]) -> set[int]:
         self._proposed = {index: rows for index, rows in self._proposed.items() if index in self._unapplied}
-        rows_left, arrived = ROWS_MAX - sum(self._proposed.values()), dict.fromkeys([*self._waiting, *turns])
+        rows_left = ROWS_MAX - sum(self._proposed.values())
+        arrived = dict.fromkeys([*self._waiting, *turns])
         if rows_left <= 0:
             self._waiting = list(arrived)
             return set(turns)
@@ -130,7 +136,8 @@ class ApplyBudget:
     def on_proposed(self, last: Index) -> None:
         """Count the admitted writes until the entry with this index is applied."""
         if self._admitted_rows:
-            self._proposed[last], self._admitted_rows = self._admitted_rows, 0
+            self._proposed[last] = self._admitted_rows
+            self._admitted_rows = 0
 
     def on_resumed(self) -> None:
         """Handle that the writes that have waited are collected again, before all later ones."""

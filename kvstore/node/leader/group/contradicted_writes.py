@@ -1,4 +1,8 @@
-"""Finds what the contradicted entries of a group have written (`replication/raft/contradiction.py`).
+"""Finds the keys of committed entries that the rest of the cluster has lost, so that they can be saved in a file.
+
+That happens if a majority returns with older disks: its leader then *contradicts* entries that this replica has
+applied. `PartitionGroup` calls this before it gives up its state: `written_keys` if it knows these entries, otherwise
+`all_keys`.
 
 The entries name the keys, and the state has their values. So edits and transactions count with their results, and
 writes whose conditions failed do not count.
@@ -31,13 +35,13 @@ def written_keys(
 def _changed_keys(batches: Iterable[bytes], since: int, state: PartitionState) -> Iterator[LostKey]:
     for batch in map(decode_logged, batches):
         for command in batch.commands if isinstance(batch, (*PLAIN_BATCHES, PrepareRequest, Decision)) else ():
-            stamp, value, expires = next(state.iter_versions(command.key), (0, None, 0))
+            stamp, value, expires = next(state.rows.iter_versions(command.key), (0, None, 0))
             if stamp >= since or (not stamp and command.kind == Kind.DELETE):  # a tombstone may be gone
                 yield LostKey(command.key, value, expires)
 
 
 def all_keys(state: PartitionState) -> Iterator[LostKey]:
     """Yield every key that has a value. Raises Corruption."""
-    for key, (_, value, expires) in state.newest_versions(b"", b""):
+    for key, (_, value, expires) in state.rows.newest_versions(b"", b""):
         if value is not None:
             yield LostKey(key, value, expires)

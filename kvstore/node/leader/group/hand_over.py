@@ -1,42 +1,28 @@
-"""The part of each replica in a hand-over (`placement/hand_over.py`): flushes in time, and reports to group 0.
+"""Does this node's part in each stage of a hand-over, and reports it to the metadata group (group 0).
 
-The target group takes over the rows of the sealed partition when it adopts it (`SealedRows`).
+A *hand-over* moves a partition to another group on the same nodes: the source *seals* it, which ends its writes, and
+the target *adopts* its rows. No rows are copied. Group 0 begins the next stage when the replicas have reported:
 
-At the decision, the node closes its replica of a source group with a single partition, and deletes the replica's
-log. Its metadata stays, with the voter status `EMPTIED`: it keeps the rows until they are adopted, and prevents that a
-node whose ring on disk is older opens the replica again.
+    preparing   the source has flushed most writes, and has copied the partition's log to its archive, for watches
+    sealing     it has done the same with everything up to the seal
+    adopting    the target has applied the adoption, and has flushed it
+
+The node calls `step` in each of its steps while the metadata has a hand-over.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from kvstore.core.ids import NEVER, GroupId, Index, Millis
-from kvstore.core.log_entries import AdoptPartition, Seal
-from kvstore.core.voter_status import VoterStatus
-from kvstore.node.leader.group.log_retention import archive_next_piece
+from kvstore.core.ids import NEVER, GroupId, Index, Millis, NodeId
+from kvstore.core.log_entries import Seal
+from kvstore.node.leader.group.archiving import archive_next_piece
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_group import SharedGroup
-from kvstore.node.leader.state.carried_partitions import rows_missing
-from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.requests.messages import HandOverReport
-from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.step_output import StepOutput
+from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.node.storage.pacer import SlicePacer
 from kvstore.placement.hand_over import HandOver, Stage
-from kvstore.storage import entry_log
-from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.group_metadata import (
-    NO_DATA,
-    GroupMetadata,
-    delete_metadata,
-    load_seal,
-    put_metadata,
-    put_partition,
-)
-from kvstore.storage.keys import hard_state_key
-
-if TYPE_CHECKING:
-    from kvstore.node.node import Node
 
 CALM_ROUNDS: Final = 3
 """Flushes that keep their pauses. If the writers outrun these, the later ones slow them down."""
@@ -51,24 +37,38 @@ GROUP_CALM_MS_MAX: Final = 120_000
 class HandOverMember:
     """Checks in every step of a hand-over whether this node has done its part of the present stage."""
 
-    def __init__(self, node: "Node", report: Callable[[StepOutput, HandOverReport], None]) -> None:
-        self._node, self._report = node, report
+    def __init__(
+        self,
+        me: NodeId,
+        host_of: Callable[[GroupId], object],
+        flush_scheduler: FlushScheduler,
+        report: Callable[[StepOutput, HandOverReport], None],
+    ) -> None:
+        """`host_of` returns this node's replica of a group, and `report` sends to the leader of group 0."""
+        self._me = me
+        self._host_of = host_of
+        self._flush_scheduler = flush_scheduler
+        self._report = report
         self._stage = (0, Stage.PREPARING)
         self._is_reported = False
         self._flush_until: Index | None = None
         """PREPARING: what the source had applied when the present round began."""
         self._rounds = 0
-        self._pacer, self._calm_until = SlicePacer(0), Millis(0)
+        self._pacer = SlicePacer(0)
+        self._calm_until = Millis(0)
         self.wake_at = NEVER
         """When the pause before the next piece of the archive ends."""
 
     def step(self, out: StepOutput, hand_over: HandOver, *, repeat: bool) -> None:
         """`repeat`: report again, because a report may be lost, or the leader of group 0 may have changed."""
         if self._stage != (hand_over.number, hand_over.stage):
-            self._stage, self._is_reported, self._flush_until = (hand_over.number, hand_over.stage), False, None
+            self._stage = (hand_over.number, hand_over.stage)
+            self._is_reported = False
+            self._flush_until = None
             self._rounds = 0
-        node, self.wake_at = self._node, NEVER
-        source, target = node.replicas.host(hand_over.source), node.replicas.host(hand_over.target)
+        self.wake_at = NEVER
+        source = self._host_of(hand_over.source)
+        target = self._host_of(hand_over.target)
         may_report = repeat or not self._is_reported
         if not isinstance(target, SharedGroup) or not (may_report or hand_over.stage == Stage.PREPARING):
             return
@@ -84,7 +84,7 @@ class HandOverMember:
             is_done = seal is not None
         if is_done and may_report:
             self._is_reported = True
-            self._report(out, HandOverReport(node.me, hand_over.number, hand_over.stage, seal))
+            self._report(out, HandOverReport(self._me, hand_over.number, hand_over.stage, seal))
 
     def _is_prepared(self, out: StepOutput, hand_over: HandOver, source: PartitionGroup, target: SharedGroup) -> bool:
         """Write all that can be written before the seal, so that the partition is closed only for a moment.
@@ -92,7 +92,8 @@ class HandOverMember:
         Writes continue meanwhile. So another round begins whenever many have collected, also while this replica waits
         for the others.
         """
-        state, partition = source.state, hand_over.partition
+        state = source.state
+        partition = hand_over.partition
         if state is None or source.state_of(partition) is None or not (source.is_healthy and target.is_healthy):
             return False
         if target.has_row(partition):
@@ -103,13 +104,15 @@ class HandOverMember:
             if not self._rounds:
                 partitions = len(source.rows) if isinstance(source, SharedGroup) else 1
                 calm_ms = min(CALM_MS_MAX, GROUP_CALM_MS_MAX // partitions)
-                self._pacer, self._calm_until = SlicePacer(calm_ms), Millis(now + calm_ms)
+                self._pacer = SlicePacer(calm_ms)
+                self._calm_until = Millis(now + calm_ms)
         if self._archive(out, source, partition, self._flush_until + source.offset_of(partition)):
             if state.flushed.index < self._flush_until:
                 is_urgent = self._rounds >= CALM_ROUNDS or now >= self._calm_until
-                self._node.flush_scheduler.flush_now(source, is_urgent=is_urgent)
-            elif state.dirty_rows > self._node.flush_scheduler.piece_rows:
-                self._flush_until, self._rounds = None, self._rounds + 1
+                self._flush_scheduler.flush_now(source, is_urgent=is_urgent)
+            elif state.dirty_rows > self._flush_scheduler.piece_rows:
+                self._flush_until = None
+                self._rounds = self._rounds + 1
             else:
                 return True
         return self._rounds >= ROUNDS_MAX
@@ -137,7 +140,7 @@ class HandOverMember:
             return None
         is_archived = archive_next_piece(out.batch, source, hand_over.partition, seal.position)
         if source.flushed_seal(hand_over.partition) != seal:
-            self._node.flush_scheduler.flush_now(source, is_urgent=True)
+            self._flush_scheduler.flush_now(source, is_urgent=True)
             return None
         return seal if is_archived else None
 
@@ -146,70 +149,6 @@ class HandOverMember:
         if state is None or state.partitions.adopted < hand_over.number:
             return False
         if state.partitions.flushed.adopted < hand_over.number:
-            self._node.flush_scheduler.flush_now(target)
+            self._flush_scheduler.flush_now(target)
             return False
         return True
-
-
-class SealedRows:
-    """Finds the rows in the source group of a hand-over, whether its replica is open or emptied."""
-
-    def __init__(
-        self,
-        engine: Engine,
-        snapshots: SnapshotStore,
-        open_group: "Callable[[GroupId], PartitionGroup | None]",
-        close_group: "Callable[[StepOutput, PartitionGroup], None]",
-    ) -> None:
-        """`close_group` closes the replica of a group with a single partition, and calls `add_emptied`."""
-        self._engine, self._snapshots, self._open_group, self._close_group = engine, snapshots, open_group, close_group
-        self.emptied: dict[GroupId, int] = {}
-        """Emptied groups, with the data id of their rows."""
-
-    def find(self, adoption: AdoptPartition) -> int:
-        """Return the data id of the rows. Raises Corruption if this node does not have them, complete up to the seal.
-
-        That happens after the loss of a disk. The replica of the target group then needs a snapshot.
-        """
-        source = self._open_group(adoption.source)
-        if source is None:
-            data = self.emptied.get(adoption.source, NO_DATA)
-            seal = load_seal(self._engine, data)
-        else:
-            data, seal = source.data_of(adoption.partition) or NO_DATA, source.flushed_seal(adoption.partition)
-        if seal != adoption.seal:
-            raise rows_missing(adoption.partition)
-        return data
-
-    def take(self, out: StepOutput, adoption: AdoptPartition) -> None:
-        """Remove the rows from the source group, in the batch that gives them to the target."""
-        source = self._open_group(adoption.source)
-        shared = None if source is None else source.state
-        if isinstance(shared, SharedState):
-            put_partition(out.batch, adoption.partition, shared.partitions.give_away(adoption.partition))
-            return
-        if source is not None:
-            self._close_group(out, source)
-        self._put(out.batch, adoption.source, NO_DATA)
-
-    def add_emptied(
-        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, *, is_complete: bool
-    ) -> None:
-        """Handle that a group has lost its only partition. Without `is_complete` its rows are deleted, too."""
-        for data in (group_metadata.staging, NO_DATA if is_complete else group_metadata.data_id):
-            if data:
-                self._snapshots.states.schedule_deletion(batch, data)
-        entry_log.reset(batch, group)
-        batch.delete(hard_state_key(group))
-        self._put(batch, group, group_metadata.data_id if is_complete else NO_DATA)
-
-    def remove_emptied(self, batch: DiskBatch, group: GroupId) -> None:
-        """Delete what is left of an emptied group. The metadata on disk must not name it any more."""
-        data = self.emptied.pop(group)
-        if data:
-            self._snapshots.states.schedule_deletion(batch, data)
-        delete_metadata(batch, group)
-
-    def _put(self, batch: DiskBatch, group: GroupId, data: int) -> None:
-        self.emptied[group] = data
-        put_metadata(batch, group, GroupMetadata(data, voter_status=VoterStatus.EMPTIED))

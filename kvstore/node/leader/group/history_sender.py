@@ -1,15 +1,20 @@
-"""Sends the recent writes of each partition after the state of a snapshot (`snapshots/history.py`)."""
+"""Sends the recent writes of each partition after a snapshot, so that watches can continue on its receiver.
 
-from typing import TYPE_CHECKING, NamedTuple
+A follower requests a snapshot part by part, each with the *cursor* that the previous part has named. The sender of the
+state passes its parts through `follow`, which points the last one at this *history*; `read` serves these cursors. The
+*mark* is the log position that the snapshot has reached.
+"""
 
-from kvstore.core.ids import NodeId
+from collections.abc import Callable
+from typing import NamedTuple
+
+from kvstore.core.ids import GroupId, NodeId
 from kvstore.core.log_entries import LogPosition
-from kvstore.node.snapshots.history import GROUP_BYTES_MAX, HISTORY_CURSOR, STATE_PER_HISTORY, HistoryReader
+from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.node.snapshots.history import GROUP_BYTES_MAX, HISTORY_CURSOR, STATE_PER_HISTORY, HistoryReader, LogSpan
 from kvstore.node.snapshots.parts import Part
 from kvstore.replication.raft.effects import SnapshotChunkRequest
-
-if TYPE_CHECKING:
-    from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
+from kvstore.storage.feed_archive import FeedArchive
 
 
 class _History(NamedTuple):
@@ -22,15 +27,28 @@ class _History(NamedTuple):
 class HistorySender:
     """The histories that the leader of a group is sending, to learners and to voters."""
 
-    def __init__(self, group: "PartitionGroup", context: "GroupContext") -> None:
-        self._group, self._oldest_cursors = group, context.oldest_cursors
-        self._part_bytes = context.move_throttle.chunk_bytes(context.snapshots.chunk_bytes)
+    def __init__(
+        self,
+        group: RaftGroup,
+        archive: FeedArchive,
+        part_bytes: int,
+        spans: Callable[[], dict[GroupId, LogSpan]],
+        oldest_cursors: Callable[[GroupId], dict[GroupId, int]],
+    ) -> None:
+        """`spans` returns where the log has each partition's writes, and `oldest_cursors` how far its watches are."""
+        self._group = group
+        self._archive = archive
+        self._part_bytes = part_bytes
+        self._spans = spans
+        self._oldest_cursors = oldest_cursors
         self._histories: dict[NodeId, _History] = {}
         self._readers = 0
 
     def follow(self, peer: NodeId, part: Part, state_bytes: int | None) -> Part:
         """Let the history follow the last part of the state; without `state_bytes`, as much as the limits allow."""
-        group, log, history = self._group, self._group.raft.log, self._histories.get(peer)
+        group = self._group
+        log = self._group.raft.log
+        history = self._histories.get(peer)
         if not part.done or part.mark.index < log.start.index:
             return part
         if history is None or history.mark != part.mark or history.reader.has_begun:
@@ -38,8 +56,8 @@ class HistorySender:
                 group.group,
                 log,
                 part.mark.index,
-                group.history_spans(),
-                group.archive,
+                self._spans(),
+                self._archive,
                 self._part_bytes,
                 state_bytes=STATE_PER_HISTORY * GROUP_BYTES_MAX if state_bytes is None else state_bytes,
                 cursors=self._oldest_cursors(group.group),
@@ -56,7 +74,8 @@ class HistorySender:
         if not wanted.cursor.startswith(HISTORY_CURSOR):
             return None
         assert wanted.mark is not None, "a transfer that has a cursor has a mark"
-        history, (prefix, _, number) = self._histories.get(wanted.peer), wanted.cursor.rpartition(b":")
+        history = self._histories.get(wanted.peer)
+        (prefix, _, number) = wanted.cursor.rpartition(b":")
         found = history.reader.part(int(number)) if history is not None and history.prefix == prefix else None
         data, is_last = found or (b"", True)
         return Part(wanted.mark, wanted.cursor, data, b"%b:%d" % (prefix, int(number) + 1), is_last)

@@ -1,47 +1,55 @@
-"""A Raft group of partitions in leader mode: proposes their writes, applies committed entries, and confirms reads.
+"""A Raft group of partitions: proposes their writes, applies committed entries, and confirms reads.
 
-`PartitionGroup` replicates a single partition, as every group at format level 1. `shared_group.py` extends it to many.
-The group has the state and decides the order of the work in a step. Its components do that work:
+The node passes it messages, timers and completed disk writes, and calls `finish` at the end of each step in which it
+was used. `out` collects what that step sends and stores. The group has the state machine and decides the order of the
+work, which its components do:
 
-    proposals    log entries of writes, and their answers   `proposals.py`
-    joints       transactions over several partitions       `joint_commit.py`
-    reads        the lease, and rounds of ReadIndex         `reads.py`
-    changes      entries that the metadata requires         `partition_changes.py`
-    compaction   where the log is cut                       `log_retention.py`
-    rolling      rolling snapshots                          `rolling_sender.py`
-    history      recent writes that follow a snapshot       `history_sender.py`
-    receiver     snapshots from the leader                  `snapshots/receiver.py`
+    queues              know the partitions that have waiting requests
+    proposals           turns writes into log entries, and answers them
+    joints              queues transactions over several of its partitions
+    reads               confirms the leadership for reads
+    closed_timestamps   decides which snapshot reads are final
+    changes             proposes the entries that the cluster's metadata requires
+    rolling, history    send a snapshot, and then recent writes, to a replica that lacks the log
+
+This class is abstract; clusters run its subclass `SharedGroup`. A *hand-over* moves a partition to another group on the
+same nodes: the source *seals* it, which ends its writes, and the target *adopts* its rows. A *position* is an index of
+the log plus the partition's offset, so that positions continue when it changes its group. The *archive* has writes that
+were cut off the log, for watches.
 """
 
-from collections.abc import Callable
+from abc import abstractmethod
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown
-from kvstore.core.hybrid_clock import HybridClock
+from kvstore.core.hybrid_clock import HybridClock, Stamp
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
-from kvstore.core.log_entries import Entry, LogPosition, Seal
+from kvstore.core.log_entries import Entry, LogPosition, PartitionChange, Seal
+from kvstore.node.leader.group.closed_timestamps import ClosedTimestamps
 from kvstore.node.leader.group.contradicted_writes import all_keys, written_keys
+from kvstore.node.leader.group.group_state import GroupState
 from kvstore.node.leader.group.history_sender import HistorySender
-from kvstore.node.leader.group.log_retention import LogLimits
 from kvstore.node.leader.group.partition_changes import PartitionChanges
-from kvstore.node.leader.group.proposals import ClosedTimestamps, Proposals
+from kvstore.node.leader.group.partition_queues import PartitionQueues
+from kvstore.node.leader.group.proposals import Proposals
+from kvstore.node.leader.group.read_confirmation import ReadConfirmation
 from kvstore.node.leader.group.rolling_sender import RollingSender
 from kvstore.node.leader.serving.partition import LeaderPartition
-from kvstore.node.leader.serving.reads import ReadConfirmation
+from kvstore.node.leader.serving.queued_writes import QueuedWrite
 from kvstore.node.leader.state.partition_state import PartitionState
-from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.leader.txn.joint_commit import JointCommitQueue
+from kvstore.node.replicas.log_compaction import LogLimits
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.snapshots.history import LogSpan
-from kvstore.node.snapshots.parts import Part
 from kvstore.node.snapshots.receiver import SnapshotReceiver
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.snapshots.throttle import MoveThrottle
 from kvstore.node.step_output import LostBranch, StepOutput
 from kvstore.placement.replica_change import Progress, ReplicaChange
-from kvstore.replication.raft.effects import Damaged, Effects, Persisted, Received, SnapshotChunkRequest
+from kvstore.replication.raft.effects import Damaged, Effects, Persisted, Received
 from kvstore.replication.raft.messages import Message
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import DiskBatch
@@ -63,7 +71,9 @@ class GroupContext(NamedTuple):
 
 
 class PartitionGroup(RaftGroup):
-    """The Raft group of one partition. Both have the same number."""
+    """One replica of such a group. A subclass opens the state, creates `changes`, and says where the partitions are."""
+
+    changes: PartitionChanges
 
     def __init__(
         self,
@@ -71,103 +81,103 @@ class PartitionGroup(RaftGroup):
         raft: RaftReplica,
         group_metadata: GroupMetadata,
         context: GroupContext,
-        open_state: Callable[[int], PartitionState | SharedState],
+        archive: FeedArchive,
+        receiver: SnapshotReceiver,
     ) -> None:
-        """`open_state` opens the state with the rows of a data id."""
-        super().__init__(group, raft, group_metadata, context.snapshots, context.limits)
-        self.lease_reads, self.archive = context.lease_reads, context.archive_of(group)
-        self._open_state_of = open_state
-        self.receiver = SnapshotReceiver(group, context.snapshots, self.archive)
-        self.rolling, self.history = RollingSender(self, context), HistorySender(self, context)
+        super().__init__(group, raft, group_metadata, context.snapshots, context.limits, receiver)
+        self.lease_reads = context.lease_reads
+        self.archive = archive
         self.is_single_replica = raft.is_only_voter
         """Whether no other replica could repair this one."""
-        self.writing: dict[GroupId, LeaderPartition] = {}
-        self.reading: dict[GroupId, LeaderPartition] = {}
-        self.blocked: dict[GroupId, LeaderPartition] = {}
-        self.active: dict[GroupId, LeaderPartition] = {}
-        """Partitions with writes for the next entry, with reads for the end of the step, with requests that wait for
-        others, and all that had a request since the last heartbeat or are not idle.
-        """
+        self.waits_for_time = False
+        """Whether `reclaim` has found rows that only a later entry makes outdated."""
+        self.queues = PartitionQueues()
         self.closed_timestamps = ClosedTimestamps(context.clock)
-        self.proposals, self.joints = Proposals(self, context.clock), JointCommitQueue()
-        self.reads, self.changes = ReadConfirmation(self), PartitionChanges(self)
-        self._state: PartitionState | SharedState | None = None
-        self._open_state()
+        self.proposals = Proposals(self, context.clock)
+        self.joints = JointCommitQueue()
+        self.reads = ReadConfirmation(self, self.queues, lease_reads=context.lease_reads)
+        part_bytes = context.move_throttle.chunk_bytes(context.snapshots.chunk_bytes)
+        self.history = HistorySender(self, archive, part_bytes, self.history_spans, context.oldest_cursors)
+        self.rolling = RollingSender(self, context.snapshots, context.move_throttle, self.history, self.log_spans)
+        self._state: GroupState | None = None
 
     # ── state ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     @property
-    def state(self) -> PartitionState | SharedState | None:
+    def state(self) -> GroupState | None:
         return self._state
 
+    @abstractmethod
     def state_of(self, partition: GroupId) -> PartitionState | None:
         """Return the state of a partition; None while it is not open, or sealed."""
-        state = self._single_state
-        return None if state is None or state.seal is not None else state
-
-    @property
-    def _single_state(self) -> PartitionState | None:
-        assert not isinstance(self._state, SharedState), "a shared group finds the states of its partitions itself"
-        return self._state
 
     def with_open_transactions(self) -> list[GroupId]:
         """Return the partitions that have open transactions and are not sealed."""
         states = {each: self.state_of(each) for each in self._may_have_transactions()}
         return [each for each, state in states.items() if state is not None and state.open]
 
+    @abstractmethod
     def _may_have_transactions(self) -> list[GroupId]:
-        return [self.group]
+        """Return at least the partitions that have open transactions."""
 
+    @abstractmethod
     def offset_of(self, partition: GroupId) -> int:
         """Return the difference between the positions of a partition and the indexes of this log."""
-        return 0
 
+    @abstractmethod
     def log_start_of(self, partition: GroupId) -> Index:
         """Return the index after which this log has all writes of a partition."""
-        return self.raft.log_start.index
 
     def log_spans(self) -> dict[GroupId, LogSpan]:
         """Return for each partition where the log has its writes."""
         return {each: LogSpan(self.log_start_of(each), self.offset_of(each)) for each in self._stored_partitions()}
 
+    @abstractmethod
     def history_spans(self) -> dict[GroupId, LogSpan]:
         """Return the same for the partitions whose recent writes follow a snapshot."""
-        return self.log_spans()
 
+    @abstractmethod
     def _stored_partitions(self) -> list[GroupId]:
-        return [self.group]
+        """Return the partitions whose rows this group has."""
 
     @property
     def is_healthy(self) -> bool:
         """Whether this replica votes, has a leader, and has a state without known damage."""
         return self._state is not None and self.raft.leader is not None and not self.group_metadata.is_recovering
 
+    @abstractmethod
     def data_of(self, partition: GroupId) -> int | None:
         """Return the data id of a partition's rows; None while its state is not open."""
-        return None if self._state is None else self.group_metadata.data_id
 
+    @abstractmethod
     def seals(self) -> dict[GroupId, Seal]:
         """Return the sealed partitions."""
-        state = self._single_state
-        return {} if state is None or state.seal is None else {self.group: state.seal}
 
+    @abstractmethod
     def flushed_seal(self, partition: GroupId) -> Seal | None:
         """Return the seal of a partition if its rows are complete, so that another group can take them over."""
-        state = self._single_state
-        return state.seal if state is not None and state.is_frozen else None
 
-    def _open_state(self) -> None:
-        self._state = self._open_state_of(self.group_metadata.data_id)
+    def discard_outdated_archive(self, batch: DiskBatch) -> None:
+        """Before writes are archived: discard an archive that the log does not continue, if a cut may leave one."""
+
+    def check_archive(self, position: int) -> None:
+        """Before archived writes are read after this position: raise FeedCompacted if the archive is such a one."""
 
     def _drop_state(self) -> None:
         self._state = None
 
     # ── proposals ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
+    @abstractmethod
+    def encode_payload(
+        self, first_stamp: Stamp, writes: list[QueuedWrite], closed_timestamp: int, changes: Sequence[PartitionChange]
+    ) -> bytes:
+        """Return the payload of a log entry whose writes get consecutive stamps."""
+
     @property
     def has_collected_writes(self) -> bool:
         """Whether writes wait for their log entry."""
-        return bool(self.writing or self.joints.ready)
+        return bool(self.queues.writing or self.joints.ready)
 
     @property
     def has_proposed(self) -> bool:
@@ -185,10 +195,10 @@ class PartitionGroup(RaftGroup):
             return False
         has_writes = may_propose and self.has_collected_writes
         is_due = self.changes.is_outdated or self.closed_timestamps.needs_entry or self._alarm is not None
-        if not (has_writes or self.reading or is_due or (self._state is not None and self._state.is_expiring)):
+        if not (has_writes or self.queues.reading or is_due or (self._state is not None and self._state.is_expiring)):
             return False
         proposes = self._propose(out, may_propose=may_propose)
-        if self.reading:  # more than one step serves
+        if self.queues.reading:  # more than one step serves
             self._set_alarm(out.now.monotonic)
         return proposes
 
@@ -198,7 +208,8 @@ class PartitionGroup(RaftGroup):
         A new leader proposes nothing before it has applied an entry of its own term: only then has it seen every stamp
         in its log, and a stamp must never be used twice. It may also have to wait for its clock.
         """
-        wait_ms, is_catching_up = 0, self._is_catching_up
+        wait_ms = 0
+        is_catching_up = self._is_catching_up
         if self._state is not None and not is_catching_up:
             wait_ms = self.closed_timestamps.wait_ms(self.raft.term, self._state.closed_timestamp, out.now.wall)
         proposes = may_propose and not wait_ms and not is_catching_up and self.has_collected_writes
@@ -206,7 +217,7 @@ class PartitionGroup(RaftGroup):
             proposes = self.changes.propose(out) and proposes
         if proposes:
             self.proposals.propose_collected(out)
-        if self.reading:
+        if self.queues.reading:
             self.reads.start(out)
         if wait_ms:
             self._set_alarm(Millis(out.now.monotonic + wait_ms))
@@ -247,12 +258,12 @@ class PartitionGroup(RaftGroup):
                 self.dirty_since = out.now.monotonic
         if self.changes.end:
             self.changes.on_applied(out)
-        if self.blocked or self.joints.blocked:
+        if self.queues.blocked or self.joints.blocked:
             self.resume_blocked(out.now.monotonic)
 
     def resume_blocked(self, now: Millis) -> None:
         """Resume requests whose keys may have been released."""
-        for partition in list(self.blocked.values()):
+        for partition in list(self.queues.blocked.values()):
             partition.resume_blocked(now)
         self.joints.resume_blocked()
 
@@ -278,16 +289,10 @@ class PartitionGroup(RaftGroup):
         """
         self.proposals.drop_closed(is_open)
         can_continue = self.joints.on_heartbeat(out, is_open)
-        for group, partition in list(self.active.items()):
-            can_continue |= partition.on_heartbeat(out, is_open)
-            if partition.is_idle:
-                del self.active[group]
+        can_continue |= self.queues.on_heartbeat(out, is_open)
         if can_continue and self.joints.blocked:
             self.resume_blocked(out.now.monotonic)
         return can_continue
-
-    waits_for_time = False
-    """Whether `reclaim` has found rows that only a later entry makes outdated."""
 
     def reclaim(self, out: StepOutput, *, full: bool) -> None:
         super().reclaim(out, full=full)
@@ -298,7 +303,8 @@ class PartitionGroup(RaftGroup):
 
     def advance_time(self, out: StepOutput) -> None:
         """Propose an entry without writes in the next step."""
-        self.waits_for_time, self.closed_timestamps.needs_entry = False, True
+        self.waits_for_time = False
+        self.closed_timestamps.needs_entry = True
         self._set_alarm(out.now.monotonic)
 
     def flush_piece(self, out: StepOutput, rows: DiskBatch, rows_max: int) -> int:
@@ -323,11 +329,6 @@ class PartitionGroup(RaftGroup):
         super().on_time(out)
         for wanted in list(self.rolling.delayed.values()):
             self._read_chunk(out, wanted)
-
-    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
-        if self.rolling.is_rolling(wanted):
-            return self.rolling.read(out.now.monotonic, wanted)
-        return self.history.read(wanted) or super()._read_part(out, wanted)
 
     def _close_snapshot(self, peer: NodeId) -> None:
         super()._close_snapshot(peer)
@@ -373,17 +374,15 @@ class PartitionGroup(RaftGroup):
         if self.raft.is_leader:
             return
         self.proposals.on_leadership_lost(out)
-        for partition in self.active.values():
+        for partition in self.queues.active.values():
             partition.on_leadership_lost(out)
         self.joints.on_leadership_lost(out)
         self.closed_timestamps.on_entry_refused()  # entries in progress may never be committed
-        for partitions in (self.writing, self.reading, self.blocked, self.active):
-            partitions.clear()
+        self.queues.clear()
 
     def fail_requests_of(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
         """Answer the requests of a dropped partition that are in log entries or wait for a confirmation."""
-        for partitions in (self.writing, self.reading, self.blocked, self.active):
-            partitions.pop(partition.group, None)
+        self.queues.remove(partition)
         self.reads.fail_reads_of(out, partition, error)
         self.proposals.fail_writes_of(out, partition, error)
         self.joints.fail_commits_of(out, partition, error)

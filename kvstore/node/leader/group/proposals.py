@@ -1,40 +1,33 @@
-"""The log entries of a group's leader: proposes the collected writes of its partitions, and answers them.
+"""Turns the writes that a group's leader has collected into log entries, and answers them.
 
-Values expire by the log's time (`state_machine.py`), which stands still without writes. So a leader proposes an entry
-without commands when a value expires by its clock: one for all within `TIME_ENTRY_INTERVAL_MS`, and at once if a
-linearizable or snapshot read finds such a value. The read waits for that entry. So no client gets a value that has
-expired by the leader's clock, and none gets the answer that it has expired before all replicas agree.
+`PartitionGroup` calls `propose_collected` at the end of a step, and `answer` when it has applied an entry. A write with
+`acks=leader` may be answered earlier, when this disk has it, and one with `acks=all` later. A *handle* identifies a
+request until it is answered through `out`, the output of the node's present step. A write with handle 0 needs no
+answer. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own. A write with `runs` spans
+several partitions, and one with `joint` is part of a transaction.
 
-*Closed timestamps* decide when a leader may serve a snapshot read, so that repeated reads return the same result.
-
-A snapshot at stamp S is final when every write at or before S is applied, and none will come. A leader can ensure both
-for its own writes: it first sets its clock beyond S, and it waits for writes in progress. But the next leader's clock
-may be behind. So the log has the closed timestamp, up to which leaders may serve snapshots
-(`EntryPayload.closed_timestamp`), and a new leader waits until its clock is beyond that before it writes anything. It
-must not set the clock forward instead: a write that another node accepts a moment later would get an earlier stamp, and
-a snapshot between the two would have the later write without the earlier one.
-
-The closed timestamp is advanced when a client requests a later snapshot, and a little further, so that the next
-requests need not wait. While snapshots are in use, every entry that is written anyway advances it, too. Without
-snapshot reads there is no cost. (The term is CockroachDB's.)
+Values expire by the log's time, which stands still without writes. So a leader proposes an entry without commands when
+a value expires by its clock: one for all within `TIME_ENTRY_INTERVAL_MS`, and at once if a linearizable or snapshot
+read finds such a value. The read waits for that entry. So no client gets a value that has expired by the leader's
+clock, and none gets the answer that it has expired before all replicas agree.
 """
 
 from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.msgpack import encode
 
-from kvstore.core.commands import EntryPayload, StampRun
+from kvstore.core.commands import StampRun
 from kvstore.core.errors import KvError, OutcomeUnknown, Overloaded
-from kvstore.core.hybrid_clock import AHEAD_MS_MAX, HybridClock, Stamp, stamp_at, wall_of
+from kvstore.core.hybrid_clock import AHEAD_MS_MAX, HybridClock, Stamp, wall_of
 from kvstore.core.ids import GroupId, Index, Instant, Millis, Term
-from kvstore.core.log_entries import Entry, GroupEntry, LogPosition, PartitionChange, Share, encode_entry
+from kvstore.core.log_entries import Entry, LogPosition, PartitionChange
 from kvstore.core.ranges import KeyRange, KeySet
 from kvstore.core.transaction_messages import Decision, DecisionForgotten, DecisionQuery, PrepareRequest, keys_written
 from kvstore.node.leader.group.apply_budget import ApplyBudget
-from kvstore.node.leader.rows.memtable import NEVER
+from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.queued_writes import QueuedWrite, refuse
 from kvstore.node.requests.messages import Acks, Failure, Receipt, Written
@@ -49,12 +42,22 @@ if TYPE_CHECKING:
 PAYLOAD_BYTES_MAX = 4 << 20
 TIME_ENTRY_INTERVAL_MS = 200
 PARTLY_APPLIED = "a transaction has locked one of the keys, and others may be written: retry for each partition"
-_LEADER, _ALL = Acks.LEADER, Acks.ALL  # members of an enum are slow to look up
+# members of an enum are slow to look up
+_LEADER = Acks.LEADER
+_ALL = Acks.ALL
 
 
 def _arrival(write: QueuedWrite) -> int:
     """Order the writes of a client: handles count up, and those of forwarded requests down from 0."""
     return abs(write.handle)
+
+
+class AppliedWrite(NamedTuple):
+    """A write with `acks=all` whose answer waits until every replica has its entry."""
+
+    entry: Index
+    write: QueuedWrite
+    results: Answers
 
 
 class ProposedEntry:
@@ -63,7 +66,9 @@ class ProposedEntry:
     __slots__ = ("_keys", "_partition_keys", "answers_early", "first_stamp", "term", "writes")
 
     def __init__(self, term: Term, writes: list[QueuedWrite], first_stamp: int) -> None:
-        self.term, self.writes, self.first_stamp = term, writes, first_stamp
+        self.term = term
+        self.writes = writes
+        self.first_stamp = first_stamp
         self.answers_early = _LEADER in [write.acks for write in writes]
         """Whether a write is answered as soon as this disk has it."""
         self._keys: dict[int, frozenset[bytes]] = {}
@@ -104,11 +109,12 @@ class Proposals:
     """The entries that this leader has proposed, until their writes are answered."""
 
     def __init__(self, group: "PartitionGroup", clock: HybridClock) -> None:
-        self._group, self._raft, self._clock = group, group.raft, clock
-        self._encode = _encode_shares if group.carries_partitions else _encode_batches
+        self._group = group
+        self._raft = group.raft
+        self._clock = clock
         self.entries: dict[Index, ProposedEntry] = {}
         """Those that are not applied yet."""
-        self.awaiting_all_replicas: deque[tuple[Index, QueuedWrite, Answers]] = deque()
+        self.awaiting_all_replicas: deque[AppliedWrite] = deque()
         self.time = Millis(0)
         """The log's time after this leader's latest entry."""
         self._clock_offset: int | None = None
@@ -135,8 +141,8 @@ class Proposals:
     def propose_collected(self, out: StepOutput) -> None:
         """Propose the collected writes, and then the transactions, with as many in each entry as fit."""
         group = self._group
-        partitions, group.writing = group.writing, {}
-        writes = [write for partition in partitions.values() for write in partition.take_writes(out)]
+        partitions = group.queues.take_writing()
+        writes = [write for partition in partitions for write in partition.take_writes(out)]
         if len(partitions) > 1 and any(write.runs for write in writes):
             writes.sort(key=_arrival)  # writes of one key may have waited in the queues of different partitions
         if late := self._budget.defer(writes, group.joints.turns()):
@@ -160,18 +166,20 @@ class Proposals:
         self, out: StepOutput, writes: list[QueuedWrite], changes: Sequence[PartitionChange] = ()
     ) -> bool:
         """Propose an entry. Return whether it is in the log; if not, its writes are answered."""
-        group, count = self._group, sum([write.stamps for write in writes])
+        group = self._group
+        count = sum([write.stamps for write in writes])
         if (state := group.state) is not None:
             self._clock.observe(Stamp(state.stamp))
             group.closed_timestamps.begin_term(self._raft.term, state.closed_timestamp)
         first = self._clock.reserve(out.now.wall, max(1, count))
-        payload = self._encode(first, writes, group.closed_timestamps.next_to_close(out.now.wall), changes)
+        payload = group.encode_payload(first, writes, group.closed_timestamps.next_to_close(out.now.wall), changes)
         may_defer = not changes and _ALL not in [write.acks for write in writes]
         effects = group.step_replica(out, ProposalRequested((payload,), may_defer))
         if effects.accepted is not None:
             term, index = effects.accepted
             self.entries[index] = ProposedEntry(term, writes, first)
-            self.time, self._clock_offset = wall_of(first), out.now.wall - out.now.monotonic
+            self.time = wall_of(first)
+            self._clock_offset = out.now.wall - out.now.monotonic
             return True
         group.closed_timestamps.on_entry_refused()
         if effects.overloaded:
@@ -190,9 +198,9 @@ class Proposals:
         again.
         """
         wall = out.now.wall
-        if due == NEVER or due <= self.time or self._group.writing:  # an entry with that time is on its way
+        if due == NEVER or due <= self.time or self._group.queues.writing:  # an entry with that time is on its way
             return None
-        if not any(partition.has_blocked_reads for partition in self._group.blocked.values()):
+        if not any(partition.has_blocked_reads for partition in self._group.queues.blocked.values()):
             due = max(due, Millis(self.time + TIME_ENTRY_INTERVAL_MS))
         if due <= wall:
             self.propose_entry(out, [])
@@ -230,22 +238,25 @@ class Proposals:
             if isinstance(write.batch, PrepareRequest):
                 write.partition.on_validated(out, write.batch, results)
             if write.acks == _ALL and self._raft.stored_on_all < index:
-                self.awaiting_all_replicas.append((index, write, results))
+                self.awaiting_all_replicas.append(AppliedWrite(index, write, results))
             elif write.acks != _LEADER or write.handle:
                 if receipt is None or write.partition is not partition:
-                    partition, receipt = write.partition, write.partition.receipt(index, replicas)
+                    partition = write.partition
+                    receipt = write.partition.receipt(index, replicas)
                 out.reply(write.handle, Written(encode(results), receipt))
 
     def answer_fully_replicated(self, out: StepOutput) -> None:
         """Answer the writes that waited for every replica."""
-        while self.awaiting_all_replicas and self.awaiting_all_replicas[0][0] <= self._raft.stored_on_all:
+        while self.awaiting_all_replicas and self.awaiting_all_replicas[0].entry <= self._raft.stored_on_all:
             index, write, results = self.awaiting_all_replicas.popleft()
             out.reply(write.handle, Written(encode(results), write.partition.receipt(index)))
 
     def drop_closed(self, is_open: Callable[[int], bool]) -> None:
         """Drop the writes that wait for every replica although their clients have given up."""
         if self.awaiting_all_replicas:
-            self.awaiting_all_replicas = deque(each for each in self.awaiting_all_replicas if is_open(each[1].handle))
+            self.awaiting_all_replicas = deque(
+                each for each in self.awaiting_all_replicas if is_open(each.write.handle)
+            )
 
     def on_persisted(self, out: StepOutput, end: LogPosition) -> None:
         """Handle that this disk has the log up to `end`."""
@@ -269,7 +280,8 @@ class Proposals:
         for index, proposed in entries:
             stamp = proposed.first_stamp
             for position, write in enumerate(proposed.writes):
-                batch, state = write.batch, write.partition.state
+                batch = write.batch
+                state = write.partition.state
                 if isinstance(batch, Decision | DecisionQuery | DecisionForgotten):
                     stamp += len(batch)
                     continue
@@ -306,105 +318,3 @@ def _fail(out: StepOutput, writes: list[QueuedWrite], error: KvError) -> None:
     for write in writes:
         if write.handle:
             out.reply(write.handle, failure)
-
-
-def _encode_batches(
-    first_stamp: Stamp, writes: list[QueuedWrite], closed_timestamp: int, changes: Sequence[PartitionChange]
-) -> bytes:
-    """Return the entry of a group with a single partition."""
-    if changes:
-        return encode_entry(GroupEntry(first_stamp, first_stamp, closed_timestamp, [], list(changes)))
-    return encode(EntryPayload(first_stamp, [write.data for write in writes], closed_timestamp))
-
-
-def _encode_shares(
-    first_stamp: Stamp, writes: list[QueuedWrite], closed_timestamp: int, changes: Sequence[PartitionChange]
-) -> bytes:
-    """Return the entry of a group that carries many partitions."""
-    shares: list[Share] = []
-    stamp: int = first_stamp
-    joints = 0
-    for write in writes:
-        if write.joint is not None:
-            joints += bool(write.handle)
-            shares.append(Share(write.partition.group, stamp, [write.data], joints))
-        elif write.runs:
-            shares.append(Share(write.partition.group, stamp, [write.data], 0, write.runs))
-        elif shares and shares[-1].partition == write.partition.group and not shares[-1].runs:
-            shares[-1].batches.append(write.data)
-        else:
-            shares.append(Share(write.partition.group, stamp, [write.data]))
-        stamp += write.stamps
-    return encode_entry(GroupEntry(first_stamp, stamp, closed_timestamp, shares, list(changes)))
-
-
-AHEAD_MS: Final = 200
-"""How far beyond the present an entry closes. After an election, the first write waits for this long at most."""
-WAIT_MS_MAX: Final = 2 * AHEAD_MS
-"""If the previous leader's clock was further ahead, the new one sets its clock forward: writes cannot wait for long."""
-IN_USE_MS: Final = 2_000
-
-
-class ClosedTimestamps:
-    """The leader's part of this, for one partition."""
-
-    def __init__(self, clock: HybridClock) -> None:
-        self._clock = clock
-        self._in_use_until = Millis(0)
-        self._proposed = 0
-        """The closed timestamp once the entries in progress are applied."""
-        self._term = Term(0)
-        self.needs_entry = False
-        """Whether a read waits for an entry that closes a later timestamp, or outdated rows for a later time."""
-
-    def now(self, wall: Millis, applied: int) -> int:
-        """Return a stamp that is not before any answered write, and before everything that is written later.
-
-        `applied` is the latest stamp in the state. It may be that of an earlier leader whose clock was ahead of this
-        one.
-        """
-        stamp = Stamp(max(self._clock.latest, stamp_at(wall), applied))
-        self._clock.observe(stamp)
-        return stamp
-
-    def can_serve(self, as_of: int, closed_timestamp: int, wall: Millis) -> bool:
-        """Return whether the log, closed up to `closed_timestamp`, allows this snapshot; if not, an entry is needed.
-
-        Raises ClockTooFarAhead.
-        """
-        self._clock.check(wall, Stamp(as_of))
-        self._clock.observe(Stamp(as_of))
-        self._in_use_until = Millis(wall + IN_USE_MS)
-        if as_of <= closed_timestamp:
-            return True
-        self.needs_entry = self.needs_entry or as_of > self._proposed
-        return False
-
-    def wait_ms(self, term: Term, closed_timestamp: int, wall: Millis) -> int:
-        """Return how long the leader of this term has to wait before its first entry."""
-        return 0 if term == self._term else self.ms_until(closed_timestamp, wall)
-
-    def ms_until(self, closed_timestamp: int, wall: Millis) -> int:
-        """Return how long to wait until the clock has passed a timestamp that another leader has closed."""
-        if closed_timestamp <= self._clock.latest:
-            return 0
-        ahead_ms = wall_of(Stamp(closed_timestamp)) + 1 - wall
-        return ahead_ms if 0 < ahead_ms <= WAIT_MS_MAX else 0
-
-    def begin_term(self, term: Term, closed_timestamp: int) -> None:
-        """Set the clock beyond the snapshots that earlier leaders may have served, before the first write as leader."""
-        if term != self._term:
-            self._term, self._proposed, self.needs_entry = term, 0, False
-            self._clock.observe(Stamp(closed_timestamp))
-
-    def on_entry_refused(self) -> None:
-        """Handle that an entry was refused: its timestamp has to be closed by another one."""
-        self._proposed = 0
-
-    def next_to_close(self, wall: Millis) -> int:
-        """Return the timestamp that the next entry closes; 0: no later one, because snapshots are not in use."""
-        self.needs_entry = False
-        if wall >= self._in_use_until:
-            return 0
-        self._proposed = max(self._proposed, self._clock.latest, stamp_at(Millis(wall + AHEAD_MS)))
-        return self._proposed

@@ -1,17 +1,27 @@
-"""The rolling snapshots that the leader of a group sends (`snapshots/rolling.py`), and the progress of moves."""
+"""Sends snapshots from a group's leader to replicas that lack its log, and reports the progress of moves.
 
-from typing import TYPE_CHECKING, Final
+The snapshots are *rolling*: writes continue during the copy, and rows that change after they were sent are *due* to be
+sent again. So the *mark*, the log position that the snapshot stands for, advances, and the log may be cut meanwhile.
 
-from kvstore.core.ids import Index, Millis, NodeId
+The group calls `read` for each part that Raft requests; the *cursor* says where the previous part has ended. A
+*learner* is a new replica that does not vote yet. Its copy is throttled, and the group repeats the `delayed` requests.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from kvstore.core.ids import GroupId, Index, Millis, NodeId
+from kvstore.node.leader.group.history_sender import HistorySender
+from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.node.snapshots.history import LogSpan
 from kvstore.node.snapshots.parts import Part
 from kvstore.node.snapshots.rolling import DUE_ROWS_MAX, RollingSnapshot
+from kvstore.node.snapshots.store import SnapshotStore
+from kvstore.node.snapshots.throttle import MoveThrottle
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.replica_change import ReplicaChange
 from kvstore.replication.raft.effects import SnapshotChunkRequest
 from kvstore.replication.raft.messages import ROLLING_CURSOR
-
-if TYPE_CHECKING:
-    from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
 
 REPLAYED_BYTES_MAX: Final = 1 << 20
 """A new replica gets a log up to this size from its first entry on. Otherwise it gets a snapshot."""
@@ -20,9 +30,21 @@ REPLAYED_BYTES_MAX: Final = 1 << 20
 class RollingSender:
     """Reads the snapshots for learners as fast as the throttle allows, and those for voters at once."""
 
-    def __init__(self, group: "PartitionGroup", context: "GroupContext") -> None:
-        self._group, self._raft, self._throttle = group, group.raft, context.move_throttle
-        self._store = context.snapshots
+    def __init__(
+        self,
+        group: RaftGroup,
+        store: SnapshotStore,
+        throttle: MoveThrottle,
+        history: HistorySender,
+        spans: Callable[[], dict[GroupId, LogSpan]],
+    ) -> None:
+        """`spans` returns where the log has the writes of each partition."""
+        self._history = history
+        self._spans = spans
+        self._group = group
+        self._raft = group.raft
+        self._throttle = throttle
+        self._store = store
         self._next_chunk_at: dict[NodeId, float] = {}
         self.delayed: dict[NodeId, SnapshotChunkRequest] = {}
         self._readers = 0
@@ -43,34 +65,35 @@ class RollingSender:
         Return False while that has to wait for a flush.
         """
         if self._change != change.number:
-            self._change, self._copied_bytes, self._copied_upto = change.number, 0, {}
-            self._restarts, self._installed = {}, {}
-        log, state = self._raft.log, self._group.state
+            self._change = change.number
+            self._copied_bytes = 0
+            self._copied_upto = {}
+            self._restarts = {}
+            self._installed = {}
+        log = self._raft.log
+        state = self._group.state
         if log.start.index or change.is_last_step or not change.arriving:
             return True
-        has_adopted = any(span.after for span in self._group.log_spans().values())
+        has_adopted = any(span.after for span in self._spans().values())
         if not has_adopted and sum(log.sizes(log.start.index, log.last.index)) <= REPLAYED_BYTES_MAX:
             return True
         if state is not None and state.flushed.index:
             self._group.compaction.cut(out, Index(1))
         return bool(log.start.index)
 
-    def is_rolling(self, wanted: SnapshotChunkRequest) -> bool:
-        """Voters of a group with a single partition may be at format level 1, which has no rolling snapshots."""
-        is_begun = wanted.cursor.startswith(ROLLING_CURSOR)
-        return is_begun or self._group.carries_partitions or self._is_learner(wanted.peer)
-
     def _is_learner(self, peer: NodeId) -> bool:
         return peer in self._raft.configuration.learners
 
     def read(self, now: Millis, wanted: SnapshotChunkRequest) -> Part | None:
         """Return the requested part; None if it has to wait. Raises Corruption."""
-        peer, free_bytes, is_learner = wanted.peer, 0, self._is_learner(wanted.peer)
+        peer = wanted.peer
+        free_bytes = 0
+        is_learner = self._is_learner(wanted.peer)
         self.delayed.pop(peer, None)
         if is_learner and now < self._next_chunk_at.get(peer, 0):
             self.delayed[peer] = wanted
             return None
-        part = self._group.history.read(wanted)
+        part = self._history.read(wanted)
         if part is None:
             rolling, cursor = self._snapshot_for(wanted)
             rolling.on_reply(cursor, wanted.delay_ms, self._new_bytes_max(wanted))
@@ -79,12 +102,13 @@ class RollingSender:
                 return None
             # The copy would never end if the throttle were slower than the writes of clients.
             free_bytes = rolling.changed_bytes
-            part = self._group.history.follow(peer, found, rolling.copied_bytes if is_learner else None)
+            part = self._history.follow(peer, found, rolling.copied_bytes if is_learner else None)
         if not is_learner:
             return part
         self._next_chunk_at[peer] = self._throttle.charge(now, len(part.data), free_bytes)
         self._copied_bytes += len(part.data)
-        self._copied_upto[peer], self._installed[peer] = part.mark.index, Index(part.mark.index * part.done)
+        self._copied_upto[peer] = part.mark.index
+        self._installed[peer] = Index(part.mark.index * part.done)
         return part
 
     def _new_bytes_max(self, wanted: SnapshotChunkRequest) -> int:
@@ -95,13 +119,15 @@ class RollingSender:
     @property
     def _oldest_mark(self) -> Index:
         """The mark of a snapshot stays within the entries that the log keeps anyway."""
-        state, entries_max = self._group.state, self._group.compaction.limits.entries_max
+        state = self._group.state
+        entries_max = self._group.compaction.limits.entries_max
         assert state is not None, "only an open state is read"
         return Index(max(1, self._raft.log_start.index, state.flushed.index - entries_max))
 
     def _snapshot_for(self, wanted: SnapshotChunkRequest) -> tuple[RollingSnapshot, bytes]:
         """Return the snapshot to read, and the cursor in it. It is a new one unless the request continues the last."""
-        group, peer = self._group, wanted.peer
+        group = self._group
+        peer = wanted.peer
         rolling = self._store.rolling.get((group.group, peer))
         if rolling is not None and rolling.has_cursor(wanted.cursor):
             if rolling.due_rows <= DUE_ROWS_MAX:

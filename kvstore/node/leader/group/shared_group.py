@@ -1,7 +1,9 @@
-"""A Raft group that carries many partitions, also of different keyspaces. One log entry has the writes of all of them.
+"""The Raft group that clusters run: it carries many partitions, and one log entry has the writes of all of them.
 
-It replaces three components of `PartitionGroup` with their variants for many partitions, and stores the rows that say
-which partitions its log has.
+The replica factory creates it. Its base class runs the steps; this one finds the partitions, encodes entries, and
+stores `rows`: a record for each partition with its settings and the *data id* under which the engine has its keys. A
+*hand-over* moves a partition to another group on the same nodes: the source *seals* it, which ends its writes, and the
+target *adopts* its rows.
 
 A snapshot is stored beside the old rows. If the disk has no room for both, the replica *discards* these, and from then
 on behaves like a damaged one: it votes and appends entries, but applies none until the snapshot is complete. It does so
@@ -9,27 +11,29 @@ only if a quorum of other replicas has a state, and has reached a position beyon
 group safe from the loss of a node. The second one makes a late chunk harmless: two replicas never rely on each other.
 """
 
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
 from kvstore.core.errors import Corruption
+from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, Index, Millis
-from kvstore.core.log_entries import Entry, Seal
+from kvstore.core.log_entries import Entry, GroupEntry, PartitionChange, Seal, Share, encode_entry
 from kvstore.node.leader.group.log_retention import SharedLogCompaction
-from kvstore.node.leader.group.partition_changes import SharedPartitionChanges
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
+from kvstore.node.leader.group.sealed_rows import SealedRows
+from kvstore.node.leader.group.shared_changes import SharedPartitionChanges
+from kvstore.node.leader.serving.queued_writes import QueuedWrite
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
+from kvstore.node.replicas.log_compaction import LogLimits
 from kvstore.node.snapshots.history import LogSpan
+from kvstore.node.snapshots.parts import Part
 from kvstore.node.snapshots.receiver import SharedSnapshotReceiver
 from kvstore.node.step_output import StepOutput
-from kvstore.replication.raft.effects import Damaged
+from kvstore.replication.raft.effects import Damaged, SnapshotChunkRequest
 from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.engine import Engine
 from kvstore.storage.group_metadata import GroupMetadata, PartitionRow, put_metadata, put_partition
-
-if TYPE_CHECKING:
-    from kvstore.node.leader.group.hand_over import SealedRows
 
 CUT_INTERVAL_MS = 10
 """Pause between two steps that archive entries, while no other events arrive."""
@@ -52,22 +56,36 @@ class SharedGroup(PartitionGroup):
         *,
         engine: Engine,
         rows: dict[GroupId, PartitionRow],
-        sealed_rows: "SealedRows",
+        sealed_rows: SealedRows,
     ) -> None:
         """`rows` are those of the group's partitions on disk."""
-        self.rows, self._sealed_rows = rows, sealed_rows
+        self.rows = rows
+        self._sealed_rows = sealed_rows
         self.size = 0
         """The number of partitions that the metadata assigns to the group."""
-
-        def open_state(data: int) -> SharedState:
-            alone = raft.is_only_voter
-            return SharedState(group, engine, data, rows, context.snapshots, alone=alone, sealed_rows=sealed_rows.find)
-
-        super().__init__(group, raft, group_metadata, context, open_state)
+        self._engine = engine
+        archive = context.archive_of(group)
+        receiver = SharedSnapshotReceiver(group, context.snapshots, rows, archive)
+        super().__init__(group, raft, group_metadata, context, archive, receiver)
         self.changes = SharedPartitionChanges(self, context.clock)
-        applied = raft.log_start if self._state is None else self._state.applied
-        self.compaction = SharedLogCompaction(self, context.limits, applied.index)
-        self.receiver = SharedSnapshotReceiver(group, context.snapshots, rows, self.archive)
+        self._open_state()
+        if self._state is not None:
+            self.compaction.count_usage_after(self._state.applied.index)
+
+    def _create_compaction(self, limits: LogLimits) -> SharedLogCompaction:
+        return SharedLogCompaction(self, limits)
+
+    def _open_state(self) -> None:
+        if not self.has_discarded_rows:
+            self._state = SharedState(
+                self.group,
+                self._engine,
+                self.group_metadata.data_id,
+                self.rows,
+                self._snapshots.states,
+                alone=self.raft.is_only_voter,
+                sealed_rows=self._sealed_rows.find,
+            )
 
     # ── partitions ───────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -106,7 +124,8 @@ class SharedGroup(PartitionGroup):
     def history_spans(self) -> dict[GroupId, LogSpan]:
         """Only retained feeds have cursors. If there are any, they get all the room for the history."""
         assert self._state is not None, "a snapshot was just read from it"
-        spans, retained = self.log_spans(), self._state.partitions.retained
+        spans = self.log_spans()
+        retained = self._state.partitions.retained
         return {each: span for each, span in spans.items() if each in retained} or spans
 
     def _stored_partitions(self) -> list[GroupId]:
@@ -116,14 +135,39 @@ class SharedGroup(PartitionGroup):
         row = self.rows.get(partition)
         return None if row is None or self._state is None else row.data_id or None
 
+    # ── proposals ────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def encode_payload(
+        self, first_stamp: Stamp, writes: list[QueuedWrite], closed_timestamp: int, changes: Sequence[PartitionChange]
+    ) -> bytes:
+        """Return the entry of a group that carries many partitions."""
+        shares: list[Share] = []
+        stamp: int = first_stamp
+        joints = 0
+        for write in writes:
+            if write.joint is not None:
+                joints += bool(write.handle)
+                shares.append(Share(write.partition.group, stamp, [write.data], joints))
+            elif write.runs:
+                shares.append(Share(write.partition.group, stamp, [write.data], 0, write.runs))
+            elif shares and shares[-1].partition == write.partition.group and not shares[-1].runs:
+                shares[-1].batches.append(write.data)
+            else:
+                shares.append(Share(write.partition.group, stamp, [write.data]))
+            stamp += write.stamps
+        return encode_entry(GroupEntry(first_stamp, stamp, closed_timestamp, shares, list(changes)))
+
     def finish(self, out: StepOutput, *, may_propose: bool) -> bool:
         state = self._state
         if state is not None and state.damage is not None:
-            error, state.damage = state.damage, None
+            error = state.damage
+            state.damage = None
             self.on_damage(out, error)
-        changes, compaction = self.changes, self.compaction
+        changes = self.changes
+        compaction = self.compaction
         if changes.adopt_at is not None and changes.adopt_at <= out.now.monotonic:
-            changes.adopt_at, changes.is_outdated = None, True
+            changes.adopt_at = None
+            changes.is_outdated = True
         if compaction.cut_wanted:
             compaction.cut(out, compaction.cut_wanted)
         proposes = super().finish(out, may_propose=may_propose)
@@ -148,7 +192,8 @@ class SharedGroup(PartitionGroup):
             if not row.dropped_at and not row.adopted_at:
                 self.archive.add(out.batch, partition, 0, 0)
         self.changes.on_rows_changed(state.partitions.changed_rows)
-        state.partitions.adoptions, state.partitions.changed_rows = [], {}
+        state.partitions.adoptions = []
+        state.partitions.changed_rows = {}
         out.effects.ring_changed = True  # clients learn that the partitions have a leader
 
     def on_slice_done(self, out: StepOutput) -> None:
@@ -157,11 +202,10 @@ class SharedGroup(PartitionGroup):
             self._snapshots.states.delete_partition(out.batch, partition, row, self.archive)
             self.archive.drop_cached(partition)
 
-    # ── lack of room for a snapshot ──────────────────────────────────────────────────────────────────────────────
+    # ── snapshots ────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _open_state(self) -> None:
-        if not self.has_discarded_rows:
-            super()._open_state()
+    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
+        return self.rolling.read(out.now.monotonic, wanted)
 
     def make_room_for_snapshot(self, out: StepOutput, chunk: SnapshotChunk) -> bool:
         """Discard the rows, unless they may be needed, or pending deletions make room. Return whether it did."""

@@ -1,4 +1,8 @@
-"""A flush writes everything applied since the last one to the engine, in slices that keep each commit short.
+"""Writes the frozen memory table of a partition to the engine, in *slices* that keep each commit short.
+
+`PartitionFlusher` asks for the slices. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its
+own. The disk has a *current* row for each key, and a *superseded* row for each older version that is kept. A *place* is
+the number of a write in the memory table.
 
 A slice touches few pages, because its rows are close together: first the answers (`client_table.py`), then the
 superseded versions in the order of their stamps, then the current values in the order of their keys. The price is that
@@ -26,39 +30,23 @@ takes that many overwrites. So the disk has at most `SLACK` times the configured
 read in any case.
 
 A deletion moves the old value into history, which takes space before it frees any. So when the disk is nearly full, a
-flush writes no older versions (and records that in `past_from`, like `PartitionRows.collect`), and slices are small.
+flush writes no older versions (and records that in `past_from`, like `Reclaimer.collect`), and slices are small.
 
 A value that expires has a row in table `e`, keyed by the time of expiry, so that it is found then. It is written with
 the value, and that of the replaced value is deleted: `e` is exact after every slice. Only partitions with such values
 have this cost.
-
-*A group that carries many partitions* (`GroupFlush`) flushes those that were changed, one after the other, and finally
-its own row:
-
-    row m(data of the group) := record(term, index, stamp, closed timestamp, last opened partition, last adoption)
-
-It records that all partitions are on disk up to this index. The log may be cut there, and a restart applies the entries
-from there on. A partition whose flush was complete before a crash is ahead of the group: it skips the entries that its
-rows contain. The stamp in the row is that of its index, not the latest one, because entries that are applied again must
-find the time as it was.
-
-A partition begins its own flush at its turn, or before it is used next. So no step works on all partitions.
 """
 
-from collections import deque
 from itertools import compress, count
 from operator import eq
-from struct import Struct
-from typing import TYPE_CHECKING, NamedTuple
 
-from kvstore.core.checksummed import verified_body, with_checksum
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index
-from kvstore.core.log_entries import LOG_START, LogPosition
-from kvstore.node.leader.rows.memtable import BufferedPuts, MemoryTable
+from kvstore.node.leader.rows.memtable import MemoryTable
+from kvstore.node.leader.rows.meta_rows import PartitionMeta
 from kvstore.node.leader.rows.row_format import (
     BEHIND_MAX,
     DROPPED,
+    STAMP,
     behind_of,
     expiry_of,
     pack_all_superseded,
@@ -68,11 +56,8 @@ from kvstore.node.leader.rows.row_format import (
     read_current,
     unpack_superseded,
 )
-from kvstore.storage.engine import DiskBatch, Engine, Reader
-from kvstore.storage.keys import expiry_key, history_key, history_keys, meta_key, value_prefix
-
-if TYPE_CHECKING:
-    from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.keys import expiry_key, history_key, history_keys, value_prefix
 
 SLACK = 4
 COUNTED_VERSIONS_MAX = BEHIND_MAX // SLACK
@@ -91,53 +76,9 @@ LOW_SPACE_BYTES = 8 << 20
 NEW_KEYS_MIN = 256
 """A smaller flush does not begin with its values: the attempt would cost more than it can save."""
 
-_META = Struct(">QQQQQQ")
-_ALTERED = Struct(">QQQQQ")
-
-
-class AlteredSettings(NamedTuple):
-    """The settings of a partition after an `AlterPartition`. They are part of its state, and need format level 2."""
-
-    revision: int
-    history_versions: int
-    history_seconds: int
-    value_bytes_max: int
-    history_from: int
-    """The stamp before which replicas may have deleted history, by earlier settings."""
-
-
-class PartitionMeta(NamedTuple):
-    """Metadata of a partition's rows."""
-
-    applied: LogPosition = LOG_START
-    stamp: int = 0
-    """The latest applied stamp."""
-    redo_until: Index = Index(0)
-    """Last entry that has to be redone after a crash."""
-    closed_timestamp: int = 0
-    """The closed timestamp: leaders may have served snapshots up to it (see `proposals.py`)."""
-    past_from: int = 0
-    """The stamp from which on the past is complete, if less was kept than the keyspace's settings require."""
-    altered: AlteredSettings | None = None
-
-    def put(self, batch: DiskBatch, data: int) -> None:
-        altered = b"" if self.altered is None else _ALTERED.pack(*self.altered)
-        batch.put(meta_key(data), with_checksum(_META.pack(*self.applied, *self[1:5]) + altered))
-
-
-def load_meta(reader: Reader, data: int) -> PartitionMeta:
-    """Load the metadata of a partition. Raises Corruption."""
-    record = reader.get(meta_key(data))
-    if record is None:
-        return PartitionMeta()
-    body = verified_body(record, "state meta").ljust(_META.size, b"\0")  # earlier releases wrote less
-    term, index, stamp, redo_until, closed_timestamp, past_from = _META.unpack_from(body)
-    altered = AlteredSettings(*_ALTERED.unpack(body[_META.size :])) if len(body) > _META.size else None
-    return PartitionMeta(LogPosition(term, index), stamp, redo_until, closed_timestamp, past_from, altered)
-
 
 class Flush:
-    """One flush in progress: moves a frozen memory table into the rows of `data`.
+    """One flush in progress: moves a frozen memory table into the rows of `data_id`.
 
     Readers look into the table before the engine. `keys` are its keys, sorted; `before` and `after` the metadata of the
     old and the new state. `versions` is how many of a key are kept, with the current one. `expiring`: the disk may have
@@ -147,7 +88,7 @@ class Flush:
     def __init__(
         self,
         engine: Engine,
-        data: int,
+        data_id: int,
         table: MemoryTable,
         keys: list[bytes],
         before: PartitionMeta,
@@ -156,9 +97,14 @@ class Flush:
         *,
         expiring: bool,
     ) -> None:
-        self._engine, self._data, self._prefix = engine, data, value_prefix(data)
-        self.table, self._before, self.after = table, before, after
-        self._versions, self._with_history = versions, versions > 1
+        self._engine = engine
+        self._data_id = data_id
+        self._prefix = value_prefix(data_id)
+        self.table = table
+        self._before = before
+        self.after = after
+        self._versions = versions
+        self._with_history = versions > 1
         self._expiring = expiring or bool(table.expiries)
         self._behind_max = SLACK * versions if versions <= COUNTED_VERSIONS_MAX else BEHIND_MAX
         self._behind: list[int] = []
@@ -194,10 +140,10 @@ class Flush:
             rows += self._put_values(batch, rows_max - rows)
         if self._writes_done == self._superseding and self._keys_done == len(self.keys):
             self.is_done = True
-            self.after.put(batch, self._data)
+            self.after.put(batch, self._data_id)
         elif self._keys_done > keys_before == 0:
             past_from = max(self._before.past_from, self.after.past_from)
-            self._before._replace(redo_until=self.after.applied.index, past_from=past_from).put(batch, self._data)
+            self._before._replace(redo_until=self.after.applied.index, past_from=past_from).put(batch, self._data_id)
         return rows
 
     def _put_new_values(self, batch: DiskBatch, rows_max: int) -> int:
@@ -214,7 +160,8 @@ class Flush:
         return len(keys)
 
     def _put_history(self, batch: DiskBatch, rows_max: int) -> int:
-        begin, size = self._writes_done, 0
+        begin = self._writes_done
+        size = 0
         last = min(self._superseding, begin + rows_max)
         records: list[bytes | None] = []
         while self._writes_done < last:
@@ -232,8 +179,11 @@ class Flush:
 
     def _put_superseded(self, batch: DiskBatch, records: list[bytes | None]) -> None:
         """Put the rows that the last of the writes so far have replaced into the history."""
-        table, begin, end = self.table, self._writes_done - len(records), self._writes_done
-        keys, stamps = table.keys[begin:end], table.stamps[begin:end]
+        table = self.table
+        begin = self._writes_done - len(records)
+        end = self._writes_done
+        keys = table.keys[begin:end]
+        stamps = table.stamps[begin:end]
         if self._keys_done:  # these keys were new, and their rows may be on disk by now
             last_key = self.keys[self._keys_done - 1]
             records = [record if key > last_key else None for key, record in zip(keys, records, strict=True)]
@@ -243,17 +193,19 @@ class Flush:
                     records[place] = None
         if table.deletes or self._drops_history:
             deleted = [value is None for value in table.values[begin:end]]
-            if self._drops_history:  # the same that `PartitionRows.collect` leaves of them
+            if self._drops_history:  # the same that `Reclaimer.collect` leaves of them
                 records = [DROPPED if record and by else None for record, by in zip(records, deleted, strict=True)]
             columns = zip(keys, records, deleted, strict=True)
             rows = [pack_superseded(key, record, by) for key, record, by in columns if record]
         else:
             rows = pack_all_superseded(list(compress(keys, records)), list(filter(None, records)))
-        batch.put_all(history_keys(self._data, compress(stamps, records)), rows)
+        batch.put_all(history_keys(self._data_id, compress(stamps, records)), rows)
 
     def _superseded(self, start: int, end: int) -> list[bytes | None]:
         """Return the row of the version before each of these writes, and record how many versions are behind it."""
-        table, prefix, behind = self.table, self._prefix, self._behind
+        table = self.table
+        prefix = self._prefix
+        behind = self._behind
         older = table.older[start:end].tolist()
         first_here = compress(table.keys[start:end], map(eq, older, count(start)))
         on_disk = iter(self._engine.get_many([prefix + key for key in first_here]))
@@ -263,7 +215,8 @@ class Flush:
                 record = next(on_disk)
                 behind.append(0 if record is None else behind_of(record) + 1)
             else:
-                expires, committed = table.expiries.get(before, 0), table.committed.get(before, 0)
+                expires = table.expiries.get(before, 0)
+                committed = table.committed.get(before, 0)
                 record = pack_current(table.stamps[before], table.values[before], 0, expires, committed)
                 behind.append(behind[before] + 1)
             records.append(record)
@@ -276,7 +229,8 @@ class Flush:
     def _put_values(self, batch: DiskBatch, rows_max: int) -> int:
         if rows_max <= 0:
             return 0
-        begin, end = self._keys_done, min(len(self.keys), self._keys_done + rows_max)
+        begin = self._keys_done
+        end = min(len(self.keys), self._keys_done + rows_max)
         for start in range(begin, end, CACHED_ROWS):
             keys = self.keys[start : min(end, start + CACHED_ROWS)]
             places = list(map(self.table.newest.__getitem__, keys))
@@ -290,7 +244,8 @@ class Flush:
     ) -> None:
         """Put the writes at these places of the table as the current rows of their keys."""
         table = self.table
-        stamps, values = list(map(table.stamps.__getitem__, places)), list(map(table.values.__getitem__, places))
+        stamps = list(map(table.stamps.__getitem__, places))
+        values = list(map(table.values.__getitem__, places))
         expiries = [table.expiries.get(place, 0) for place in places] if self._expiring else None
         if expiries is not None:
             self._put_expiries(batch, keys, row_keys, expiries)
@@ -309,15 +264,16 @@ class Flush:
         for key, record, expires in zip(keys, self._engine.get_many(row_keys), expiries, strict=True):
             before = expiry_of(record) if record is not None else 0
             if before and before != expires:
-                batch.delete(expiry_key(self._data, before, key))
+                batch.delete(expiry_key(self._data_id, before, key))
             if expires:
-                batch.put(expiry_key(self._data, expires, key), b"")
+                batch.put(expiry_key(self._data_id, expires, key), b"")
 
     def _behind_each(self, batch: DiskBatch, keys: list[bytes], places: list[int]) -> list[int]:
         """Return how many versions may be behind each new row. Where they are too many, some are deleted first."""
         if not self._with_history:
             return [0] * len(keys)
-        behind, numbers = list(map(self._behind.__getitem__, places)), self.table.numbers
+        behind = list(map(self._behind.__getitem__, places))
+        numbers = self.table.numbers
         if self._may_exceed_count or max(behind, default=0) > self._behind_max:
             for at, (key, place) in enumerate(zip(keys, places, strict=True)):
                 if numbers[place] >= self._versions or behind[at] > self._behind_max:
@@ -335,7 +291,7 @@ class Flush:
         record = self._engine.get(self._prefix + key)
         while record is not None and record != DROPPED:
             try:
-                row_key = history_key(self._data, read_current(record)[0])
+                row_key = history_key(self._data_id, read_current(record)[STAMP])
                 row = self._engine.get(row_key)
                 if row is None:
                     break
@@ -347,92 +303,3 @@ class Flush:
                 batch.delete(row_key)
             record = superseded.record
         return self._versions - 1
-
-
-UNDIVIDED_ROWS = 100
-"""A slice may get this many rows too many, so that a partition with few writes is flushed in one call."""
-_GROUP_META = Struct(">QQQQQQ")
-
-
-class GroupMeta(NamedTuple):
-    """The group's own row. It begins like that of a partition, so `load_meta` reads its position and stamp."""
-
-    applied: LogPosition = LOG_START
-    stamp: int = 0
-    """The stamp after all writes up to there."""
-    closed_timestamp: int = 0
-    opened: int = 0
-    """The largest number of a partition that was opened or adopted up to there."""
-    adopted: int = 0
-    """The number of the last hand-over to this group."""
-
-    def put(self, batch: DiskBatch, data: int) -> None:
-        batch.put(meta_key(data), with_checksum(_GROUP_META.pack(*self.applied, *self[1:])))
-
-
-def load_group_meta(reader: Reader, data: int) -> GroupMeta:
-    """Raises Corruption."""
-    record = reader.get(meta_key(data))
-    if record is None:
-        return GroupMeta()
-    term, index, *rest = _GROUP_META.unpack(verified_body(record, "state meta of the group"))
-    return GroupMeta(LogPosition(term, index), *rest)
-
-
-class GroupFlush:
-    """One flush in progress, from the group's row `before` to `after`.
-
-    `states` have writes in between, some of them in `puts`. These take `size_bytes` together.
-    """
-
-    def __init__(
-        self,
-        data: int,
-        before: GroupMeta,
-        after: GroupMeta,
-        states: dict[GroupId, "PartitionState"],
-        puts: dict[GroupId, BufferedPuts],
-        size_bytes: int,
-    ) -> None:
-        self._data, self._before, self.after, self._puts = data, before, after, puts
-        self.waiting = states
-        """The partitions that have not begun their flush. They must not be used before `begin_partition`."""
-        self._unfinished = deque(sorted(states.items()))  # the rows of adjacent partitions share pages
-        self._in_slice: list[PartitionState] = []
-        self.size_bytes = size_bytes
-        """Approximate size of the writes of those partitions that are not on disk completely."""
-        self.is_done = False
-        """Whether the last slice was returned."""
-
-    def begin_partition(self, partition: GroupId) -> None:
-        state = self.waiting.pop(partition)
-        if partition in self._puts:
-            state.apply_buffered(self._puts.pop(partition))
-        state.advance(*self.after[:3])
-        state.advance_flushed(*self._before[:3])
-        state.begin_flush(self._before.stamp)
-
-    def next_slice(self, batch: DiskBatch, rows_max: int, free_bytes: int) -> int:
-        """Put the next rows into a batch. Return their number, at least 1."""
-        rows = 0
-        while self._unfinished and rows < rows_max:
-            partition, state = self._unfinished[0]
-            if partition in self.waiting:
-                self.begin_partition(partition)
-            rows += state.flush_slice(batch, max(rows_max - rows, min(rows_max, UNDIVIDED_ROWS)), free_bytes)
-            if not self._in_slice or self._in_slice[-1] is not state:
-                self._in_slice.append(state)
-            if not state.has_slices:
-                self._unfinished.popleft()
-        if not self._unfinished:
-            self.after.put(batch, self._data)
-            self.is_done = True
-        return max(1, rows)
-
-    def end_slice(self) -> None:
-        """Handle that everything put so far is on disk."""
-        for state in self._in_slice:
-            size_bytes = state.flushing_bytes
-            if state.end_slice():
-                self.size_bytes -= size_bytes
-        self._in_slice = []

@@ -1,6 +1,8 @@
-"""Ranges of a partition in which all keys are deleted or expired, so that scans need not examine them again.
+"""Caches *gaps*: ranges in which all keys are deleted or expired, so that scans can skip them.
 
-Such rows stay as long as the keyspace's history. Without gaps, each scan for the head of a queue would pass all items
+Each `PartitionRows` has its own. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own.
+
+Deleted rows stay as long as the history does. Without gaps, each scan for the head of a queue would pass all items
 that were taken during that time. Scans find the gaps, and a put in one cuts it in two. They are only a cache: a read
 has the same result without them, so each replica has its own, in memory.
 """
@@ -14,7 +16,8 @@ from kvstore.node.leader.rows.memtable import MemoryTable
 GAP_KEYS_MIN: Final = 32
 """Fewer keys are examined about as fast as a scan begins again behind them."""
 GAPS_MAX: Final = 128
-_START, _END = attrgetter("start"), attrgetter("end")
+_START = attrgetter("start")
+_END = attrgetter("end")
 
 
 class Gap(NamedTuple):
@@ -42,10 +45,13 @@ class Gaps:
 
     def follow(self, table: MemoryTable) -> None:
         """Cut the keys of the table's new puts out of the gaps. Must be called before the other methods."""
-        seen, self._seen, gaps = self._seen, len(table.keys), self._gaps
+        seen = self._seen
+        self._seen = len(table.keys)
+        gaps = self._gaps
         if not gaps:
             return
-        first, end = gaps[0].start, gaps[-1].end
+        first = gaps[0].start
+        end = gaps[-1].end
         for key, value in zip(table.keys[seen:], table.values[seen:], strict=True):
             if value is not None and first <= key < end:
                 self._cut(key)
@@ -113,7 +119,9 @@ class GapFinder:
     __slots__ = ("_gaps", "_since", "keys", "start")
 
     def __init__(self, gaps: Gaps, start: bytes) -> None:
-        self._gaps, self._since, self.keys = gaps, 0, 0
+        self._gaps = gaps
+        self._since = 0
+        self.keys = 0
         self.start: bytes | None = start
         """Where the present gap begins; None after a key that has a value."""
 
@@ -121,7 +129,8 @@ class GapFinder:
         """Extend the present gap by a key that has had no value from that stamp on, or begin one."""
         if self.start is None:
             self.start = key
-        self.keys, self._since = self.keys + 1, max(self._since, since)
+        self.keys = self.keys + 1
+        self._since = max(self._since, since)
 
     def end_at_value(self, key: bytes) -> None:
         if self.keys:
@@ -132,4 +141,6 @@ class GapFinder:
         """Add the present gap, if any, up to before `end`. The next one begins there."""
         if self.start is not None:
             self._gaps.add(Gap(self.start, end, self._since, self.keys))
-            self.start, self.keys, self._since = end, 0, 0
+            self.start = end
+            self.keys = 0
+            self._since = 0

@@ -1,42 +1,59 @@
-"""Multi-version store of a partition in leader mode: takes writes, and reads the present state or that at a stamp.
+"""The keys of one partition with their versions: takes writes, and reads the present state or an earlier one.
 
-Newest first, a key's versions are in the memory table, in the one that is being flushed, and on disk behind the current
-row (`row_format.py`). A read of the past gets the newest version that had taken effect then; or HistoryGone if that may
-have been dropped, because it was too many versions or too long ago.
+The state machine writes here, and requests and change feeds read. A *stamp* is a timestamp of the hybrid clock; each
+write of a partition has its own. A *data id* is the number under which the engine has the rows of one state.
+
+Newest first, a key's versions are in the memory table `dirty`, in the table `flushing` that is being written, and on
+disk, where each row leads to the one that it has replaced. A read of the past gets the newest version that had taken
+effect then; or HistoryGone if that may have been dropped, because it was too many versions or too long ago.
+
+Time is that of the log: the largest stamp applied. A value expires at the stamp of its entry plus its ttl. It is gone
+for every command and reader from the entry on whose stamp has reached that, whatever clocks show.
 """
 
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from heapq import merge
 from itertools import chain, groupby, islice, takewhile
+from typing import Final
 
-from kvstore.core.checksummed import verified_body, with_checksum
-from kvstore.core.commands import Command, Kind, PutBatch
-from kvstore.core.errors import Corruption, HistoryGone, RequestTooLarge
-from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX, Stamp, last_stamp_at, stamp_at, wall_of
-from kvstore.core.ids import Millis
+from kvstore.core.checksummed import verified_body
+from kvstore.core.commands import Command, Kind, PutBatch, Status
+from kvstore.core.crdt.ordered_updates import value_after
+from kvstore.core.crdt.state import Refusal
+from kvstore.core.errors import Corruption, RequestTooLarge
+from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX, Stamp, last_stamp_at, wall_of
+from kvstore.core.ids import Index, Millis
 from kvstore.core.limits import MERGED_VALUES_BYTES_MAX, REQUEST_BYTES_MAX
+from kvstore.core.log_entries import AlterPartition
 from kvstore.core.transaction_messages import digest_of
-from kvstore.node.leader.rows.flush import AlteredSettings, load_meta
+from kvstore.node.leader.rows.expiry import TtlIndex, expiry_of_row, key_of_row
+from kvstore.node.leader.rows.flush import Flush
 from kvstore.node.leader.rows.gaps import GapFinder, Gaps
-from kvstore.node.leader.rows.memtable import NO_WRITES, MemoryTable, TtlIndex, expiry_of_row, key_of_row
+from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.rows.memtable import NO_WRITES, MemoryTable
+from kvstore.node.leader.rows.meta_rows import AlteredSettings, PartitionMeta, load_meta
 from kvstore.node.leader.rows.row_format import (
-    BY_VALUE,
     DROPPED,
+    STAMP,
+    VALUE,
     Version,
     committed_of,
-    expiry_of,
-    pack_superseded,
     read_current,
     unpack_superseded,
 )
-from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.keys import HISTORY, VALUE, expiry_key, history_key, removed_expiry_key, table_range, value_prefix
+from kvstore.storage.engine import Engine
+from kvstore.storage.keys import VALUE as VALUE_TABLE
+from kvstore.storage.keys import expiry_key, history_key, removed_expiry_key, table_range, value_prefix
+from kvstore.txn.locks import PreparedLocks
 
 Row = tuple[int, bytes] | tuple[int, bytes, int]
 """Stamp and value of a key that exists; and when it expires, if it does, in milliseconds since 1970."""
 PageRow = tuple[bytes, int, bytes] | tuple[bytes, int, bytes, int]
-"""The same, after the key."""
+"""The same, after the key. Both are plain tuples, because they are sent to clients as they are."""
+PAGE_KEY: Final = 0
+PAGE_STAMP: Final = 1
+PAGE_VALUE: Final = 2
+PAGE_EXPIRES: Final = 3
 
 UNUSED_BYTES_MAX = 8 << 20
 """Limit of what one page reads without returning it, so that a step stays short: values of a scan for keys only,
@@ -46,67 +63,25 @@ ROW_EFFORT = 2_048
 """Effort is counted in bytes. Examining a row takes about as long as reading this many."""
 NEWER_VERSIONS_MAX = 1_000
 """The memory tables have more versions of a key than the history keeps. A read of the past passes at most this many."""
-COLLECTED_ROWS_MIN = 256
-COLLECTED_BYTES_MIN = 4 << 20
-"""Outdated rows are read to remove them. One call reads this much, and more to keep up with a flush."""
+RUN_WRITES = 2_048
+"""Keys are sorted for scans and for the flush in runs of this length, as they come."""
 LARGE_VALUE_BYTES = 16 << 10
 DAMAGED_ROW_STAMP = 1
 """Stands for the stamp of a damaged row. No write has so small a stamp."""
 _DELETE = int(Kind.DELETE)  # members of an enum are slow to look up
-IDLE_MS = 10_000
-"""After this time without entries, a leader proposes one if outdated rows wait for the log's time."""
-
-
-class History:
-    """How much history a partition keeps: up to `versions` of a key, each for `seconds` after it was replaced.
-
-    Versions that exceed the count cannot be read any more; `flush.py` describes when they are deleted. Before the stamp
-    `start`, earlier settings may have kept less.
-    """
-
-    __slots__ = ("seconds", "start", "versions")
-
-    def __init__(self, versions: int, seconds: int, start: int = 0) -> None:
-        self.versions, self.seconds, self.start = versions, seconds, start
-
-    def after(self, altered: AlteredSettings | None) -> "History":
-        """Return the history of a partition that began with this one."""
-        if altered is None:
-            return self
-        return History(altered.history_versions, altered.history_seconds, altered.history_from)
-
-    def complete_from(self, stamp: int, versions: int) -> int:
-        """Return from when on every replica has that many versions of each key, if the settings change at `stamp`."""
-        return self.horizon(stamp) if self.is_kept and versions <= self.versions else stamp
-
-    @property
-    def is_kept(self) -> bool:
-        return self.versions > 1 and self.seconds > 0
-
-    def horizon(self, stamp: int) -> int:
-        """Return the stamp before which superseded versions may be deleted."""
-        return max(self.start, stamp - ((self.seconds * 1000) << COUNTER_BITS))
-
-    def error(self, why: str) -> HistoryGone:
-        """Return the error for reads of history that is not kept."""
-        return HistoryGone(
-            f"{why}: this keyspace keeps history_versions={self.versions} of a key, and history_seconds={self.seconds} "
-            "of each after it was replaced; `keyspace alter` keeps more from then on",
-            history_versions=self.versions,
-            history_seconds=self.seconds,
-        )
 
 
 def _key_of(row: PageRow | bytes) -> bytes:
-    return row if isinstance(row, bytes) else row[0]
+    return row if isinstance(row, bytes) else row[PAGE_KEY]
 
 
 def _merged(sources: list[Iterator[PageRow | bytes]]) -> Iterator[PageRow | bytes]:
     """Merge the rows of partitions. That keeps a row of each in memory: raises RequestTooLarge if they are large."""
-    begun, size = [], 0
+    begun = []
+    size = 0
     for source in sources:
         if (first := next(source, None)) is not None:
-            size += 0 if isinstance(first, bytes) else len(first[2])
+            size += 0 if isinstance(first, bytes) else len(first[PAGE_VALUE])
             if size > MERGED_VALUES_BYTES_MAX:
                 raise RequestTooLarge("the values are too large to merge their partitions")
             begun.append(chain([first], source))
@@ -114,33 +89,32 @@ def _merged(sources: list[Iterator[PageRow | bytes]]) -> Iterator[PageRow | byte
 
 
 class PartitionRows:
-    """The rows of `data` in the engine, with everything that was applied since they were written."""
+    """The rows of `data_id` in the engine, with everything that was applied since they were written."""
 
-    def __init__(self, engine: Engine, data: int, history: History, *, alone: bool, is_shared: bool) -> None:
+    def __init__(self, engine: Engine, data_id: int, history: History, *, alone: bool, value_bytes_max: int) -> None:
         """Load the metadata. Raises Corruption. `alone`: no other replica can repair a damaged row."""
-        self._is_single_replica, self._is_shared = alone, is_shared
-        self._engine, self.data = engine, data
-        self._meta = load_meta(engine, data)
-        self._history = self._flushed_history = history.after(self._meta.altered)
+        self.is_single_replica = alone
+        self._engine = engine
+        self.data_id = data_id
+        self.meta = load_meta(engine, data_id)
+        """Describes the rows on disk."""
+        self.altered = self.meta.altered
+        """The settings that the log has set; None while the partition has those of its creation."""
+        self.value_bytes_max = value_bytes_max if self.altered is None else self.altered.value_bytes_max
+        self.history = self.flushed_history = history.after(self.meta.altered)
         """The history as of the applied entry, and as of the rows on disk, from which a restart applies entries."""
-        self.applied, self.stamp = self._meta.applied, self._meta.stamp
+        self.applied = self.meta.applied
+        self.stamp = self.meta.stamp
         self.log_time = wall_of(Stamp(self.stamp))
         """The time according to the log, in milliseconds since 1970."""
-        self.closed_timestamp = self._meta.closed_timestamp
-        """The closed timestamp: leaders may have served snapshots up to it (`proposals.py`)."""
-        self._expiries = TtlIndex(engine, data)
+        self.closed_timestamp = self.meta.closed_timestamp
+        """The closed timestamp: leaders may have served snapshots up to it (`closed_timestamps.py`)."""
+        self._expiries = TtlIndex(engine, data_id)
         self.is_expiring = self._expiries.has_rows
         """Whether there are, or were, values that expire. Without them expiry has no cost."""
-        self._expired_from = expiry_key(data, 0)
-        """Up to where the index was searched for expired values."""
-        self._purged_to = b""
-        """Up to where all history was dropped before its time, for lack of space; later history comes after it."""
-        self.collected_bytes = 0
-        """Size of the rows that were read to remove them. Only differences have a meaning."""
-        self.expired_rows = 0
-        """Rows of expired values that were removed since this was opened."""
-        self._prefix = value_prefix(data)
-        self._dirty, self._flushing = MemoryTable(), NO_WRITES
+        self._prefix = value_prefix(data_id)
+        self.dirty = MemoryTable()
+        self.flushing = NO_WRITES
         self._gaps = Gaps()
         self._large_stamps: dict[bytes, int] = {}
         """The stamps of large values without expiry that conditions have read since the last flush began."""
@@ -154,27 +128,64 @@ class PartitionRows:
         `stamp`).
         """
         if command.kind == _DELETE:
-            self._dirty.put(command.key, stamp, None, 0, committed)
+            self.dirty.put(command.key, stamp, None, 0, committed)
             return
         expires = 0
         if command.ttl_ms:
             expires = command.expiry(self.log_time)
             self._expiries.add(expires)
             self.is_expiring = True
-        self._dirty.put(command.key, stamp, command.value, expires, committed)
+        self.dirty.put(command.key, stamp, command.value, expires, committed)
 
     def put_all(self, batch: PutBatch, stamp: int) -> None:
-        self._dirty.put_all(batch.keys, batch.values, range(stamp, stamp + len(batch)))
+        self.dirty.put_all(batch.keys, batch.values, range(stamp, stamp + len(batch)))
+
+    def sort_new_keys(self) -> None:
+        """Sort the new keys of the memory table for scans and for its flush, if there are enough for a run."""
+        if len(self.dirty.keys) - self.dirty.sorted_writes >= RUN_WRITES:
+            self.dirty.sort_keys()
+            self._gaps.follow(self.dirty)
+
+    def alter(self, stamp: int, change: AlterPartition) -> None:
+        """Change the settings by an entry with this stamp."""
+        history_from = self.history.complete_from(stamp, change.history_versions)
+        self.altered = AlteredSettings(
+            change.revision, change.history_versions, change.history_seconds, change.value_bytes_max, history_from
+        )
+        self.history = self.history.after(self.altered)
+        self.value_bytes_max = change.value_bytes_max
+
+    def freeze(self) -> Flush:
+        """Begin a new memory table, and return the flush that writes the present one."""
+        table = self.dirty
+        after = PartitionMeta(
+            self.applied, self.stamp, Index(0), self.closed_timestamp, self.meta.past_from, self.altered
+        )
+        keys = table.sort_keys().merged()
+        self._expiries.freeze()
+        self._gaps.leave(table)
+        self._large_stamps.clear()
+        self.flushing = table
+        self.dirty = MemoryTable()
+        versions = self.history.readable_versions
+        return Flush(self._engine, self.data_id, table, keys, self.meta, after, versions, expiring=self.is_expiring)
+
+    def end_flush(self, meta: PartitionMeta) -> None:
+        """Handle that the frozen table is on disk, with this meta row."""
+        self.meta = meta
+        self.flushing = NO_WRITES
+        self.flushed_history = self.flushed_history.after(meta.altered)
+        self._expiries.end_flush()
 
     # ── the present ───────────────────────────────────────────────────────────────────────────────────────────────────
 
     def next_expiry(self) -> Millis:
-        """Return when the next value may expire, by the log's time; `memtable.NEVER` if none does."""
+        """Return when the next value may expire, by the log's time; `NEVER` if none does."""
         return self._expiries.next_after(self.log_time)
 
     def read(self, key: bytes) -> Row | None:
         """Return the current value; None if the key does not exist. Raises Corruption."""
-        table = self._dirty if key in self._dirty.newest else self._flushing
+        table = self.dirty if key in self.dirty.newest else self.flushing
         version = table.get(key) if key in table.newest else None
         if version is None:
             record = self._engine.get(self._prefix + key)
@@ -188,19 +199,19 @@ class PartitionRows:
 
     def stamp_of(self, key: bytes) -> int:
         """Return the stamp of the value that a reader would get; 0 if there is none."""
-        if key in self._large_stamps and key not in self._dirty.newest:
+        if key in self._large_stamps and key not in self.dirty.newest:
             return self._large_stamps[key]
         try:
             current = self.read(key)
         except Corruption:
-            if not self._is_single_replica:
+            if not self.is_single_replica:
                 raise
             return DAMAGED_ROW_STAMP
         if current is None:
             return 0
-        if len(current[1]) > LARGE_VALUE_BYTES and len(current) == 2 and key not in self._dirty.newest:
-            self._large_stamps[key] = current[0]
-        return current[0]
+        if len(current[VALUE]) > LARGE_VALUE_BYTES and len(current) == 2 and key not in self.dirty.newest:
+            self._large_stamps[key] = current[STAMP]
+        return current[STAMP]
 
     def lasting_stamp(self, key: bytes) -> int | None:
         """Return the same for any later time of the log; None if the value expires, or its row is damaged."""
@@ -208,15 +219,30 @@ class PartitionRows:
             row = self.read(key)
         except Corruption:
             return None
-        return 0 if row is None else row[0] if len(row) == 2 else None
+        if row is None:
+            return 0
+        return row[STAMP] if len(row) == 2 else None
+
+    def value_after(self, key: bytes, update: bytes, stamp: int) -> bytes | Refusal | None:
+        """Return a CRDT after an update. If no other replica can repair it, a damaged value counts as a plain one."""
+        try:
+            current = self.read(key)
+        except Corruption:
+            if not self.is_single_replica:
+                raise
+            return Refusal(Status.WRONG_TYPE, 0)
+        value = value_after(current[VALUE] if current is not None else None, update, stamp, self.value_bytes_max)
+        if isinstance(value, Refusal) and value.status == Status.FAILED_CONDITION and current is not None:
+            return Refusal(value.status, current[STAMP])
+        return value
 
     def row_stamp(self, key: bytes) -> int:
         """Return the stamp of the key's row, also of a tombstone; 0 if there is none."""
-        version = self._dirty.get(key)
+        version = self.dirty.get(key)
         if version is not None:
-            return version[0]
+            return version[STAMP]
         record = self._engine.get(self._prefix + key)
-        return 0 if record is None else read_current(record)[0]
+        return 0 if record is None else read_current(record)[STAMP]
 
     # ── ranges ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -241,20 +267,21 @@ class PartitionRows:
         """
         rows: list[PageRow] = []
         sources = [each._rows(start, end, as_of, UNUSED_BYTES_MAX // (1 + len(beside))) for each in (self, *beside)]
-        size, unused_max = 0, self.unused_bytes + UNUSED_BYTES_MAX
+        size = 0
+        unused_max = self.unused_bytes + UNUSED_BYTES_MAX
         for row in _merged(sources) if beside else sources[0]:
             if isinstance(row, bytes):
                 if rows or may_be_empty:
-                    return rows, rows[-1][0] + b"\0" if rows else row
+                    return rows, rows[-1][PAGE_KEY] + b"\0" if rows else row
                 continue
-            row_size = len(row[0]) + 16 + (0 if keys_only else len(row[2]))
+            row_size = len(row[PAGE_KEY]) + 16 + (0 if keys_only else len(row[PAGE_VALUE]))
             is_full = size >= bytes_max or self.unused_bytes >= unused_max or size + row_size > REQUEST_BYTES_MAX
             if rows and (is_full or len(rows) == limit):
-                return rows, rows[-1][0] + b"\0"
+                return rows, rows[-1][PAGE_KEY] + b"\0"
             size += row_size
             if keys_only:
-                self.unused_bytes += len(row[2])
-                row = (row[0], row[1], b"", *row[3:])
+                self.unused_bytes += len(row[PAGE_VALUE])
+                row = (row[PAGE_KEY], row[PAGE_STAMP], b"", *row[PAGE_EXPIRES:])
             rows.append(row)
         return rows, b""
 
@@ -266,11 +293,14 @@ class PartitionRows:
         """Yield the rows of a range; and the key to continue at, whenever it has skipped this many bytes."""
         if as_of:
             self._check_kept(as_of, 0)
-        now, gaps, pause_at = self.log_time, self._gaps, self.unused_bytes + skipped_max
+        now = self.log_time
+        gaps = self._gaps
+        pause_at = self.unused_bytes + skipped_max
         time, latest = (wall_of(Stamp(as_of)), as_of) if as_of else (now, STAMP_MAX)
-        gaps.follow(self._dirty)
+        gaps.follow(self.dirty)
         for first, last in gaps.outside(start, end, as_of or last_stamp_at(Millis(now))):
-            finder, key = GapFinder(gaps if self.is_consistent else Gaps(), first), first
+            finder = GapFinder(gaps if self.is_consistent else Gaps(), first)
+            key = first
             for key, (stamp, value, expires) in self.newest_versions(first, last):
                 if value is None or 0 < expires <= now:
                     finder.pass_deleted(key, max(stamp, expires << COUNTER_BITS))
@@ -296,13 +326,14 @@ class PartitionRows:
     @property
     def is_consistent(self) -> bool:
         """Whether all rows are of the same time. Until an interrupted flush is redone, some are newer than others."""
-        return self.applied.index >= self._meta.redo_until
+        return self.applied.index >= self.meta.redo_until
 
     def newest_versions(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, Version]]:
         """Yield the newest version of each key, even if it is a deletion or expired."""
         in_memory = self._newest_in_memory(start, end)
-        waiting, prefix_bytes = next(in_memory, None), len(self._prefix)
-        last = self._prefix + end if end else table_range(VALUE, self.data)[1]
+        waiting = next(in_memory, None)
+        prefix_bytes = len(self._prefix)
+        last = self._prefix + end if end else table_range(VALUE_TABLE, self.data_id)[1]
         for row, record in self._engine.scan(self._prefix + start, last):
             key = row[prefix_bytes:]
             while waiting is not None and waiting[0] < key:
@@ -316,7 +347,8 @@ class PartitionRows:
 
     def _newest_in_memory(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, Version]]:
         """Yield the same of the memory tables. The time depends on the keys that are read, not on all in the tables."""
-        dirty, flushing = self._dirty, self._flushing
+        dirty = self.dirty
+        flushing = self.flushing
         for key, _ in groupby(merge(*flushing.runs.between(start, end), *dirty.sort_keys().between(start, end))):
             table = dirty if key in dirty.newest else flushing
             yield key, table.version_at(table.newest[key])
@@ -326,7 +358,7 @@ class PartitionRows:
     def read_at(self, key: bytes, as_of: int) -> Row | None:
         """Return what a read at that stamp would have returned. Raises HistoryGone or Corruption."""
         row = self.read(key)
-        if row is not None and row[0] <= as_of and len(row) == 2:
+        if row is not None and row[STAMP] <= as_of and len(row) == 2:
             return row  # the usual case: unchanged since then, and it does not expire
         newer = 0
         for happened, (stamp, value, expires) in self._versions_with_times(key):
@@ -335,7 +367,7 @@ class PartitionRows:
                     return None
                 return (stamp, value, expires) if expires else (stamp, value)
             newer += 1
-            if newer >= max(self._history.versions, NEWER_VERSIONS_MAX):
+            if newer >= max(self.history.versions, NEWER_VERSIONS_MAX):
                 break
             self.unused_bytes += 2 * ROW_EFFORT + len(value or b"")  # and the row that leads to the next version
         self._check_kept(as_of, newer)
@@ -348,7 +380,8 @@ class PartitionRows:
         """
         if as_of >= self.stamp:
             return
-        history, since = self._history, max(self._meta.past_from, self._history.horizon(self.stamp))
+        history = self.history
+        since = max(self.meta.past_from, self.history.horizon(self.stamp))
         if not history.is_kept:
             raise history.error("old versions are not kept here")
         if as_of < since:
@@ -362,7 +395,7 @@ class PartitionRows:
         Deletions and expired versions are included. `before` is as in `iter_versions`; 0: everything.
         """
         oldest = before or 1 << 64
-        for table in (self._dirty, self._flushing):
+        for table in (self.dirty, self.flushing):
             for place in table.places(key):
                 if table.stamps[place] >= oldest:
                     continue
@@ -370,17 +403,17 @@ class PartitionRows:
                 version = (oldest, table.values[place], table.expiries.get(place, 0))
                 yield table.committed.get(place, oldest), version
         record = self._engine.get(self._prefix + key)
-        if record is not None and before and read_current(record)[0] >= before:
+        if record is not None and before and read_current(record)[STAMP] >= before:
             record = self._replaced_by(before, key)
         while record is not None:
             version = read_current(record)
-            if version[0] < oldest:  # a flush in progress may have written versions of the tables
+            if version[STAMP] < oldest:  # a flush in progress may have written versions of the tables
                 yield committed_of(record), version
-            record = self._replaced_by(version[0], key)
+            record = self._replaced_by(version[STAMP], key)
 
     def _replaced_by(self, stamp: int, key: bytes) -> bytes | None:
         """Return the row of the version that the write at that stamp superseded, if it is kept."""
-        row = self._engine.get(history_key(self.data, stamp))
+        row = self._engine.get(history_key(self.data_id, stamp))
         superseded = unpack_superseded(row) if row is not None else None
         if superseded is None or superseded.key != key or superseded.record == DROPPED:
             return None
@@ -392,15 +425,15 @@ class PartitionRows:
 
     def version_from(self, key: bytes, stamp: int) -> Version | None:
         """Return the version of a key with this stamp; if that is not kept, the next one that is. Raises Corruption."""
-        for table in (self._dirty, self._flushing):
+        for table in (self.dirty, self.flushing):
             if (place := table.place_of(stamp)) is not None:
                 return table.version_at(place)
-        later = list(takewhile(lambda version: version[0] >= stamp, self.iter_versions(key)))
+        later = list(takewhile(lambda version: version[STAMP] >= stamp, self.iter_versions(key)))
         return later[-1] if later else None
 
     def version_before(self, key: bytes, stamp: int) -> Version | None:
         """Return the version that the write at this stamp has replaced, if it is kept. Raises Corruption."""
-        for table in (self._dirty, self._flushing):
+        for table in (self.dirty, self.flushing):
             if (place := table.place_of(stamp)) is not None:
                 older = table.place_before(place)
                 return next(self.iter_versions(key, stamp), None) if older is None else table.version_at(older)
@@ -409,7 +442,7 @@ class PartitionRows:
 
     def iter_versions(self, key: bytes, before: int = 0) -> Iterator[Version]:
         """Yield the same one by one. `before` is the stamp of one of them: only older ones then. Raises Corruption."""
-        kept = self._history.versions if self._history.is_kept else 1
+        kept = self.history.readable_versions
         return (version for _, version in islice(self._versions_with_times(key, before), kept))
 
     def changed_after(self, key: bytes, stamp: int) -> bool:
@@ -421,19 +454,19 @@ class PartitionRows:
         happened, (_, value, expires) = next(self._versions_with_times(key), (0, (0, None, 0)))
         if value is not None and not 0 < expires <= self.log_time:
             return happened > stamp
-        remembered = self._history.horizon(self.stamp) if self._history.is_kept else self.stamp
+        remembered = self.history.horizon(self.stamp) if self.history.is_kept else self.stamp
         return stamp < remembered or (value is None and happened > stamp)
 
     # ── values that have expired ──────────────────────────────────────────────────────────────────────────────────────
 
     @property
     def keeps_history(self) -> bool:
-        return self._history.is_kept
+        return self.history.is_kept
 
     @property
     def removed_expiry(self) -> int:
         """The latest expiry of a value whose row was removed in a shared group; 0: none was. Raises Corruption."""
-        record = self._engine.get(removed_expiry_key(self.data))
+        record = self._engine.get(removed_expiry_key(self.data_id))
         return 0 if record is None else int.from_bytes(verified_body(record, "state meta"))
 
     def expired_after(self, time: int, key: bytes) -> Iterator[tuple[int, bytes, int]]:
@@ -443,120 +476,27 @@ class PartitionRows:
         """
         if not self.is_expiring:
             return
-        now, in_memory = self.log_time, []
+        now = self.log_time
+        in_memory = []
         self.next_expiry()
-        for table in (self._dirty, self._flushing) if self._expiries.passed_in_memory >= time else ():
+        for table in (self.dirty, self.flushing) if self._expiries.passed_in_memory >= time else ():
             in_memory += [(at, table.keys[place]) for place, at in table.expiries.items() if time <= at <= now]
-        rows = self._engine.scan(expiry_key(self.data, time, key), expiry_key(self.data, now + 1))
+        rows = self._engine.scan(expiry_key(self.data_id, time, key), expiry_key(self.data_id, now + 1))
         on_disk = ((expiry_of_row(row), key_of_row(row)) for row, _ in rows)
         for found, _ in groupby(merge(sorted([each for each in in_memory if each > (time, key)]), on_disk)):
             if found <= (time, key):
                 continue
-            stamp, _, expires = next(self.iter_versions(found[1]), (0, None, 0))
-            if expires == found[0]:
-                yield expires, found[1], stamp
+            indexed_expiry, found_key = found
+            stamp, _, expires = next(self.iter_versions(found_key), (0, None, 0))
+            if expires == indexed_expiry:
+                yield expires, found_key, stamp
 
-    # ── removal of outdated rows ──────────────────────────────────────────────────────────────────────────────────────
+    def expired_reads(self, locks: PreparedLocks) -> set[bytes]:
+        """Return the keys that have expired since prepared transactions have read them. Raises Corruption.
 
-    def collect(
-        self, batch: DiskBatch, rows_max: int = COLLECTED_ROWS_MIN, *, everything: bool = False, start: bytes = b""
-    ) -> bytes:
-        """Delete some of the history that is outdated (or any), and the tombstones that end there.
-
-        Examines rows from `start` on, and returns where to continue. The state on disk defines outdated: entries
-        that a restart applies again must find the tombstones as they were.
+        A reader that found one missing would be ordered after the transaction, and could still miss its writes.
         """
-        first, end = table_range(HISTORY, self.data)
-        start = max(first, start, self._purged_to if everything else b"")
-        if everything and self._meta.past_from < self._meta.stamp:
-            self._meta = self._meta._replace(past_from=self._meta.stamp)
-            self._meta.put(batch, self.data)
-        late_enough = history_key(self.data, self._flushed_history.horizon(self._meta.stamp))
-        horizon = end if everything else late_enough
-        last, bytes_left = b"", self._collected_bytes_max
-        for row, record in islice(self._engine.scan(start, min(end, horizon)), rows_max):
-            if bytes_left <= 0:
-                break
-            last, bytes_left = row, bytes_left - len(record)
-            if record[:1] == BY_VALUE:  # the usual case
-                batch.delete(row)
-                continue
-            try:
-                version = unpack_superseded(record)
-            except Corruption:  # outdated, and so short that it contains nothing
-                batch.delete(row)
-                continue
-            stamp = int.from_bytes(row[-8:], "big")
-            if version.by_tombstone and row >= late_enough:  # every replica has to keep the deletion for the same time
-                if version.record != DROPPED:
-                    batch.put(row, pack_superseded(version.key, DROPPED, by_tombstone=True))
-                continue
-            if version.by_tombstone:
-                flushing = self._flushing.get(version.key)
-                if flushing is not None and flushing[0] == stamp:
-                    continue  # its tombstone is being flushed: once on disk, this row leads to it
-                self._collect_tombstone(batch, version.key, stamp)
-            batch.delete(row)
-        self.collected_bytes += self._collected_bytes_max - bytes_left
-        if last:
-            start = last + b"\0"
-        if everything:
-            self._purged_to = start
-        return start
-
-    @property
-    def _collected_bytes_max(self) -> int:
-        return COLLECTED_BYTES_MIN + 2 * self._flushing.size_bytes
-
-    def waits_for_time(self, wall: Millis) -> bool:
-        """Return whether rows are outdated by the wall clock, but not yet by the log's time."""
-        history, log_time = self._history, self.log_time
-        if wall < log_time + IDLE_MS:
-            return False
-        kept_ms = history.seconds * 1000 if history.is_kept else 0
-        ranges = [[history_key(self.data, history.horizon(stamp)) for stamp in (self.stamp, stamp_at(wall))]]
-        if self.is_expiring:
-            ranges.append([expiry_key(self.data, max(0, time - kept_ms) + 1) for time in (log_time, wall)])
-        return any(True for start, end in ranges if start < end for _ in self._engine.scan(start, end))
-
-    def _collect_tombstone(self, batch: DiskBatch, key: bytes, stamp: int) -> None:
-        if key in self._flushing.newest or key in self._dirty.newest:
-            return
-        record = self._engine.get(self._prefix + key)
-        try:
-            if record is not None and read_current(record)[:2] == (stamp, None):
-                batch.delete(self._prefix + key)
-        except Corruption:  # reported when it is read
-            return
-
-    def remove_expired(self, batch: DiskBatch, rows_max: int = COLLECTED_ROWS_MIN, *, everything: bool = False) -> None:
-        """Delete some expired values that are too old for any permitted read of the past.
-
-        `everything`: no reads of the past are permitted. `state_machine.py` describes when a value may be deleted.
-        Later writes expire later than everything examined here, so no row is examined twice.
-        """
-        if not self.is_expiring:
-            return
-        kept_ms = self._flushed_history.seconds * 1000 if self._flushed_history.is_kept and not everything else 0
-        late_enough = expiry_key(self.data, max(0, wall_of(Stamp(self._meta.stamp)) - kept_ms) + 1)
-        if late_enough <= self._expired_from:
-            return
-        removed, bytes_left = 0, self._collected_bytes_max
-        for row, _ in islice(self._engine.scan(self._expired_from, late_enough), rows_max):
-            if bytes_left <= 0:
-                break
-            self._expired_from = row + b"\0"
-            key = key_of_row(row)
-            if key in self._flushing.newest or key in self._dirty.newest:
-                continue  # the flush of the newer write removes the row
-            record = self._engine.get(self._prefix + key)
-            bytes_left -= len(record or b"")
-            if record is not None and expiry_of(record) == expiry_of_row(row):
-                batch.delete(self._prefix + key)
-                self.expired_rows, removed = self.expired_rows + 1, expiry_of_row(row)
-            batch.delete(row)
-        self.collected_bytes += self._collected_bytes_max - bytes_left
-        if removed and self._is_shared:
-            with suppress(Corruption):  # a damaged row is replaced
-                removed = max(removed, self.removed_expiry)
-            batch.put(removed_expiry_key(self.data), with_checksum(removed.to_bytes(8)))
+        if not (self.is_expiring and locks.prepared):
+            return set()
+        since = min(each.stamp for each in locks.prepared.values()) >> COUNTER_BITS
+        return {key for _, key, _ in self.expired_after(since, b"") if locks.is_read(key)}

@@ -1,7 +1,10 @@
-"""The bytes of a value and its history in the tables `v` and `h`.
+"""Encodes the versions of a key as rows of the tables `v` (values) and `h` (history).
 
-    current     v data key    ->  checksum  stamp u64  flags u8  behind u16  [expires u64]  [committed u64]  value
-    superseded  h data stamp  ->  flags u8  key length u16  key  the current row as it was, with its checksum
+Flushes pack these rows, and reads and scrubs unpack them. A *data id* is the number under which the engine has the rows
+of one state. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own.
+
+    current     v data_id key    ->  checksum  stamp u64  flags u8  behind u16  [expires u64]  [committed u64]  value
+    superseded  h data_id stamp  ->  flags u8  key length u16  key  the current row as it was, with its checksum
 
 A superseded version is stored under the stamp of the write that replaced it (unique inside a partition). So the version
 before the current one is at `h` of the current one's stamp, the one before that at `h` of *its* stamp, and so on; and
@@ -18,7 +21,7 @@ and computes nothing, because it happens at every overwrite on every replica.
 from itertools import repeat
 from operator import add
 from struct import Struct
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from zlib_ng.zlib_ng import crc32
 
@@ -41,7 +44,10 @@ BY_VALUE = b"\0"
 """The first byte of a superseded row whose successor is not a tombstone."""
 
 Version = tuple[int, bytes | None, int]
-"""Stamp, value (None: a deletion) and time of expiry (0: never)."""
+"""Stamp, value (None: a deletion) and time of expiry (0: never). A plain tuple, since every read creates one."""
+STAMP: Final = 0
+VALUE: Final = 1
+EXPIRES: Final = 2
 
 BEHIND_MAX = 0xFFFF
 """Stands for this number and all larger ones."""
@@ -54,7 +60,7 @@ needed.
 
 
 class SupersededVersion(NamedTuple):
-    """An older version of a key, still packed, or FORGOTTEN. `by_tombstone`: its successor was a delete."""
+    """An older version of a key, still packed, or `DROPPED`. `by_tombstone`: its successor was a delete."""
 
     key: bytes
     record: bytes
@@ -63,11 +69,14 @@ class SupersededVersion(NamedTuple):
 
 def pack_current(stamp: int, value: bytes | None, behind: int = 0, expires: int = 0, committed: int = 0) -> bytes:
     """Pack a version of a key; `value` None is a tombstone. `committed` 0: the same as `stamp`."""
-    flags, extra = (0, b"") if value is not None else (_TOMBSTONE, b"")
+    flags = _TOMBSTONE if value is None else 0
+    extra = b""
     if expires and value is not None:
-        flags, extra = flags | _EXPIRING, _U64.pack(expires)
+        flags = flags | _EXPIRING
+        extra = _U64.pack(expires)
     if committed:
-        flags, extra = flags | _COMMITTED, extra + _U64.pack(committed)
+        flags = flags | _COMMITTED
+        extra = extra + _U64.pack(committed)
     body = _CURRENT.pack(stamp, flags, behind) + extra + (value or b"")
     return crc32(body).to_bytes(CHECKSUM_BYTES, "big") + body
 

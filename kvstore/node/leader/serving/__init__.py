@@ -1,1 +1,9 @@
-"""Serves the requests for a partition in leader mode."""
+"""The requests for one partition in leader mode.
+
+partition.py       takes requests, and holds those that wait
+admission.py       which writes wait for locks
+queued_writes.py   writes that are in no entry yet
+reads.py           serves reads by their consistency level
+read_results.py    builds their answers
+spanning.py        requests for several partitions of a group
+"""

@@ -1,7 +1,13 @@
-"""One partition in leader mode on this node: admits its writes and transactions, and serves its reads.
+"""Takes the requests for one partition in leader mode, and holds them until its Raft group can serve them.
 
-The partition's Raft group (`partition_group.py`) collects the writes of all its partitions for the next log entry, and
-returns their results.
+The node's request router calls `write`, and `read` of the base class. Writes are *collected* until the group, called
+the `carrier`, takes them for its next log entry; it also answers them. Requests are *blocked* while transactions have
+locked their keys, and try again after each applied entry.
+
+A *handle* identifies a request until it is answered through `out`, the output of the node's present step. A *share* is
+the part of a transaction in one partition. The *anchor* is the partition whose log decides the transaction. A
+*spanning* write also has keys of other partitions of the group. A *divisible* one may be refused with a list of its
+locked keys, so that the client sends the others again.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -26,13 +32,13 @@ from kvstore.core.transaction_messages import (
     keys_written,
     latest_earlier_stamp,
 )
-from kvstore.node.leader.rows.mvcc_store import History
+from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.serving.admission import NO_PREPARED_LOCKS
 from kvstore.node.leader.serving.queued_writes import BlockedWrites, QueuedWrite
 from kvstore.node.leader.serving.read_results import AnyRead
 from kvstore.node.leader.serving.reads import LeaderPartitionReads
 from kvstore.node.leader.serving.spanning import check_spanning_write, refusal_of_locked, runs_of
 from kvstore.node.leader.state.partition_state import PartitionState
-from kvstore.node.leader.state.transactions import NO_PREPARED_LOCKS
 from kvstore.node.leader.state.write_batches import check_rows
 from kvstore.node.leader.txn.drop_fence import check_drop_fence
 from kvstore.node.requests.messages import Acks, ReadRequest, Receipt, WriteRequest
@@ -79,7 +85,7 @@ class LeaderPartition(LeaderPartitionReads):
 
     def __init__(
         self,
-        group: GroupId,
+        partition: GroupId,
         carrier: "PartitionGroup",
         *,
         me: NodeId,
@@ -87,7 +93,7 @@ class LeaderPartition(LeaderPartitionReads):
         clock: HybridClock,
         forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
     ) -> None:
-        super().__init__(group, carrier, me=me, where=where, clock=clock, forward=forward)
+        super().__init__(partition, carrier, me=me, where=where, clock=clock, forward=forward)
         self.settings = partition_settings(where.keyspace)
         self.history = History(self.settings.history_versions, self.settings.history_seconds)
         self.follow_settings(where)
@@ -99,7 +105,8 @@ class LeaderPartition(LeaderPartitionReads):
 
     def follow_settings(self, where: Place) -> None:
         """Use the keyspace's defaults for requests. The settings of the state machine change only by the log."""
-        self._partition_place, self._default_acks = where, Acks[where.keyspace.settings.acks.upper()]
+        self._partition_place = where
+        self._default_acks = Acks[where.keyspace.settings.acks.upper()]
 
     # ── writes ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -108,12 +115,14 @@ class LeaderPartition(LeaderPartitionReads):
 
         Raises ClockTooFarAhead, OperationExpired, TransactionConflict or WrongPartition.
         """
-        data, acks = request.commands, request.acks or self._default_acks
+        data = request.commands
+        acks = request.acks or self._default_acks
         if request.spans:  # its result is known only when it is applied
             assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses others"
-            runs, acks = runs_of(self._partition_place.keyspace, batch.keys), max(acks, Acks.MAJORITY)
+            runs = runs_of(self._partition_place.keyspace, batch.keys)
+            acks = max(acks, Acks.MAJORITY)
             self._collected_writes.append(QueuedWrite(self, handle, data, batch, len(batch), acks, None, runs))
-            self.carrier.writing[self.group] = self.carrier.active[self.group] = self
+            self.carrier.queues.add_writing(self)
             return
         state = self.carrier.state_of(self.group)
         if self.carrier.is_single_replica and state is not None:
@@ -144,7 +153,7 @@ class LeaderPartition(LeaderPartitionReads):
             self._blocked_writes.replace_earlier_copy(out, write)
         else:
             self._collected_writes.append(write)
-            self.carrier.writing[self.group] = self.carrier.active[self.group] = self
+            self.carrier.queues.add_writing(self)
 
     @property
     def keyspace(self) -> Keyspace:
@@ -157,7 +166,8 @@ class LeaderPartition(LeaderPartitionReads):
 
         Called when everything in the log is applied.
         """
-        writes, self._collected_writes = self._collected_writes, []
+        writes = self._collected_writes
+        self._collected_writes = []
         state = self.carrier.state_of(self.group)
         if not self.carrier.changes.accepts_writes(self.group, state):
             self.fail(out, [write.handle for write in writes], self.not_leader())
@@ -207,7 +217,7 @@ class LeaderPartition(LeaderPartitionReads):
         if self._is_dropped:
             return  # it was answered then
         self._blocked_writes.add(write)
-        self.carrier.blocked[self.group] = self.carrier.active[self.group] = self
+        self.carrier.queues.add_blocked(self)
 
     @property
     def waits_for_all_replicas(self) -> bool:
@@ -247,7 +257,8 @@ class LeaderPartition(LeaderPartitionReads):
 
     def are_locked(self, keys: Iterable[bytes]) -> list[bool]:
         """Return for each key whether a running or prepared transaction has locked it against writes."""
-        state, running = self.state, self.admission.locks
+        state = self.state
+        running = self.admission.locks
         prepared = state.open.locks if state is not None else NO_PREPARED_LOCKS
         return [prepared.blocks_write(key) or running.blocks_write((key,)) for key in keys]
 
@@ -260,20 +271,21 @@ class LeaderPartition(LeaderPartitionReads):
 
     def queue_read(self, handle: int, request: AnyRead) -> None:
         self._reads.append((handle, request))
-        self.carrier.reading[self.group] = self.carrier.active[self.group] = self
+        self.carrier.queues.add_reading(self)
 
     def take_reads(self) -> list[tuple[int, AnyRead]]:
         """Return the queued reads, which the caller serves."""
-        reads, self._reads = self._reads, []
+        reads = self._reads
+        self._reads = []
         return reads
 
     def _block_read(self, handle: int, request: AnyRead) -> None:
         self._blocked_reads.append((handle, request))
-        self.carrier.blocked[self.group] = self.carrier.active[self.group] = self
+        self.carrier.queues.add_blocked(self)
 
     def _wait_for_lock(self, handle: int, lock: LockRequest, request: ReadRequest) -> None:
         self._lock_queue.add(handle, lock, request.keys, request)
-        self.carrier.blocked[self.group] = self.carrier.active[self.group] = self
+        self.carrier.queues.add_blocked(self)
 
     @property
     def has_blocked_reads(self) -> bool:
@@ -285,14 +297,14 @@ class LeaderPartition(LeaderPartitionReads):
         """Resume writes and reads whose keys may have been released."""
         if free := self._blocked_writes.take_free():
             self._collected_writes = free + self._collected_writes
-            self.carrier.writing[self.group] = self
+            self.carrier.queues.add_writing(self)
         self._blocked_reads += self._lock_queue.grant(self.admission.locks, now)
         if self._blocked_reads:
             self._reads += self._blocked_reads
             self._blocked_reads = []
-            self.carrier.reading[self.group] = self
+            self.carrier.queues.add_reading(self)
         if not (self._blocked_writes or self._lock_queue):
-            self.carrier.blocked.pop(self.group, None)
+            self.carrier.queues.unblock(self)
 
     def release(self, out: StepOutput, transaction: TransactionId) -> None:
         """Release the locks of a transaction that was given up."""
@@ -344,8 +356,10 @@ class LeaderPartition(LeaderPartitionReads):
         `replicas` that have it, if the caller knows that.
         """
         carrier = self.carrier
-        raft, position = carrier.raft, index and index + carrier.offset_of(self.group)
-        count, number = replicas or raft.replicas_with(index), self._partition_place.number
+        raft = carrier.raft
+        position = index and index + carrier.offset_of(self.group)
+        count = replicas or raft.replicas_with(index)
+        number = self._partition_place.number
         return Receipt("leader", self.group, number, raft.term, self._me, count, count, position, self._clock.latest)
 
     def on_leadership_lost(self, out: StepOutput) -> None:
@@ -359,7 +373,9 @@ class LeaderPartition(LeaderPartitionReads):
         self.fail(out, [write.handle for write in self._collected_writes + self._blocked_writes.take_all()], error)
         self.fail(out, [handle for handle, _ in self._reads + self._blocked_reads], error)
         self.fail(out, self._lock_queue.take_handles(), error)
-        self._collected_writes, self._reads, self._blocked_reads = [], [], []
+        self._collected_writes = []
+        self._reads = []
+        self._blocked_reads = []
 
     def fail_open_requests(self, out: StepOutput, error: KvError) -> None:
         """Answer all open requests, because the partition was dropped or has left its group."""

@@ -1,4 +1,9 @@
-"""Writes at the leader that are in no log entry yet, and those of them that wait for the locks of transactions."""
+"""Writes at the leader that are in no log entry yet, and the queue of those that wait for locks.
+
+`LeaderPartition` creates a `QueuedWrite` for each request, with its batch of commands both encoded (`data`) and
+decoded. A *handle* identifies a request until it is answered through `out`, the output of the node's present step. A
+waiting write *reserves* its keys, so that later transactions cannot lock them first.
+"""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple
@@ -6,8 +11,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from kvstore.core.errors import OutcomeUnknown
 from kvstore.core.log_entries import Run
 from kvstore.core.transaction_messages import LogBatch, keys_written
+from kvstore.node.leader.serving.admission import Admission
 from kvstore.node.leader.serving.spanning import refusal_of_locked
-from kvstore.node.leader.state.transactions import Admission
 from kvstore.node.step_output import StepOutput
 
 if TYPE_CHECKING:
@@ -80,7 +85,8 @@ class BlockedWrites:
 
     def take_free(self) -> list[QueuedWrite]:
         """Remove the writes that need wait no longer, and return them."""
-        held, self._writes = self._writes, []
+        held = self._writes
+        self._writes = []
         free: list[QueuedWrite] = []
         for write in held:
             if write.partition.must_wait(write.batch):
@@ -93,7 +99,9 @@ class BlockedWrites:
 
     def take_all(self) -> list[QueuedWrite]:
         """Remove all writes, which the caller answers."""
-        writes, self._writes, self._divided = self._writes, [], []
+        writes = self._writes
+        self._writes = []
+        self._divided = []
         self.end_reservations()
         return writes
 
@@ -102,7 +110,8 @@ class BlockedWrites:
         released, so that these wait no longer.
         """
         held = [write for write in self._writes if is_open(write.handle)]
-        self._writes, self._divided = [], []
+        self._writes = []
+        self._divided = []
         for write in held:
             are_locked = write.partition.are_locked(keys_written(write.batch)) if write.is_divisible else []
             if any(are_locked) and not all(are_locked):

@@ -1,6 +1,10 @@
 """Builds the answers to reads from a partition's state, and checks whether a read has to wait.
 
-The effort of each read is added to the step's (`reads.STEP_EFFORT_MAX`).
+`reads.py` and `spanning.py` call this once the replica may serve the read. It has to wait for a key that is
+*undecided*, because a prepared transaction may have changed it. It also waits for a value that has expired by the
+node's clock (`wall`) but not yet by the time of the log, on which all replicas agree.
+
+The *effort* of each read, counted in bytes, is added to `out.read_effort`, which limits the reads of one step.
 """
 
 from collections.abc import Iterable, Sequence
@@ -15,8 +19,8 @@ from kvstore.core.hybrid_clock import STAMP_MAX
 from kvstore.core.ids import Millis
 from kvstore.core.limits import REQUEST_BYTES_MAX
 from kvstore.core.ranges import is_within
-from kvstore.node.leader.rows.mvcc_store import ROW_EFFORT, Row
-from kvstore.node.leader.rows.row_format import Version
+from kvstore.node.leader.rows.mvcc_store import PAGE_EXPIRES, ROW_EFFORT, PartitionRows, Row
+from kvstore.node.leader.rows.row_format import EXPIRES, VALUE, Version
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.requests.messages import (
     Found,
@@ -50,12 +54,14 @@ def has_expired(expires: int, wall: Millis) -> bool:
 
 def finds_unlogged_expiry(state: PartitionState, keys: Iterable[bytes] | None, time: Millis) -> bool:
     """Return whether one of the keys (None: any) has a value that has expired at `time`, but not by the log's time."""
-    if not state.is_expiring or state.next_expiry() > time:
+    if not state.rows.is_expiring or state.rows.next_expiry() > time:
         return False
     if keys is None:
         return True
     with suppress(Corruption):  # the read itself reports it
-        return any(row is not None and len(row) > 2 and has_expired(row[2], time) for row in map(state.read, keys))
+        return any(
+            row is not None and len(row) > 2 and has_expired(row[EXPIRES], time) for row in map(state.rows.read, keys)
+        )
     return False
 
 
@@ -70,7 +76,7 @@ def finds_undecided(
         return False
     if isinstance(request, PageRequest):
         return holds.writes_in(request.start, request.end, as_of) or any(
-            is_within(key, request.start, request.end) for key in state.expired_reads()
+            is_within(key, request.start, request.end) for key in state.rows.expired_reads(holds)
         )
     keys = [request.key] if isinstance(request, HistoryRequest) else request.keys
     return any(are_undecided(state, keys, as_of))
@@ -79,7 +85,7 @@ def finds_undecided(
 def are_undecided(state: PartitionState, keys: list[bytes], as_of: int) -> list[bool]:
     """Return `finds_undecided` for each key."""
     holds = state.open.locks
-    expired = state.expired_reads() if state.is_expiring and any(map(holds.is_read, keys)) else ()
+    expired = state.rows.expired_reads(holds) if state.rows.is_expiring and any(map(holds.is_read, keys)) else ()
     return [key in expired or ((writer := holds.writer_of(key)) is not None and writer.stamp <= as_of) for key in keys]
 
 
@@ -87,9 +93,10 @@ def read_page(
     out: StepOutput, states: Sequence[PartitionState], request: PageRequest, receipt: Receipt, wall: Millis
 ) -> PageFound | None:
     """Return a page with the merged rows of the states. `wall`, None and the errors are as in `build_answer`."""
-    size, unused_before = min(request.bytes_max or PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX), _unused_bytes(states)
+    size = min(request.bytes_max or PAGE_BYTES_DEFAULT, PAGE_BYTES_MAX)
+    unused_before = _unused_bytes(states)
     try:
-        rows, upto = states[0].page(
+        rows, upto = states[0].rows.page(
             request.start,
             request.end,
             request.limit,
@@ -97,33 +104,33 @@ def read_page(
             request.keys_only,
             request.as_of,
             may_be_empty=request.may_be_empty,
-            beside=states[1:],
+            beside=[state.rows for state in states[1:]],
         )
     finally:
         out.read_effort += _unused_bytes(states) - unused_before
     page = PageFound(encode_rows(out, rows), bool(upto), receipt, b"" if rows else upto)
-    is_due = any(state.is_expiring and state.next_expiry() <= wall for state in states)
-    return None if is_due and any(has_expired(row[3], wall) for row in rows if len(row) > 3) else page
+    is_due = any(state.rows.is_expiring and state.rows.next_expiry() <= wall for state in states)
+    return None if is_due and any(has_expired(row[PAGE_EXPIRES], wall) for row in rows if len(row) > 3) else page
 
 
 def _unused_bytes(states: Sequence[PartitionState]) -> int:
-    return sum([state.unused_bytes for state in states])
+    return sum([state.rows.unused_bytes for state in states])
 
 
-def _read_past(out: StepOutput, as_of: int, state: PartitionState, key: bytes) -> Row | None:
-    unused_before = state.unused_bytes
+def _read_past(out: StepOutput, as_of: int, rows: PartitionRows, key: bytes) -> Row | None:
+    unused_before = rows.unused_bytes
     try:
-        return state.read_at(key, as_of)
+        return rows.read_at(key, as_of)
     finally:
-        out.read_effort += state.unused_bytes - unused_before
+        out.read_effort += rows.unused_bytes - unused_before
 
 
 def _history(state: PartitionState, request: HistoryRequest) -> tuple[list[Version], bool]:
     """Return the next versions of a key, at least one and at most a page, and whether there are older ones."""
     found: list[Version] = []
     size = 0
-    for version in state.iter_versions(request.key, request.before):
-        size += len(version[1] or b"")
+    for version in state.rows.iter_versions(request.key, request.before):
+        size += len(version[VALUE] or b"")
         if found and (size > PAGE_BYTES_MAX or len(found) in (request.limit, HISTORY_ROWS_MAX)):
             return found, True
         found.append(version)
@@ -131,18 +138,21 @@ def _history(state: PartitionState, request: HistoryRequest) -> tuple[list[Versi
 
 
 def encode_values(
-    out: StepOutput, states: Iterable[PartitionState], request: ReadRequest, wall: Millis
+    out: StepOutput, sources: Iterable[PartitionRows], request: ReadRequest, wall: Millis
 ) -> bytes | None:
-    """Read each key in its state, and encode the values. `wall` and None are as in `build_answer`.
+    """Read each key in the rows of its partition, and encode the values. `wall` and None are as in `build_answer`.
 
     Raises RequestTooLarge as soon as they exceed the size of a message, or what reading them raises.
     """
-    read = partial(_read_past, out, request.as_of) if request.as_of else PartitionState.read
-    found, size, is_late = [], 0, False
-    for row in map(read, states, request.keys):
+    read = partial(_read_past, out, request.as_of) if request.as_of else PartitionRows.read
+    found = []
+    size = 0
+    is_late = False
+    for row in map(read, sources, request.keys):
         found.append(row)
         if row is not None:
-            size, is_late = size + len(row[1]), len(row) > 2 and has_expired(row[2], wall)
+            size = size + len(row[VALUE])
+            is_late = len(row) > 2 and has_expired(row[EXPIRES], wall)
             if is_late or size > REQUEST_BYTES_MAX:
                 break
     out.read_effort += size + ROW_EFFORT * len(found)
@@ -170,7 +180,7 @@ def build_answer(
     """
     match request:
         case ReadRequest():
-            values = encode_values(out, repeat(state), request, wall)
+            values = encode_values(out, repeat(state.rows), request, wall)
             return None if values is None else Found(values, receipt)
         case PageRequest():
             return read_page(out, [state], request, receipt, wall)

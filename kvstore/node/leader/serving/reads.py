@@ -1,4 +1,9 @@
-"""Reads of a partition in leader mode.
+"""Serves the reads of one partition at the consistency level that each asks for.
+
+The node's request router calls `read`. Reads that need a confirmed leader are queued, and the partition's Raft group
+(`carrier`) serves them under its lease, or after a round of heartbeats. A *handle* identifies a request until it is
+answered through `out`, the output of the node's present step. A *stamp* is a timestamp of the hybrid clock; each write
+of a partition has its own. A *spanning* read also has keys of other partitions of the group.
 
     level         answered by                           result
     linearizable  the leader, by its lease or a round   everything that was answered before the read was sent
@@ -8,14 +13,14 @@
 
 A leader may have to wait before it can answer: for the log's time, if a value has expired by its clock (see
 `proposals.py`); for a prepared transaction that may have taken effect already (`txn/locks.py`); for writes in
-progress, if the read is a snapshot read (`proposals.py`). Such reads are tried again after every entry.
+progress, if the read is a snapshot read (`closed_timestamps.py`). Such reads are tried again after every entry.
 
 A leader serves reads in one step only up to `STEP_EFFORT_MAX`, and the others in the next steps. So many large reads
 delay neither its heartbeats nor its other clients for long. The pages of other replicas wait in `requests/backlog.py`.
 """
 
-from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable
+from typing import TYPE_CHECKING
 
 from msgspec.msgpack import encode
 from msgspec.structs import replace
@@ -26,6 +31,7 @@ from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.core.ranges import KeySet
 from kvstore.core.session_token import LOG, UNKNOWN_WRITES, decode_position
 from kvstore.core.transaction_messages import LockRequest, decode_lock_request
+from kvstore.node.leader.serving.admission import Admission
 from kvstore.node.leader.serving.read_results import (
     NO_CLOCK,
     AnyRead,
@@ -43,7 +49,6 @@ from kvstore.node.leader.serving.spanning import (
     refusal_of_locked,
 )
 from kvstore.node.leader.state.partition_state import PartitionState
-from kvstore.node.leader.state.transactions import Admission
 from kvstore.node.requests.messages import (
     Failure,
     Found,
@@ -56,7 +61,6 @@ from kvstore.node.requests.messages import (
 )
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place
-from kvstore.replication.raft.effects import Effects, ReadRequested
 from kvstore.replication.raft.replica import RaftReplica
 from kvstore.storage.group_metadata import GroupMetadata
 from kvstore.txn.lock_queue import LockQueue
@@ -64,22 +68,24 @@ from kvstore.txn.locks import LockResult as LockAnswer
 
 if TYPE_CHECKING:
     from kvstore.node.leader.group.partition_group import PartitionGroup
-    from kvstore.node.leader.serving.partition import LeaderPartition
 
 STEP_EFFORT_MAX = 16 << 20
 """In bytes, as `mvcc_store.ROW_EFFORT`: 8,000 small values. It applies to new reads, and to those queued in a group."""
 UNPROVEN_MS = 0xFFFF_FFFF
 """The largest value that fits into a receipt."""
-_LEADER, _FOLLOWER, _SNAPSHOT = ReadLevel.LEADER, ReadLevel.FOLLOWER, ReadLevel.SNAPSHOT  # quicker to look up
+# quicker to look up
+_LEADER = ReadLevel.LEADER
+_FOLLOWER = ReadLevel.FOLLOWER
+_SNAPSHOT = ReadLevel.SNAPSHOT
 _WEAK_LEVELS = (_LEADER, _FOLLOWER)
 
 
 class LeaderPartitionReads:
-    """The part of a partition that serves reads."""
+    """The half of `LeaderPartition` that serves reads. The other half has the queues and the writes."""
 
     def __init__(
         self,
-        group: GroupId,
+        partition: GroupId,
         carrier: "PartitionGroup",
         *,
         me: NodeId,
@@ -87,9 +93,14 @@ class LeaderPartitionReads:
         clock: HybridClock,
         forward: Callable[[StepOutput, int, AnyRead, NodeId], None],
     ) -> None:
-        self.group, self.carrier = group, carrier
-        """The number by which clients address the partition, and the Raft group that replicates it."""
-        self._me, self._partition_place, self._clock, self._forward = me, where, clock, forward
+        self.group = partition
+        """The id of the partition. Requests and receipts have it in their field `group`."""
+        self.carrier = carrier
+        """The Raft group that replicates it."""
+        self._me = me
+        self._partition_place = where
+        self._clock = clock
+        self._forward = forward
         self._lock_queue: LockQueue[ReadRequest] = LockQueue()
         self._arrival_stamps: dict[int, int] = {}
         """The latest applied stamp at the arrival of each read that needs a snapshot of the present and has to wait
@@ -111,7 +122,7 @@ class LeaderPartitionReads:
         return self.carrier.group_metadata
 
     @property
-    def data(self) -> int | None:
+    def data_id(self) -> int | None:
         """The data id of the partition's rows; None while its state is not open."""
         return self.carrier.data_of(self.group)
 
@@ -154,7 +165,8 @@ class LeaderPartitionReads:
     def read(self, out: StepOutput, handle: int, request: AnyRead, *, forwarded: bool) -> None:
         """Serve a read at its level, or forward it to the leader."""
         level = ReadLevel.LINEARIZABLE if isinstance(request, OutcomeRequest) else request.level
-        state, raft = self.state, self.carrier.raft
+        state = self.state
+        raft = self.carrier.raft
         if out.read_effort >= STEP_EFFORT_MAX and raft.is_leader and state is not None:
             self.queue_read(handle, request)
             return
@@ -175,7 +187,9 @@ class LeaderPartitionReads:
 
     def serve_unconfirmed(self, out: StepOutput, handle: int, request: AnyRead) -> bool:
         """Serve a read whose level needs no confirmed leader, if this replica may. Return whether it was served."""
-        state, raft, staleness = self.state, self.carrier.raft, 0
+        state = self.state
+        raft = self.carrier.raft
+        staleness = 0
         if state is None or isinstance(request, OutcomeRequest):
             return False
         if request.level == _FOLLOWER:
@@ -184,7 +198,7 @@ class LeaderPartitionReads:
             may_serve = not is_new and (not request.max_staleness_ms or staleness <= request.max_staleness_ms)
         else:
             may_serve = request.level == _LEADER and raft.is_leader
-        if not (may_serve and state.is_consistent and self._has_applied(request)):
+        if not (may_serve and state.rows.is_consistent and self._has_applied(request)):
             return False
         self._serve(out, handle, state, request, staleness_ms=staleness, by_lease=False)
         return True
@@ -205,10 +219,14 @@ class LeaderPartitionReads:
         now = out.now.monotonic
         if self.raft.is_leader and self.raft.has_lease(now):
             return 0
-        fresh, state = self.raft.fresh, self.state
-        if fresh is None or state is None or not state.has_applied(fresh[1]):
+        fresh = self.raft.fresh
+        state = self.state
+        if fresh is None or state is None:
             return UNPROVEN_MS
-        return min(now - fresh[0], UNPROVEN_MS)
+        fresh_at, fresh_index = fresh
+        if not state.has_applied(fresh_index):
+            return UNPROVEN_MS
+        return min(now - fresh_at, UNPROVEN_MS)
 
     def serve_confirmed(self, out: StepOutput, handle: int, request: AnyRead, age_ms: int) -> None:
         """Serve a read after a round that confirmed the leader as of its begin, `age_ms` ago.
@@ -246,7 +264,8 @@ class LeaderPartitionReads:
                     return
                 is_late = self.will_write(lock.range or frozenset(request.keys)) or finds_undecided(state, request)
             else:
-                is_late, wall = finds_undecided(state, request), NO_CLOCK if request.as_of else out.now.wall
+                is_late = finds_undecided(state, request)
+                wall = NO_CLOCK if request.as_of else out.now.wall
             if is_late:
                 _refuse_partly_free(state, request)
         except KvError as error:
@@ -316,7 +335,7 @@ class LeaderPartitionReads:
     ) -> bool:
         """Return whether the snapshot is not final yet. Raises ClockTooFarAhead."""
         as_of = request.as_of
-        closed_timestamp = max(state.closed_timestamp, state.stamp)
+        closed_timestamp = max(state.rows.closed_timestamp, state.stamp)
         if not self.carrier.closed_timestamps.can_serve(as_of, closed_timestamp, out.now.wall):
             return True
         keys = frozenset(request.keys) if isinstance(request, ReadRequest) else None
@@ -346,7 +365,7 @@ class LeaderPartitionReads:
     def can_lock_at_once(self, state: PartitionState, key: bytes, lock: LockRequest) -> bool:
         """Return whether a read with this lock would neither wait, nor fail, nor wound another transaction."""
         is_changing = state.open.locks.writer_of(key) is not None or self.will_write(frozenset((key,)))
-        may_have_expired = state.is_expiring and state.open.locks.is_read(key)
+        may_have_expired = state.rows.is_expiring and state.open.locks.is_read(key)
         return not (is_changing or may_have_expired) and self.admission.locks.is_free(lock, key)
 
     def take_free_lock(self, out: StepOutput, state: PartitionState, key: bytes, lock: LockRequest) -> int:
@@ -400,8 +419,8 @@ class LeaderPartitionReads:
             partition=self._partition_place.number,
             term=self.carrier.raft.term,
             node=self._me,
-            index=state.applied.index,
-            stamp=_stamp_of(request) or state.stamp,
+            index=state.rows.applied.index,
+            stamp=_stamp_of(request) or state.rows.stamp,
             staleness_ms=staleness_ms,
             by_lease=by_lease,
             covers_keyspace=type(request) is ReadRequest and request.covers_keyspace,
@@ -417,77 +436,6 @@ def _refuse_partly_free(state: PartitionState | None, request: AnyRead) -> None:
     are_locked = are_undecided(state, request.keys, as_of)
     if any(are_locked) and not all(are_locked):
         raise refusal_of_locked(are_locked)
-
-
-QueuedRead = tuple["LeaderPartition", int, AnyRead]
-
-
-def _within_effort(out: StepOutput, reads: list[QueuedRead], effort_max: int) -> Iterator[QueuedRead]:
-    """Yield reads to serve until the step has reached this effort, and queue the others again."""
-    for read in reads:
-        if out.read_effort < effort_max:
-            yield read
-        else:
-            read[0].queue_read(read[1], read[2])
-    if reads and (first := reads[0][0]).group in first.carrier.reading:  # the partitions take turns
-        first.carrier.reading[first.group] = first.carrier.reading.pop(first.group)
-
-
-class ReadIndexRound(NamedTuple):
-    """Reads that wait for a majority to confirm the leader, and when the round began."""
-
-    begun: Millis
-    reads: list[QueuedRead]
-
-
-NO_ROUND = ReadIndexRound(Millis(0), [])
-
-
-class ReadConfirmation:
-    """Confirms for the reads of all partitions of a group that this replica leads: by its lease, or in a round."""
-
-    def __init__(self, group: "PartitionGroup") -> None:
-        self._group = group
-        self._rounds: dict[int, ReadIndexRound] = {}
-        self._last_round = 0
-
-    def start(self, out: StepOutput) -> None:
-        """Serve the queued reads under the lease, or begin a round for them."""
-        group = self._group
-        reading, group.reading = group.reading, {}
-        reads = [(each, *read) for each in reading.values() for read in each.take_reads()]
-        has_lease, unconfirmed = group.lease_reads and group.raft.has_lease(out.now.monotonic), []
-        for partition, handle, request in _within_effort(out, reads, out.read_effort + STEP_EFFORT_MAX):
-            if partition.serve_unconfirmed(out, handle, request):
-                continue
-            if has_lease:
-                partition.serve_latest(out, handle, partition.state, request, by_lease=True)
-            else:
-                unconfirmed.append((partition, handle, request))
-        if unconfirmed:
-            self._last_round += 1
-            self._rounds[self._last_round] = ReadIndexRound(out.now.monotonic, unconfirmed)
-            group.step_replica(out, ReadRequested(self._last_round))
-
-    def on_rounds_ended(self, out: StepOutput, effects: Effects) -> None:
-        """Serve or refuse the reads of the rounds that the Raft replica has completed."""
-        for context in effects.reads_failed:
-            for partition, handle, _ in self._rounds.pop(context, NO_ROUND).reads:
-                partition.fail(out, [handle], partition.not_leader())
-        effort_max = out.read_effort + STEP_EFFORT_MAX
-        for context, index in effects.reads_ready:
-            begun, reads = self._rounds.pop(context, NO_ROUND)
-            age_ms = min(out.now.monotonic - begun, UNPROVEN_MS)
-            for partition, handle, request in _within_effort(out, reads, effort_max):
-                if (state := self._group.state) is None or state.applied.index < index:
-                    partition.fail(out, [handle], partition.not_leader())
-                else:
-                    partition.serve_confirmed(out, handle, request, age_ms)
-
-    def fail_reads_of(self, out: StepOutput, partition: "LeaderPartition", error: KvError) -> None:
-        """Answer the reads of a dropped partition."""
-        for confirming in self._rounds.values():
-            partition.fail(out, [handle for each, handle, _ in confirming.reads if each is partition], error)
 
 
 def _stamp_of(request: AnyRead) -> int:

@@ -1,4 +1,7 @@
-"""Spanning requests: one request for keys of several partitions of a keyspace, all carried by the same group.
+"""Checks and serves *spanning* requests, which have keys of several partitions in the same group and keyspace.
+
+The `LeaderPartition` that has received one calls these functions at the leader. A *run* is a partition with the number
+of adjacent keys that a batch has for it.
 
 Such a request means the same as one request for each partition, and costs as much as a single one. It is addressed to
 one partition of the group, and waits in the queues of that one.
@@ -30,6 +33,7 @@ from kvstore.core.limits import MERGED_PARTITIONS_MAX
 from kvstore.core.log_entries import Run, parts_of
 from kvstore.core.transaction_messages import LOCK_BATCH_BYTES_MAX, decode_lock_batch
 from kvstore.node.leader.rows.mvcc_store import ROW_EFFORT, Row
+from kvstore.node.leader.rows.row_format import EXPIRES, VALUE
 from kvstore.node.leader.serving.read_results import (
     encode_values,
     finds_undecided,
@@ -68,7 +72,7 @@ def _states_of(group: "PartitionGroup", partitions: Iterable[GroupId]) -> dict[G
     return states
 
 
-def groups_of(keyspace: Keyspace, keys: list[bytes]) -> list[GroupId]:
+def partition_ids_of(keyspace: Keyspace, keys: list[bytes]) -> list[GroupId]:
     """Return the number by which clients address the partition of each key."""
     partitions = keyspace.partitions
     return [partitions[number].group for number in partitions_of(keys, len(partitions))]
@@ -76,7 +80,7 @@ def groups_of(keyspace: Keyspace, keys: list[bytes]) -> list[GroupId]:
 
 def runs_of(keyspace: Keyspace, keys: list[bytes]) -> tuple[Run, ...]:
     """Return the partitions of adjacent keys."""
-    return tuple([(partition, len([*same])) for partition, same in groupby(groups_of(keyspace, keys))])
+    return tuple([(partition, len([*same])) for partition, same in groupby(partition_ids_of(keyspace, keys))])
 
 
 def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Sequence[Run], stamp: int) -> None:
@@ -84,8 +88,13 @@ def check_spanning_write(group: "PartitionGroup", batch: WriteBatch, runs: Seque
 
     Raises WrongPartition or OperationExpired.
     """
-    partitions, shared = dict(runs), group.state
-    locking = {each: group.active[each] for each in group.active.keys() & partitions if group.active[each].has_locks}
+    partitions = dict(runs)
+    shared = group.state
+    locking = {
+        each: group.queues.active[each]
+        for each in group.queues.active.keys() & partitions
+        if group.queues.active[each].has_locks
+    }
     is_open = not locking and group.changes.being_sealed not in partitions
     if is_open and type(batch) is PutBatch and isinstance(shared, SharedState) and shared.can_buffer(batch, runs):
         return  # without a look at each state
@@ -117,22 +126,23 @@ def read_with_free_locks(out: StepOutput, group: "PartitionGroup", keyspace: Key
 
     Only partitions that are `active` take locks, because the heartbeat expires those.
     """
-    numbers, size = groups_of(keyspace, request.keys), 0
-    states = {each: group.state_of(each) for each in dict.fromkeys(numbers) if each in group.active}
+    numbers = partition_ids_of(keyspace, request.keys)
+    size = 0
+    states = {each: group.state_of(each) for each in dict.fromkeys(numbers) if each in group.queues.active}
     grants: list[tuple[int, Row | None] | None] = [None] * len(numbers)
     for place, (key, number, lock) in enumerate(
         zip(request.keys, numbers, decode_lock_batch(request.lock), strict=True)
     ):
         state = states.get(number)
-        if state is None or not group.active[number].can_lock_at_once(state, key, lock):
+        if state is None or not group.queues.active[number].can_lock_at_once(state, key, lock):
             continue
         try:
-            row = state.read(key)
+            row = state.rows.read(key)
         except Corruption:
             continue
-        if row is None or len(row) == 2 or not has_expired(row[2], out.now.wall):
-            grants[place] = group.active[number].take_free_lock(out, state, key, lock), row
-        size += 0 if row is None else len(row[1])
+        if row is None or len(row) == 2 or not has_expired(row[EXPIRES], out.now.wall):
+            grants[place] = group.queues.active[number].take_free_lock(out, state, key, lock), row
+        size += 0 if row is None else len(row[VALUE])
         if size >= LOCK_BATCH_BYTES_MAX:
             break
     out.read_effort += size + ROW_EFFORT * len(grants)
@@ -177,7 +187,8 @@ class SpanningRead:
     """The keys of a read, and the states that have them. Raises WrongPartition."""
 
     def __init__(self, group: "PartitionGroup", keyspace: Keyspace, request: ReadRequest) -> None:
-        self._request, self._partitions = request, groups_of(keyspace, request.keys)
+        self._request = request
+        self._partitions = partition_ids_of(keyspace, request.keys)
         self._states = _states_of(group, dict.fromkeys(self._partitions))
         is_new_snapshot = request.level == ReadLevel.SNAPSHOT and not request.as_of  # it depends on all keys
         for state, part in self._parts_with_prepared():
@@ -204,7 +215,8 @@ class SpanningRead:
 
     def values(self, out: StepOutput, request: ReadRequest, wall: Millis) -> bytes | None:
         """Return `read_results.encode_values`. Raises HistoryGone, RequestTooLarge or WrongPartition."""
+        sources = [self._states[partition].rows for partition in self._partitions]
         try:
-            return encode_values(out, map(self._states.__getitem__, self._partitions), request, wall)
+            return encode_values(out, sources, request, wall)
         except Corruption as error:
             raise refusal("a row is damaged") from error

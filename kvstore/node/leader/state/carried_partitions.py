@@ -1,21 +1,25 @@
-"""The partitions that a Raft group carries, on one replica: their rows, and the states of those that are in use.
+"""The set of partitions that one replica of a Raft group carries, and the states of those that are in use.
+
+It belongs to `SharedState`. A `PartitionRow` is the stored record that the group has a partition, with its settings and
+the *data id* under which the engine has its keys. A *hand-over* moves a partition to another group on the same nodes:
+the source *seals* it, which ends its writes, and the target *adopts* its rows.
 
 Entries of the log open, adopt and drop partitions. A state is opened at its first use, so that idle partitions cost
 nothing. Only those with values that expire, open transactions or a seal are opened at the start.
 """
 
 from collections.abc import Callable
-from heapq import heappop, heappush
 
 from kvstore.core.errors import Corruption
-from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.core.ids import GroupId, Index
 from kvstore.core.log_entries import AdoptPartition, LogPosition, OpenPartitions, Seal
-from kvstore.node.leader.rows.flush import GroupMeta, load_meta
-from kvstore.node.leader.rows.memtable import NEVER, PutBuffer
-from kvstore.node.leader.rows.mvcc_store import History
+from kvstore.node.leader.rows.expiry import ExpiryQueue
+from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.rows.meta_rows import GroupMeta, load_meta
 from kvstore.node.leader.state.partition_state import PartitionState
-from kvstore.node.snapshots.store import SnapshotStore
+from kvstore.node.leader.state.put_buffer import PutBuffer
 from kvstore.node.storage.amortized import DeferredFree
+from kvstore.node.storage.state_store import StateStore
 from kvstore.storage.engine import Engine
 from kvstore.storage.group_metadata import NO_DATA, PartitionRow, has_retained_feed, load_seal
 from kvstore.storage.keys import EXPIRY, TRANSACTION, table_range
@@ -24,52 +28,6 @@ from kvstore.storage.keys import EXPIRY, TRANSACTION, table_range
 def rows_missing(partition: GroupId) -> Corruption:
     """Return the error for a partition that cannot be adopted. A snapshot repairs that, as it does damage."""
     return Corruption(f"partition {partition} was handed over, and this node lacks its rows", is_missing=True)
-
-
-class ExpiryQueue:
-    """The partitions with values that expire, in the order of a time before which none of theirs does."""
-
-    def __init__(self) -> None:
-        self.times: dict[GroupId, Millis] = {}
-        self._heap: list[tuple[Millis, GroupId]] = []
-        """Also has times that were replaced."""
-
-    def add(self, partition: GroupId, time: Millis) -> None:
-        """Record that a value of a partition may expire at this time."""
-        if time < self.times.get(partition, NEVER):
-            self.times[partition] = time
-            heappush(self._heap, (time, partition))
-            if len(self._heap) > 2 * len(self.times):
-                self._heap = sorted((time, partition) for partition, time in self.times.items())
-
-    def pop_due(self, now: Millis) -> list[GroupId]:
-        """Remove and return the partitions whose time has come."""
-        due = []
-        while self._heap and self._heap[0][0] <= now:
-            time, partition = heappop(self._heap)
-            if self.times.get(partition) == time:
-                del self.times[partition]
-                due.append(partition)
-        return due
-
-    def next_after(self, now: Millis, next_of: Callable[[GroupId], Millis]) -> Millis:
-        """Return the first time after `now`, or NEVER. `next_of` returns that of a partition.
-
-        Once the first time has passed, the following ones are checked, too, until one still holds: their values may
-        have been overwritten, and each would cause a log entry.
-        """
-        is_checking = False
-        while self._heap:
-            time, partition = self._heap[0]
-            if self.times.get(partition) != time:
-                heappop(self._heap)
-                continue
-            is_checking |= time <= now
-            if not is_checking or (actual := next_of(partition)) == time:
-                return time
-            del self.times[partition]
-            self.add(partition, actual)
-        return NEVER
 
 
 class CarriedPartitions:
@@ -81,15 +39,23 @@ class CarriedPartitions:
         engine: Engine,
         rows: dict[GroupId, PartitionRow],
         flushed: GroupMeta,
-        snapshots: SnapshotStore,
+        store: StateStore,
         *,
         alone: bool,
         sealed_rows: Callable[[AdoptPartition], int],
     ) -> None:
         """`sealed_rows` returns the data id of a partition to adopt. Raises Corruption."""
-        self._group, self._engine, self.rows, self.flushed = group, engine, rows, flushed
-        self._snapshots, self._is_single_replica, self._sealed_rows = snapshots, alone, sealed_rows
-        self.opened, self.adopted = flushed.opened, flushed.adopted
+        self._group = group
+        self._engine = engine
+        self.rows = rows
+        self.flushed = flushed
+        self._store = store
+        self._is_single_replica = alone
+        self._sealed_rows = sealed_rows
+        self.opened = flushed.opened
+        """The largest id of a partition that the log has opened or adopted."""
+        self.adopted = flushed.adopted
+        """The number of the last hand-over to this group."""
         self.changed_rows: dict[GroupId, PartitionRow] = {}
         """Rows of partitions that were opened, adopted or dropped, and that the caller has to store."""
         self.adoptions: list[tuple[AdoptPartition, PartitionState]] = []
@@ -104,7 +70,9 @@ class CarriedPartitions:
         self._sealed: dict[GroupId, PartitionState] = {}
         self._with_transactions: dict[GroupId, PartitionState] = {}
         self._dropped = {partition: row.dropped_at for partition, row in rows.items() if row.dropped_at}
-        self.buffer, self.deferred_free = PutBuffer(), DeferredFree()
+        self.uses_fast_paths = True
+        self.buffer = PutBuffer()
+        self.deferred_free = DeferredFree()
 
     # ── states ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -128,7 +96,8 @@ class CarriedPartitions:
 
         Return the last entry of its interrupted flush; 0 if there is none.
         """
-        row, applied = self.rows[partition], self.flushed.applied.index
+        row = self.rows[partition]
+        applied = self.flushed.applied.index
         if not self.is_here(partition, applied):
             return Index(0)
         if has_retained_feed(self._engine, row.data_id):
@@ -141,7 +110,7 @@ class CarriedPartitions:
         ):
             state = self.states[partition] = self._load(row)
             if not state.has_applied(applied):
-                state.advance(*self.flushed[:3])
+                state.advance(self.flushed.applied, self.flushed.stamp, self.flushed.closed_timestamp)
             self.register(partition, state)
         return Index(redo_until and redo_until - row.offset)
 
@@ -154,10 +123,10 @@ class CarriedPartitions:
             alone=self._is_single_replica,
             value_bytes_max=settings.value_bytes_max,
             offset=row.offset,
-            is_shared=True,
         )
-        state.deferred_free = self.deferred_free
-        state.advance_flushed(*self.flushed[:3])
+        state.uses_fast_paths = self.uses_fast_paths
+        state.flusher.deferred_free = self.deferred_free
+        state.advance_flushed(self.flushed)
         return state
 
     def set_alone(self, alone: bool) -> None:
@@ -166,18 +135,24 @@ class CarriedPartitions:
         for state in self.states.values():
             state.set_alone(alone)
 
+    def switch_off_fast_paths(self) -> None:
+        """Apply all further writes in the general way. The simulator does this to check `fast_paths.py`."""
+        self.uses_fast_paths = False
+        for state in self.states.values():
+            state.uses_fast_paths = False
+
     def register(self, partition: GroupId, state: PartitionState) -> None:
         """Remember a state that has values that expire, open transactions or a seal."""
         if state.seal is not None:
             self._sealed[partition] = state
-        if state.is_expiring:
-            self.expiring.add(partition, state.next_expiry())
+        if state.rows.is_expiring:
+            self.expiring.add(partition, state.rows.next_expiry())
         if state.open:
             self._with_transactions[partition] = state
 
     def retain_feed(self, partition: GroupId) -> None:
         """The state must be in use, and the caller has to store it."""
-        self.states[partition].retains_feed = True
+        self.states[partition].retain_feed()
         self.retained.add(partition)
 
     def close(self, partition: GroupId) -> None:
@@ -197,7 +172,7 @@ class CarriedPartitions:
     def add(self, change: OpenPartitions) -> None:
         for partition in map(GroupId, range(max(change.first, self.opened + 1), change.first + change.count)):
             if partition not in self.rows:
-                row = PartitionRow(self._group, self._snapshots.states.new_data_id(), change.settings)
+                row = PartitionRow(self._group, self._store.new_data_id(), change.settings)
                 self.rows[partition] = self.changed_rows[partition] = row
         self.opened = max(self.opened, change.first + change.count - 1)
 
@@ -238,12 +213,13 @@ class CarriedPartitions:
 
     def adopt(self, change: AdoptPartition, position: LogPosition, stamp: int, closed_timestamp: int) -> None:
         """Take over the sealed rows of a partition. Raises Corruption if this node does not have them."""
-        partition, seal = change.partition, change.seal
+        partition = change.partition
+        seal = change.seal
         row = self.rows.get(partition)
         if row is None:
             offset = seal.position + 1 - position.index
-            data = self._sealed_rows(change)
-            row = PartitionRow(self._group, data, change.settings, 0, position.index, offset, seal.hand_over)
+            data_id = self._sealed_rows(change)
+            row = PartitionRow(self._group, data_id, change.settings, 0, position.index, offset, seal.hand_over)
             state = self._load(row)
             state.adopt(position, stamp, closed_timestamp)
             self.states[partition] = state
@@ -254,4 +230,5 @@ class CarriedPartitions:
             self.register(partition, state)
         elif row.adopted_at < position.index:
             raise rows_missing(partition)  # this replica is so far behind that it has the partition of an earlier time
-        self.opened, self.adopted = max(self.opened, partition), seal.hand_over
+        self.opened = max(self.opened, partition)
+        self.adopted = seal.hand_over

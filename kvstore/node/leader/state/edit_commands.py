@@ -1,4 +1,8 @@
-"""Commands that edit a key (`core/edits.py`): the checks before they enter the log, and their execution.
+"""Checks and executes *edits*: commands that compute a key's value from its present one, such as an increment.
+
+The node calls `check_edits` when a request arrives, and `write_batches.py` calls the others for committed entries. An
+edit has a *reply*, such as the new number, which is kept for retries. A *stamp* is a timestamp of the hybrid clock;
+each write of a partition has its own. A *redo* repeats an edit after a crash has interrupted its flush.
 
 The time of an edit is that of its own stamp, so a redo and a restore compute the same expiry.
 
@@ -6,21 +10,22 @@ An edit of a few bytes may write a large value. So a partition executes the edit
 searched `ENTRY_BYTES_MAX`. It refuses the others with Overloaded, and their clients send them again.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.core import edits
 from kvstore.core.commands import EDITS_LEVEL, Command, CommandBatch, Kind, Status, command_for, edits_unavailable
 from kvstore.core.errors import Corruption, InvalidRequest, OperationExpired, Overloaded
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.transaction_messages import AnyBatch, PrepareRequest
+from kvstore.node.leader.rows.row_format import EXPIRES, VALUE
 from kvstore.node.leader.state.edit_replies import KeptReply
-from kvstore.node.storage.answers import Answer
-
-if TYPE_CHECKING:
-    from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.storage.answers import DECIDED, STAMP, STATUS, Answer
 
 ENTRY_BYTES_MAX: Final = 16 << 20
-_EDIT, _WRITTEN, _UNCHANGED = int(Kind.EDIT), int(Status.WRITTEN), int(Status.NOT_FOUND)
+_EDIT = int(Kind.EDIT)
+_WRITTEN = int(Status.WRITTEN)
+_UNCHANGED = int(Status.NOT_FOUND)
 _BUSY: Final = edits.encode_reply(
     Overloaded("the partition is busy with edits of large values; nothing was written: retry with a new operation id")
 )
@@ -43,21 +48,24 @@ def check_edits(batch: AnyBatch, level: int) -> None:
         raise InvalidRequest("a batch has at most one edit that returns a value: send the others in further batches")
 
 
-def apply_edit(state: "PartitionState", client: int, command: Command, stamp: int) -> Answer:
+def apply_edit(state: PartitionState, client: int, command: Command, stamp: int) -> Answer:
     """Execute a new edit, and keep its reply. Raises Corruption."""
-    is_changed, is_deletion, reply = False, False, _BUSY
+    is_changed = False
+    is_deletion = False
+    reply = _BUSY
     if state.edited_bytes(0) < ENTRY_BYTES_MAX:
         after = _execute(state, command, stamp)
         if isinstance(after, bytes):
             reply = after
         else:
-            is_changed, reply = after.result.changed, edits.encode_reply(after.result)
+            is_changed = after.result.changed
+            reply = edits.encode_reply(after.result)
             is_deletion = is_changed and after.value is None
     state.keep_reply(client, command.sequence, stamp, KeptReply(command.key, is_deletion, reply))
     return (_WRITTEN, stamp) if is_changed else (_UNCHANGED, 0, stamp)
 
 
-def redo_edit(state: "PartitionState", command: Command, stamp: int) -> None:
+def redo_edit(state: PartitionState, command: Command, stamp: int) -> None:
     """Repeat an edit that has changed its key, whose row is older.
 
     If the flush has removed the row, the edits before its deletion start from nothing and may give any value. So the
@@ -65,45 +73,47 @@ def redo_edit(state: "PartitionState", command: Command, stamp: int) -> None:
     """
     kept = _kept_reply(state, stamp, command.key)
     if kept is not None and kept.is_deletion:
-        state.put(command_for(command.key, None, 0), stamp, 0)
+        state.rows.put(command_for(command.key, None, 0), stamp, 0)
     else:
         _execute(state, command, stamp)
 
 
-def with_reply(state: "PartitionState", command: Command, answer: Answer) -> Answer:
+def with_reply(state: PartitionState, command: Command, answer: Answer) -> Answer:
     """Return the recorded answer to an edit with all fields of a `Result`. Raises Corruption."""
-    kept = _kept_reply(state, answer[-1], command.key)
-    return (answer[0], answer[1], answer[-1], (kept and kept.reply) or _NOT_KEPT)  # type: ignore[return-value]
+    kept = _kept_reply(state, answer[DECIDED], command.key)
+    return (answer[STATUS], answer[STAMP], answer[DECIDED], (kept and kept.reply) or _NOT_KEPT)  # type: ignore[return-value]
 
 
-def _kept_reply(state: "PartitionState", stamp: int, key: bytes) -> KeptReply | None:
+def _kept_reply(state: PartitionState, stamp: int, key: bytes) -> KeptReply | None:
     try:
         return state.replies.find(stamp, key)
     except Corruption:
-        if not state.is_single_replica:
+        if not state.rows.is_single_replica:
             raise
         return None
 
 
-def _execute(state: "PartitionState", command: Command, stamp: int) -> edits.Edited | bytes:
+def _execute(state: PartitionState, command: Command, stamp: int) -> edits.Edited | bytes:
     """Write the value after an edit. Return it, or the reply that refuses the edit: the frames of an error would keep
     the value in memory.
     """
     try:
-        row = state.read(command.key)
+        row = state.rows.read(command.key)
     except Corruption as error:
-        if not state.is_single_replica:
+        if not state.rows.is_single_replica:
             raise
         return edits.encode_reply(error)
-    value, expires = (None, 0) if row is None else (row[1], row[2] if len(row) > 2 else 0)
-    edit, now = edits.decode(command.value), stamp >> COUNTER_BITS
+    value = None if row is None else row[VALUE]
+    expires = row[EXPIRES] if row is not None and len(row) > 2 else 0
+    edit = edits.decode(command.value)
+    now = stamp >> COUNTER_BITS
     state.edited_bytes(edits.cost_of(edit, len(value or b"")))
     try:
         after = edits.apply_edit(
-            value, expires, now, edit, bytes_max=state.value_bytes_max, default_ttl_ms=command.ttl_ms
+            value, expires, now, edit, bytes_max=state.rows.value_bytes_max, default_ttl_ms=command.ttl_ms
         )
     except InvalidRequest as error:
         return edits.encode_reply(error)
     if after.result.changed:
-        state.put(command_for(command.key, after.value, after.expires), stamp, 0)
+        state.rows.put(command_for(command.key, after.value, after.expires), stamp, 0)
     return after

@@ -1,6 +1,10 @@
-"""Replies to edits, kept so that a retry gets the first one. The client table has only their status and stamp.
+"""Keeps the replies to edits, such as the result of an increment, so that a retry gets the first one.
 
-    r data stamp  ->  checksum, then MessagePack [key, is_deletion, reply]
+The table of answers (`client_table.py`) has only their status and stamp. `edit_commands.py` adds and finds replies, and
+the partition's flush writes them. A *stamp* is a timestamp of the hybrid clock; each write of a partition has its own.
+A client numbers its commands with a *sequence*.
+
+    r data_id stamp  ->  checksum, then MessagePack [key, is_deletion, reply]
 
 A reply is dropped when a later batch of its client shows that it has arrived (`answered_below`). So most replies never
 get a row. The others are flushed before the values of their entries, and removed when the client table has forgotten
@@ -35,16 +39,18 @@ _ROWS: Final = msgspec.msgpack.Decoder(KeptReply)
 class EditReplies:
     """The replies of one partition, by the stamps of their commands."""
 
-    __slots__ = ("_data", "_engine", "_flushing", "_may_have_rows", "_queue", "_recent", "_rows_put", "_unconfirmed")
+    __slots__ = ("_data_id", "_engine", "_flushing", "_may_have_rows", "_queue", "_recent", "_rows_put", "_unconfirmed")
 
-    def __init__(self, engine: Engine, data: int) -> None:
-        self._engine, self._data = engine, data
+    def __init__(self, engine: Engine, data_id: int) -> None:
+        self._engine = engine
+        self._data_id = data_id
         self._recent: dict[int, KeptReply] = {}
         self._unconfirmed: defaultdict[int, list[tuple[int, int]]] = defaultdict(list)
         """For each client, a heap of the sequences and stamps of its recent replies."""
         self._flushing: dict[int, KeptReply] = {}
         self._queue: list[int] = []
-        self._rows_put, self._may_have_rows = 0, True
+        self._rows_put = 0
+        self._may_have_rows = True
 
     def add(self, client: int, sequence: int, stamp: int, kept: KeptReply) -> None:
         self._recent[stamp] = kept
@@ -65,7 +71,7 @@ class EditReplies:
         So the operation id of another client does not reveal the value of another key.
         """
         kept = self._recent.get(stamp) or self._flushing.get(stamp)
-        if kept is None and (row := self._engine.get(edit_reply_key(self._data, stamp))) is not None:
+        if kept is None and (row := self._engine.get(edit_reply_key(self._data_id, stamp))) is not None:
             kept = _ROWS.decode(verified_body(row, "reply to an edit"))
         return kept if kept is not None and kept.key == key else None
 
@@ -73,7 +79,9 @@ class EditReplies:
 
     def freeze(self) -> None:
         """Begin to flush the recent replies."""
-        self._flushing, self._recent, self._queue = self._recent, {}, list(self._recent)
+        self._flushing = self._recent
+        self._queue = list(self._recent)
+        self._recent = {}
         self._unconfirmed.clear()
 
     @property
@@ -85,20 +93,25 @@ class EditReplies:
         stamps = self._queue[-rows_max:]
         del self._queue[-rows_max:]
         for stamp in stamps:
-            batch.put(edit_reply_key(self._data, stamp), with_checksum(msgspec.msgpack.encode(self._flushing[stamp])))
+            batch.put(
+                edit_reply_key(self._data_id, stamp), with_checksum(msgspec.msgpack.encode(self._flushing[stamp]))
+            )
         self._rows_put += len(stamps)
         return len(stamps)
 
     def end_flush(self) -> None:
-        self._flushing, self._may_have_rows = {}, self._may_have_rows or bool(self._flushing)
+        self._may_have_rows |= bool(self._flushing)
+        self._flushing = {}
 
     def sweep(self, batch: DiskBatch, stamp: int, rows_max: int) -> None:
         """Delete rows whose operations are forgotten at `stamp`: up to `rows_max`, and as many as were put since."""
         if not self._may_have_rows:
             return  # the usual case
-        oldest, count = edit_reply_key(self._data, max(0, stamp - WINDOW_STAMPS)), rows_max + self._rows_put
-        self._rows_put, self._may_have_rows = 0, False
-        for row, _ in islice(self._engine.scan(*table_range(EDIT_REPLY, self._data)), count):
+        oldest = edit_reply_key(self._data_id, max(0, stamp - WINDOW_STAMPS))
+        count = rows_max + self._rows_put
+        self._rows_put = 0
+        self._may_have_rows = False
+        for row, _ in islice(self._engine.scan(*table_range(EDIT_REPLY, self._data_id)), count):
             self._may_have_rows = True
             if row >= oldest:
                 break

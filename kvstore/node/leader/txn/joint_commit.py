@@ -1,4 +1,8 @@
-"""Transactions in the partitions that one group carries: a single log entry validates and writes all of each.
+"""Admits and answers *joint* commits: transactions whose partitions are in one group, and need only one entry.
+
+The request router creates a `JointCommit` at the leader, and adds it to the group's queue. `Proposals` takes it from
+there, and reports the answers of the log. A *share* is the part of a transaction in one partition. A *handle*
+identifies a request until it is answered through `out`, the output of the node's present step.
 
 A request has one transaction (`CommitRequest`), which waits for locked keys, or many (`CommitBatch`). These
 never wait, because each would delay the results of all. One that has to wait, or that cannot be admitted, gets no
@@ -14,18 +18,19 @@ from kvstore.core.errors import KvError, TransactionConflict
 from kvstore.core.ids import GroupId, Index
 from kvstore.core.transaction_messages import Shares
 from kvstore.node.leader.group.apply_budget import Turn, beyond_budget, range_rows
+from kvstore.node.leader.serving.admission import KEY_IS_LOCKED
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.queued_writes import QueuedWrite, refuse
-from kvstore.node.leader.state.partition_state import PartitionState
-from kvstore.node.leader.state.transactions import KEY_IS_LOCKED
 from kvstore.node.leader.state.write_batches import check_rows
 from kvstore.node.requests.messages import Acks, Written
 from kvstore.node.step_output import StepOutput
-from kvstore.node.storage.answers import Answer, Answers
+from kvstore.node.storage.answers import DECIDED, STAMP, STATUS, Answer, Answers
 from kvstore.txn.locks import TransactionId
 
 Partitions = Mapping[GroupId, LeaderPartition]
-_WRITTEN, _ABORTED, _MAJORITY = Status.WRITTEN.value, Status.ABORTED.value, Acks.MAJORITY
+_WRITTEN = Status.WRITTEN.value
+_ABORTED = Status.ABORTED.value
+_MAJORITY = Acks.MAJORITY
 
 
 class JointCommit:
@@ -35,12 +40,16 @@ class JointCommit:
         self, handle: int, host: LeaderPartition, partitions: Partitions, admitted: list[Shares], *, may_wait: bool
     ) -> None:
         """`admitted` has the transactions in the order of the request; those without shares get no result."""
-        self.handle, self._host, self._by_number = handle, host, partitions
-        self._transactions, self._may_wait = admitted, may_wait
+        self.handle = handle
+        self._host = host
+        self._by_number = partitions
+        self._transactions = admitted
+        self._may_wait = may_wait
         self.partitions = [partitions[number] for number in dict.fromkeys(chain.from_iterable(admitted))]
         all_shares = [share for shares in admitted for share in shares.values()]
         self._encoded = list(map(encode, all_shares))
-        self.size_bytes, self.stamps = sum(map(len, self._encoded)), sum(map(len, all_shares))
+        self.size_bytes = sum(map(len, self._encoded))
+        self.stamps = sum(map(len, all_shares))
         rows = range_rows(all_shares)
         self.turn = Turn(all_shares[0].client, lambda: rows) if rows else None
         self._answers: list[Answer | None] = []
@@ -60,19 +69,12 @@ class JointCommit:
         cls, out: StepOutput, handle: int, host: LeaderPartition, transactions: list[Shares], partitions: Partitions
     ) -> Self:
         """Admit those of the checked transactions that have only these partitions and need not wait."""
-        unlocked: dict[GroupId, PartitionState] = {}
-        for number, each in partitions.items():
+        for each in partitions.values():
             each.admission.is_transactional = True
-            state, may_have_locks = each.state, each.admission.locks.affects_commits
-            if state is not None and not (may_have_locks or state.open.locks or each.carrier.is_single_replica):
-                unlocked[number] = state
         if range_rows(chain.from_iterable(map(dict.values, transactions))):
             late = beyond_budget([range_rows(shares.values()) for shares in transactions])
             transactions = [{} if at in late else shares for at, shares in enumerate(transactions)]
-        admitted = [
-            shares if _is_usual(shares, unlocked) or _try_to_admit(out, shares, partitions) else {}
-            for shares in transactions
-        ]
+        admitted = [shares if _try_to_admit(out, shares, partitions) else {} for shares in transactions]
         return cls(handle, host, partitions, admitted, may_wait=False)
 
     def writes(self) -> list[QueuedWrite]:
@@ -80,7 +82,9 @@ class JointCommit:
 
         They refer to this object. If it kept them, their values would stay in memory until a garbage collection.
         """
-        partitions, handle, encoded = self._by_number, self.handle, iter(self._encoded)
+        partitions = self._by_number
+        handle = self.handle
+        encoded = iter(self._encoded)
         return [
             QueuedWrite(partitions[number], 0 if place else handle, next(encoded), share, len(share), _MAJORITY, self)
             for shares in self._transactions
@@ -114,28 +118,36 @@ class JointCommit:
 
     def reply(self, out: StepOutput, index: Index) -> None:
         """Answer the request with the results of the entry at this index; 0: no transaction was admitted."""
-        results, end = [], 0
+        results = []
+        end = 0
         for shares in self._transactions:
-            start, end = end, end + len(shares)
+            start = end
+            end = end + len(shares)
             results.append(self._finish(out, shares, self._answers[start:end]))
         receipt = (self.partitions[0] if self.partitions else self._host).receipt(index)
         out.reply(self.handle, Written(encode(results), receipt))
 
     def _finish(self, out: StepOutput, shares: Shares, answers: list[Answer | None]) -> Result | None:
         """Release the locks of a transaction that was decided, and return its result."""
-        result, is_first = None, True
+        result = None
+        is_first = True
         for (number, share), answer in zip(shares.items(), answers, strict=True):
             if answer is None:
                 return None
             admission = self._by_number[number].admission
             if is_first or admission.locks.owners:
                 admission.on_validated(share, [answer], out.now.monotonic, is_counted=is_first)
-            status = answer[0]
+            status = answer[STATUS]
             if status == _WRITTEN:
-                result = result or Result(status, answer[1])
+                result = result or Result(status, answer[STAMP])
             elif result is None or result.status == _WRITTEN or result.status == _ABORTED != status:
                 # the partition that refused it names the key; the others only have that it was aborted
-                result = Result(status, answer[1], answer[-1], b"" if status == _ABORTED else share.key_at(answer[1]))
+                result = Result(
+                    status,
+                    answer[STAMP],
+                    answer[DECIDED],
+                    b"" if status == _ABORTED else share.key_at(answer[STAMP]),
+                )
             is_first = False
         return result
 
@@ -157,16 +169,6 @@ def _admit(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
 def _release(out: StepOutput, shares: Shares, partitions: Partitions) -> None:
     for number, share in shares.items():
         partitions[number].release(out, TransactionId(share.client, share.sequence))
-
-
-def _is_usual(shares: Shares, unlocked: Mapping[GroupId, PartitionState]) -> bool:
-    """Return whether a transaction is serializable and no retry, in partitions without locks: `_admit` has nothing to
-    do.
-    """
-    for number, share in shares.items():
-        if share.snapshot or number not in unlocked or not unlocked[number].takes_at_once(share):
-            return False
-    return True
 
 
 def _try_to_admit(out: StepOutput, shares: Shares, partitions: Partitions) -> bool:
@@ -212,7 +214,8 @@ class JointCommitQueue:
 
         Those with a handle in `late` wait.
         """
-        collected, self.ready = self.ready, []
+        collected = self.ready
+        self.ready = []
         writes: list[QueuedWrite] = []
         size = 0
         for joint in collected:
@@ -224,7 +227,8 @@ class JointCommitQueue:
                 continue
             if writes and size + joint.size_bytes > bytes_max:
                 yield writes
-                writes, size = [], 0
+                writes = []
+                size = 0
             writes += joint.writes()
             size += joint.size_bytes
         if writes:
@@ -232,7 +236,8 @@ class JointCommitQueue:
 
     def resume_blocked(self) -> None:
         """Resume commits whose keys may have been released."""
-        held, self.blocked = self.blocked, []
+        held = self.blocked
+        self.blocked = []
         for joint in held:
             self.add(joint)
 
@@ -251,7 +256,8 @@ class JointCommitQueue:
 
     def on_leadership_lost(self, out: StepOutput) -> None:
         refuse(out, [joint.writes()[0] for joint in (*self.ready, *self.blocked)])
-        self.ready, self.blocked = [], []
+        self.ready = []
+        self.blocked = []
 
     def fail_commits_of(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
         """Answer the commits that concern a dropped partition."""

@@ -1,4 +1,9 @@
-"""Runs transactions over several partitions to their end, as far as this node is responsible.
+"""Runs the two-phase commits of this node, and finishes those that other nodes have left open.
+
+A *share* is the part of a transaction in one partition. The *anchor* is the partition whose log decides the
+transaction. The other *participants* first prepare their shares, and later get the decision. The request router calls
+`begin`; the node calls `step` and `on_heartbeat`. A *handle* identifies a request until it is answered through `out`,
+the output of the node's present step.
 
 The leader of the anchor's group coordinates (`txn/coordinator.py`). It sends its requests to the participants' logs
 like a client, but from inside this node. They reach the leader of their group, here or on another node, and are
@@ -78,6 +83,18 @@ class InternalRequest(NamedTuple):
     on_altered: Callable[[StepOutput], None] | None = None
 
 
+class Load(NamedTuple):
+    """What a running transaction counts for `SHARES_AT_ONCE`, and until when."""
+
+    until: Millis
+    shares: int
+
+
+class Retry(NamedTuple):
+    due: Millis
+    request: InternalRequest
+
+
 class TransactionCoordinators:
     """The coordinators of one node, and their requests."""
 
@@ -86,11 +103,10 @@ class TransactionCoordinators:
         self._run = run
         self._running: dict[TransactionId, RunningTransaction] = {}
         self._queued: OrderedDict[TransactionId, RunningTransaction] = OrderedDict()
-        self._counted: OrderedDict[TransactionId, tuple[Millis, int]] = OrderedDict()
-        """Until when each transaction counts for `SHARES_AT_ONCE`, and its shares."""
+        self._counted: OrderedDict[TransactionId, Load] = OrderedDict()
         self._counted_shares = 0
         self._requests: dict[int, InternalRequest] = {}
-        self._retries: list[tuple[Millis, InternalRequest]] = []
+        self._retries: list[Retry] = []
         self._answers: list[tuple[InternalRequest, Answer]] = []
         self._forgettable: dict[GroupId, list[tuple[int, int]]] = {}
         self._queried: set[TransactionId] = set()
@@ -134,7 +150,7 @@ class TransactionCoordinators:
     def _start_queued(self, out: StepOutput) -> None:
         """Start transactions while there is room. Drop those that have expired, unless locks end with them."""
         now = out.now.monotonic
-        while self._counted and next(iter(self._counted.values()))[0] <= now:
+        while self._counted and next(iter(self._counted.values())).until <= now:
             self._stop_counting(next(iter(self._counted)))
         while self._queued and self._counted_shares < SHARES_AT_ONCE:
             _, queued = self._queued.popitem(last=False)
@@ -147,36 +163,39 @@ class TransactionCoordinators:
             self._running[coordinator.id] = known._replace(handle=new.handle, deadline=new.deadline)
             self._check_progress(out, coordinator.id)
             return
-        self._running[coordinator.id], shares = new, len(coordinator.shares)
-        self._counted[coordinator.id] = Millis(out.now.monotonic + COUNTED_MS), shares
+        self._running[coordinator.id] = new
+        shares = len(coordinator.shares)
+        self._counted[coordinator.id] = Load(Millis(out.now.monotonic + COUNTED_MS), shares)
         self._counted_shares += shares
         self._send_requests(out, coordinator, coordinator.begin())
 
     def _stop_counting(self, transaction: TransactionId) -> None:
-        self._counted_shares -= self._counted.pop(transaction, (0, 0))[1]
+        if (load := self._counted.pop(transaction, None)) is not None:
+            self._counted_shares -= load.shares
 
     def _send_requests(self, out: StepOutput, coordinator: Coordinator, requests: list[LogRequest]) -> None:
-        phase, running = coordinator.phase, self._running.get(coordinator.id)
+        phase = coordinator.phase
+        running = self._running.get(coordinator.id)
         # No client waits for the notifications, and they must end while a replica is down.
         acks = Acks.MAJORITY if running is None or coordinator.is_decided else running.acks
-        for group, batch in requests:
+        for partition, batch in requests:
 
-            def on_result(out: StepOutput, result: Result, receipt: Receipt, group: int = group) -> None:
+            def on_result(out: StepOutput, result: Result, receipt: Receipt, partition: int = partition) -> None:
                 running = self._running.get(coordinator.id)
                 if running is not None and not coordinator.is_decided:
                     self._running[coordinator.id] = running._replace(receipt=receipt)
-                self._send_requests(out, coordinator, coordinator.on_answer(group, result, phase))
+                self._send_requests(out, coordinator, coordinator.on_answer(partition, result, phase))
                 self._check_progress(out, coordinator.id)
 
-            def failed(out: StepOutput, error: KvError, group: int = group) -> None:
+            def failed(out: StepOutput, error: KvError, partition: int = partition) -> None:
                 if isinstance(error, UnknownKeyspace) and phase is Phase.NOTIFYING:  # no participant is left
-                    coordinator.on_answer(group, Result(Status.WRITTEN.value, 0), phase)
+                    coordinator.on_answer(partition, Result(Status.WRITTEN.value, 0), phase)
                     self._check_progress(out, coordinator.id)
                 else:
                     self._on_failure(out, coordinator, error, phase)
 
             until = Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)
-            self._send(out, InternalRequest(WriteRequest(GroupId(group), batch, acks), on_result, failed, until))
+            self._send(out, InternalRequest(WriteRequest(GroupId(partition), batch, acks), on_result, failed, until))
 
     def _on_failure(self, out: StepOutput, coordinator: Coordinator, error: KvError, request_phase: Phase) -> None:
         """Handle that a log did not answer in spite of many attempts, or rejected the request."""
@@ -197,7 +216,8 @@ class TransactionCoordinators:
         running = self._running.get(transaction)
         if running is None or not running.coordinator.is_decided:
             return
-        coordinator, result = running.coordinator, running.coordinator.result
+        coordinator = running.coordinator
+        result = running.coordinator.result
         if running.handle and result is not None and running.receipt is not None:
             answer = Failure.of(result) if isinstance(result, KvError) else Written(encode([result]), running.receipt)
             out.reply(running.handle, answer)
@@ -243,13 +263,14 @@ class TransactionCoordinators:
     def step(self, out: StepOutput) -> None:
         """Handle all answers, also those that arrive during this call, and repeat requests that are due."""
         now = out.now.monotonic
-        if self._retries and self._retries[0][0] <= now:
+        if self._retries and self._retries[0].due <= now:
             due = [request for when, request in self._retries if when <= now]
-            self._retries = [(when, request) for when, request in self._retries if when > now]
+            self._retries = [retry for retry in self._retries if retry.due > now]
             for request in due:
                 self._send(out, request)
         while self._answers:
-            answers, self._answers = self._answers, []
+            answers = self._answers
+            self._answers = []
             for request, answer in answers:
                 self._on_answer(out, request, answer)
         if self._queued:
@@ -266,7 +287,7 @@ class TransactionCoordinators:
         error = answer.error()
         is_final = isinstance(error, TransactionConflict)  # it lost a lock, and will not get it back
         if error.retryable and not is_final and out.now.monotonic < request.until:
-            self._retries.append((Millis(out.now.monotonic + RETRY_DELAY_MS), request))
+            self._retries.append(Retry(Millis(out.now.monotonic + RETRY_DELAY_MS), request))
         else:
             request.failed(out, error)
 
@@ -276,7 +297,7 @@ class TransactionCoordinators:
             return now
         times = [when for when, _ in self._retries[:1]]
         if self._queued:
-            times.append(next(iter(self._counted.values()))[0])
+            times.append(next(iter(self._counted.values())).until)
         return min(times, default=None)
 
     # ── transactions left open by others ──────────────────────────────────────────────────────────────────────────────
@@ -296,18 +317,19 @@ class TransactionCoordinators:
 
     def _record_open(self, out: StepOutput, leaders: list[LeaderPartition]) -> None:
         """Record which transactions are open, and since when."""
-        seen, self._first_seen = self._first_seen, {}
+        seen = self._first_seen
+        self._first_seen = {}
         for host in leaders:
             assert host.state is not None, "only partitions with a state have open transactions"
             for transaction in (*host.state.open.locks.prepared, *host.state.open.decided):
                 self._first_seen[host.group, transaction] = seen.get((host.group, transaction), out.now.monotonic)
 
-    def _is_overdue(self, out: StepOutput, group: GroupId, transaction: TransactionId, stamp: int) -> bool:
+    def _is_overdue(self, out: StepOutput, partition: GroupId, transaction: TransactionId, stamp: int) -> bool:
         """Return whether a transaction is overdue: by its stamp, which may be ahead of this clock, or since it was
         first seen.
         """
         is_old = wall_of(Stamp(stamp)) <= out.now.wall - DECISION_TIMEOUT_MS
-        return is_old or self._first_seen[group, transaction] <= out.now.monotonic - DECISION_TIMEOUT_MS
+        return is_old or self._first_seen[partition, transaction] <= out.now.monotonic - DECISION_TIMEOUT_MS
 
     def _finish_overdue(self, out: StepOutput, host: LeaderPartition) -> None:
         assert host.state is not None, "only partitions with a state have open transactions"
@@ -321,7 +343,7 @@ class TransactionCoordinators:
                 self._running[decided.id] = RunningTransaction(coordinator, 0, until, host.receipt())
                 self._send_requests(out, coordinator, coordinator.notify(decided.committed))
 
-    def _query_anchor(self, out: StepOutput, group: GroupId, prepared: Prepared) -> None:
+    def _query_anchor(self, out: StepOutput, partition: GroupId, prepared: Prepared) -> None:
         """Query the anchor for the decision, and write it to this partition's log.
 
         A majority is enough, also where `acks` is `all`: the keys must not stay locked while a replica is down.
@@ -337,7 +359,7 @@ class TransactionCoordinators:
             self._queried.discard(transaction)
 
         def send_decision(out: StepOutput, committed: int) -> None:
-            request = WriteRequest(group, encode(Decision(*transaction, committed)), Acks.MAJORITY)
+            request = WriteRequest(partition, encode(Decision(*transaction, committed)), Acks.MAJORITY)
             self._send(out, InternalRequest(request, done, failed, Millis(out.now.monotonic + REQUEST_TIMEOUT_MS)))
 
         def on_result(out: StepOutput, result: Result, receipt: Receipt) -> None:

@@ -90,9 +90,9 @@ def assert_no_leftovers(cluster):
 @pytest.mark.detects("adopted-rows-leave-the-source", "seal-on-disk", "adopt-what-is-flushed")
 def test_the_rows_stay_where_they_are(cluster):
     partition = cluster.group_of(KEY)
-    data = [node.replicas.partition(partition).data for node in cluster.nodes.values()]
+    data = [node.replicas.partition(partition).data_id for node in cluster.nodes.values()]
     hand_over(cluster)
-    assert [node.replicas.partition(partition).data for node in cluster.nodes.values()] == data
+    assert [node.replicas.partition(partition).data_id for node in cluster.nodes.values()] == data
     assert [read(cluster, name) for name in cluster.names] == [b"before"] * 3
     assert_no_leftovers(cluster)
 

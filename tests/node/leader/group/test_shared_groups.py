@@ -210,7 +210,9 @@ def test_a_damaged_row_on_every_node_does_not_stop_the_group(cluster: SteppedClu
     cluster.run(1_000)
     *damaged, sound = list({cluster.group_of(key): key for key in KEYS}.values())[:4]
     for name, key in zip(cluster.names, damaged, strict=True):
-        flip_bit(cluster, name, value_prefix(cluster.nodes[name].replicas.partition(cluster.group_of(key)).data) + key)
+        flip_bit(
+            cluster, name, value_prefix(cluster.nodes[name].replicas.partition(cluster.group_of(key)).data_id) + key
+        )
     for name in cluster.names:
         cluster.request(name, ScrubRequest(name))
         cluster.run(3_000)
@@ -223,7 +225,7 @@ def test_a_damaged_meta_row_of_an_idle_partition_is_repaired(cluster: SteppedClu
     put_all(cluster, b"v")
     cluster.run(1_000)
     name = next(name for name in cluster.names if name != cluster.leader_of(KEYS[0]))
-    row = meta_key(cluster.nodes[name].replicas.partition(cluster.group_of(KEYS[0])).data)
+    row = meta_key(cluster.nodes[name].replicas.partition(cluster.group_of(KEYS[0])).data_id)
     cluster.crash(name)
     if found_by == "the start":
         flip_bit(cluster, name, row)

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.core.hybrid_clock import HybridClock, stamp_at
 from kvstore.core.ids import Millis, Term
-from kvstore.node.leader.group.proposals import AHEAD_MS, IN_USE_MS, WAIT_MS_MAX, ClosedTimestamps
+from kvstore.node.leader.group.closed_timestamps import AHEAD_MS, IN_USE_MS, WAIT_MS_MAX, ClosedTimestamps
 
 NOW = Millis(50_000)
 

@@ -49,7 +49,7 @@ class History:
 def decisions(replica, past):
     """What the validation of transactions would decide for recent snapshots."""
     state = replica.state.partition(1)
-    return state.revision, [state.changed_after(key, stamp) for stamp, _ in past[-8:] for key in KEYS]
+    return state.revision, [state.rows.changed_after(key, stamp) for stamp, _ in past[-8:] for key in KEYS]
 
 
 @pytest.mark.parametrize("seed", range(12))
@@ -66,12 +66,12 @@ def test_replicas_agree_and_never_misread_the_past(seed):
         for entry in log.entries[replica.state.applied.index :]:
             replica.apply(entry)
             state = replica.state.partition(1)
-            if state.is_consistent and state.applied.index == entry.index:
+            if state.rows.is_consistent and state.applied.index == entry.index:
                 assert decisions(replica, log.past[: entry.index]) == expected[entry.index - 1]
         for stamp, values in log.past[-8:]:
             for key in KEYS:
                 try:
-                    row = replica.state.partition(1).read_at(key, stamp)
+                    row = replica.state.partition(1).rows.read_at(key, stamp)
                 except HistoryGone:
                     continue
                 assert (row and row[1]) == values.get(key)

@@ -44,5 +44,5 @@ def test_the_write_succeeds_and_the_leader_is_repaired(write):
         cluster.sleep(5)
         assert all(machine.is_up for machine in cluster._cluster.machines.values())
         assert any("outcomes" in line for line in leader.damage)
-        assert leader.replicas.partition(group).state.read(b"key:1")[1] == b"new"
+        assert leader.replicas.partition(group).state.rows.read(b"key:1")[1] == b"new"
         assert len(db.history(b"key:1")) == 2

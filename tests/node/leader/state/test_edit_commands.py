@@ -77,8 +77,8 @@ def test_each_edit_applies_once_and_retries_get_its_reply_whatever_crashes(histo
             state = replica.state
             if entry.index > reached:  # entries that are applied again have no client
                 assert answers[0][3] == reply, f"seed {seed}, entry {entry.index}"
-            if state.is_consistent:
-                assert {key: row[1] for key in KEYS if (row := state.read(key))} == values, f"seed {seed}"
+            if state.rows.is_consistent:
+                assert {key: row[1] for key in KEYS if (row := state.rows.read(key))} == values, f"seed {seed}"
             reached = max(reached, entry.index)
             for _ in range(rng.choice([0, 0, 0, 4])):
                 replica.continue_flush(rng.randint(1, 2))
@@ -95,11 +95,11 @@ def test_a_deletion_is_redone_after_its_row_is_gone():
     for _ in range(2):
         for number, (key, edit) in enumerate(steps, 2):
             replica.apply(entry_of(number, START + number, batch_of(1, number, key, edit, answered_below=number)))
-        assert replica.state.read(b"a") is None
+        assert replica.state.rows.read(b"a") is None
         while replica.engine.get(value_prefix(DATA) + b"a") is not None:
             replica.continue_flush(1)
         replica.crash(survives=True)
-        assert not replica.state.is_consistent
+        assert not replica.state.rows.is_consistent
 
 
 @pytest.mark.detects("replies-belong-to-their-key")

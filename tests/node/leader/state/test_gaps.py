@@ -10,7 +10,6 @@ from kvstore.core.ids import Index, Term
 from kvstore.core.log_entries import Entry
 from kvstore.core.transaction_messages import digest_of
 from kvstore.node.leader.rows import gaps, mvcc_store
-from kvstore.node.leader.state import partition_state as state_machine
 from tests.support.node.crashing_state import Replica
 from tests.support.node.partition_model import PartitionModel
 
@@ -42,7 +41,7 @@ class Partition:
 
     def pages(self, start=b"", end=b"", limit=0, keys_only=False, as_of=0, may_be_empty=True):
         while True:
-            rows, upto = self.state.page(start, end, limit, 1 << 20, keys_only, as_of, may_be_empty=may_be_empty)
+            rows, upto = self.state.rows.page(start, end, limit, 1 << 20, keys_only, as_of, may_be_empty=may_be_empty)
             yield rows
             if not upto:
                 return
@@ -69,7 +68,7 @@ def test_gaps_change_no_result(seed, monkeypatch):
     rng, partition, keys = Random(seed), Partition(), [b"%02d" % number for number in range(60)]
     monkeypatch.setattr(gaps, "GAP_KEYS_MIN", rng.choice((1, 3)))
     monkeypatch.setattr(gaps, "GAPS_MAX", rng.choice((4, 128)))
-    monkeypatch.setattr(state_machine, "RUN_WRITES", rng.choice((5, 2_048)))
+    monkeypatch.setattr(mvcc_store, "RUN_WRITES", rng.choice((5, 2_048)))
     monkeypatch.setattr(mvcc_store, "UNUSED_BYTES_MAX", rng.choice((2, 7, 100)) * mvcc_store.ROW_EFFORT)
     moments, most_gaps = [], 0
     for _ in range(300):
@@ -89,8 +88,8 @@ def test_gaps_change_no_result(seed, monkeypatch):
         pages = partition.pages(start, end, rng.choice((0, 3)), as_of=as_of, may_be_empty=rng.random() < 0.7)
         assert [row for page in pages for row in page] == rows
         if not as_of:
-            assert partition.state.digest(start, end) == digest_of(row[:2] for row in rows)
-        most_gaps = max(most_gaps, len(partition.state._gaps))
+            assert partition.state.rows.digest(start, end) == digest_of(row[:2] for row in rows)
+        most_gaps = max(most_gaps, len(partition.state.rows._gaps))
     assert 0 < most_gaps <= gaps.GAPS_MAX
 
 
@@ -103,7 +102,7 @@ def test_the_head_of_a_queue_is_found_without_passing_the_items_taken(age, exami
         if number < 10:
             continue
         del examined[:]
-        (head, *_), _ = partition.state.page(b"q", b"r", 10, 1 << 20, True, age and stamps[-age])
+        (head, *_), _ = partition.state.rows.page(b"q", b"r", 10, 1 << 20, True, age and stamps[-age])
         assert head[0] == b"q%05d" % max(0, number - 10 - max(0, age - 1)) and len(examined) < 2 * gaps.GAP_KEYS_MIN
         partition.write([b"q%05d" % (number - 10)], None)
         if number % 500 == 0:
@@ -116,7 +115,7 @@ def test_a_page_ends_after_some_thousand_absent_keys(how, examined):
     partition.write(keys, ttl_ms=1 if how == "expired" else 0)
     partition.write(keys if how == "deleted" else [b"other"], None)
     partition.write([b"last"])
-    rows, upto = partition.state.page(b"", b"", 1, 1 << 20, False, may_be_empty=True)
+    rows, upto = partition.state.rows.page(b"", b"", 1, 1 << 20, False, may_be_empty=True)
     assert rows == [] and upto == examined[-1] + b"\0" and 4_000 < len(examined) <= 4_096
     assert [[row[0] for row in page] for page in partition.pages(upto, may_be_empty=False)] == [[b"last"]]
 

@@ -37,9 +37,9 @@ from kvstore.core.log_entries import (
 )
 from kvstore.core.transaction_messages import Check, Decision, PrepareRequest, decode_logged
 from kvstore.node.leader.rows import memtable
-from kvstore.node.leader.rows.flush import load_meta
-from kvstore.node.leader.rows.mvcc_store import COLLECTED_ROWS_MIN
-from kvstore.node.leader.state import shared_state
+from kvstore.node.leader.rows.meta_rows import load_meta
+from kvstore.node.leader.rows.reclaimer import COLLECTED_ROWS_MIN
+from kvstore.node.leader.state import put_buffer, shared_state
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.storage.client_table import WINDOW_STAMPS
@@ -318,7 +318,7 @@ def _share_of_puts(first: int) -> Share:
 def test_scattered_puts_reach_a_partition_at_its_next_use_or_when_they_are_many(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(memtable, "BUFFERED_PUTS_MAX", 3)
+    monkeypatch.setattr(put_buffer, "BUFFERED_PUTS_MAX", 3)
     replica = _two_partitions()
     shared, in_table = replica.state, []
     for first in range(1, 10, 2):
@@ -327,7 +327,7 @@ def test_scattered_puts_reach_a_partition_at_its_next_use_or_when_they_are_many(
     assert in_table == [0, 0, 0, 3, 3] and shared.unflushed_rows(GroupId(1)) == 5
     _apply(replica)
     state = shared.partition(GroupId(1))
-    assert (state.read(b"a"), state.last_change) == ((6 * SECOND, b"9"), 6)
+    assert (state.rows.read(b"a"), state.last_change) == ((6 * SECOND, b"9"), 6)
 
 
 def test_nothing_stays_in_memory_for_clients_that_have_left() -> None:
@@ -419,7 +419,7 @@ def test_a_partition_keeps_its_turn_on_a_full_disk_while_it_frees_deleted_values
         batch = DiskBatch()
         replica.state.reclaim(batch, everything=True)
         replica.engine.commit(batch)
-    history = table_range(HISTORY, replica.state.partition(GroupId(1)).data)
+    history = table_range(HISTORY, replica.state.partition(GroupId(1)).data_id)
     assert max(len(record) for _, record in replica.engine.scan(*history)) < 100
 
 
@@ -438,7 +438,7 @@ def test_puts_are_not_buffered_for_a_partition_whose_flush_has_to_be_redone() ->
     replica.flush()
     many = Share(GroupId(1), 0, [encode(PutBatch(8, 0, 1, [b"c", b"d", b"e"], [b"v"] * 3))])
     _apply(replica, many)
-    while not load_meta(replica.engine, replica.state.partition(GroupId(1)).data).redo_until:
+    while not load_meta(replica.engine, replica.state.partition(GroupId(1)).data_id).redo_until:
         replica.continue_flush(1)
     replica.open()
     assert not replica.state.can_buffer(*_puts(3))
@@ -466,7 +466,7 @@ def test_scattered_puts_that_a_transaction_delayed_are_not_written_after_a_crash
     replica.open()
     for shares in entries[replica.state.applied.index - 1 :]:
         _apply(replica, *shares)
-    assert replica.state.partition(GroupId(1)).read(b"a") == (2 * SECOND, b"1")
+    assert replica.state.partition(GroupId(1)).rows.read(b"a") == (2 * SECOND, b"1")
 
 
 def test_an_entry_is_refused_by_releases_that_do_not_know_it(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -503,7 +503,7 @@ def _random_writes(rng: Random, state: SharedState, sequence: int, stamp: int) -
     """Return conditional puts that span two partitions, or transactions in them; and the stamp after them."""
 
     def seen(partition: int, key: bytes) -> int:
-        row = state.partition(GroupId(partition)).read(key)
+        row = state.partition(GroupId(partition)).rows.read(key)
         return row[0] if row and rng.random() < 0.9 else 0
 
     def command(sequence: int, key: bytes, condition: int = 0, stamp: int = 0) -> Command:

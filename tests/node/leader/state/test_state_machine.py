@@ -12,10 +12,10 @@ from kvstore.core.errors import HistoryGone
 from kvstore.core.hybrid_clock import COUNTER_BITS
 from kvstore.core.ids import CLIENT_ID_MAX, Index, Term
 from kvstore.core.log_entries import Entry, LogPosition
-from kvstore.node.leader.rows import flush, gaps
-from kvstore.node.leader.rows.memtable import NEVER
-from kvstore.node.leader.rows.mvcc_store import History, Row
-from kvstore.node.leader.state import partition_state as state_machine
+from kvstore.node.leader.rows import flush, gaps, mvcc_store
+from kvstore.node.leader.rows.expiry import NEVER
+from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.rows.mvcc_store import Row
 from kvstore.node.storage import client_table
 from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.storage.engine import DiskBatch
@@ -62,7 +62,7 @@ class PartitionMachine(RuleBasedStateMachine):
     def begin(self, history: tuple[int, int], windows: int, slack: int) -> None:
         self.history, self.purged = history, False
         self.patch.setattr(client_table, "WINDOWS_MAX", windows)  # so few clients are remembered between flushes
-        self.patch.setattr(state_machine, "RUN_WRITES", 2 + windows)
+        self.patch.setattr(mvcc_store, "RUN_WRITES", 2 + windows)
         self.patch.setattr(flush, "SLACK", slack)
         self.patch.setattr("kvstore.node.leader.rows.mvcc_store.LARGE_VALUE_BYTES", 0)
         self.patch.setattr(flush, "SUPERSEDED_ROWS_AT_ONCE", slack)
@@ -162,8 +162,8 @@ class PartitionMachine(RuleBasedStateMachine):
         replica = self.replicas[which]
         if not replica.machine.is_flushing:
             batch = DiskBatch()
-            replica.state.collect(batch, everything=everything)
-            replica.state.remove_expired(batch, everything=everything)
+            replica.state.reclaimer.collect(batch, everything=everything)
+            replica.state.reclaimer.remove_expired(batch, everything=everything)
             replica.engine.commit(batch)
             self.purged = self.purged or everything
 
@@ -193,7 +193,7 @@ class PartitionMachine(RuleBasedStateMachine):
         for replica in self.replicas:
             assert replica.state.applied == LogPosition(Term(1 if self.log else 0), Index(len(self.log)))
             for key in KEYS:
-                assert replica.state.read(key) == self.model.read(key)
+                assert replica.state.rows.read(key) == self.model.read(key)
 
     @rule(start=st.sampled_from([b"", *KEYS]), end=st.sampled_from([b"", *KEYS]), limit=st.integers(0, 3),
           bytes_max=st.sampled_from([1, 40, 1000]), keys_only=st.booleans())  # fmt: skip
@@ -202,7 +202,7 @@ class PartitionMachine(RuleBasedStateMachine):
             (key, stamp, b"" if keys_only else value, *more) for key, stamp, value, *more in self.model.rows(start, end)
         ]
         for replica in self.replicas:
-            page, upto = replica.state.page(start, end, limit, bytes_max, keys_only)
+            page, upto = replica.state.rows.page(start, end, limit, bytes_max, keys_only)
             assert page == rows[: len(page)] and bool(upto) is (len(page) < len(rows))
             assert not limit or len(page) <= limit
             size = sum(16 + len(key) + len(value) for key, _, value, *_ in page)
@@ -214,12 +214,12 @@ class PartitionMachine(RuleBasedStateMachine):
         for replica in self.replicas:
             for key, row in then.items():
                 try:
-                    assert replica.state.read_at(key, as_of) == row
+                    assert replica.state.rows.read_at(key, as_of) == row
                 except HistoryGone:
                     assert self._may_be_gone(replica, key, as_of)
             rows = [(key, *row) for key, row in then.items() if row is not None and (not end or key < end)]
             try:
-                assert replica.state.page(b"", end, 0, 1000, False, as_of) == (rows, b"")
+                assert replica.state.rows.page(b"", end, 0, 1000, False, as_of) == (rows, b"")
             except HistoryGone:
                 assert any(self._may_be_gone(replica, key, as_of) for key in KEYS)
 
@@ -252,12 +252,12 @@ class PartitionMachine(RuleBasedStateMachine):
         for replica in self.replicas:
             horizon = History(count, seconds).horizon(replica.state.stamp)
             for key in KEYS:
-                reported = replica.state.versions_of(key)
+                reported = replica.state.rows.versions_of(key)
                 ever = self.model.versions.get(key, [])
                 assert len(reported) <= max(1, count)
                 assert reported == ever[: len(reported)], "versions that never were, or not in their order"
                 for older, version in enumerate(reported, 1):
-                    rest = list(replica.state.iter_versions(key, before=version[0]))
+                    rest = list(replica.state.rows.iter_versions(key, before=version[0]))
                     assert rest[: len(reported) - older] == reported[older:], (
                         "the past goes on elsewhere than it stopped"
                     )
@@ -284,8 +284,8 @@ class PartitionMachine(RuleBasedStateMachine):
             replica.flush()
             for _ in range(3):
                 batch = DiskBatch()
-                replica.state.collect(batch)
-                replica.state.remove_expired(batch)
+                replica.state.reclaimer.collect(batch)
+                replica.state.reclaimer.remove_expired(batch)
                 replica.engine.commit(batch)
             rows = {table: [key for key, _ in replica.engine.scan(*table_range(table, DATA))] for table in TABLES}
             assert len(rows[VALUE]) == len(self.model.rows(b"", b"")), "a tombstone stayed"
@@ -315,7 +315,7 @@ def test_a_hot_key_leaves_no_more_on_disk_than_its_versions(versions: int) -> No
         sequence = written(replica, sequence, [b"hot", b"warm"] * 300)
         assert history_rows(replica) == 2 * (versions - 1)
     for key, last in ((b"hot", sequence - 2), (b"warm", sequence - 1)):
-        reported = replica.state.versions_of(key)
+        reported = replica.state.rows.versions_of(key)
         assert [value for _, value, _ in reported] == [b"%d" % (last - 2 * i) for i in range(versions)]
 
 
@@ -326,7 +326,7 @@ def test_a_key_that_is_written_repeatedly_keeps_a_bounded_history_on_disk(versio
     for _ in range(200):
         sequence = written(replica, sequence, [b"slow"] * at_once)
         most = max(most, history_rows(replica))
-        reported = replica.state.versions_of(b"slow")
+        reported = replica.state.rows.versions_of(b"slow")
         assert [value for _, value, _ in reported] == [
             b"%d" % (sequence - 1 - i) for i in range(min(versions, sequence - 1))
         ]
@@ -337,7 +337,7 @@ def test_a_very_high_version_limit_leaves_only_the_time_limit() -> None:
     replica, sequence = Replica((flush.COUNTED_VERSIONS_MAX + 1, 10**6)), 1
     for _ in range(100):
         sequence = written(replica, sequence, [b"key"])
-    assert history_rows(replica) == 99 and len(replica.state.versions_of(b"key")) == 100
+    assert history_rows(replica) == 99 and len(replica.state.rows.versions_of(b"key")) == 100
 
 
 @pytest.mark.parametrize("row", [b"", b"damaged", bytes(40)])
@@ -351,7 +351,7 @@ def test_a_damaged_old_version_does_not_stop_the_removal_of_others(row: bytes) -
     replica.engine.commit(batch)
     for _ in range(50):
         sequence = written(replica, sequence, [b"key"])
-        assert replica.state.read(b"key") == ((1 << 40) + sequence - 1, b"%d" % (sequence - 1))
+        assert replica.state.rows.read(b"key") == ((1 << 40) + sequence - 1, b"%d" % (sequence - 1))
 
 
 def test_a_clock_jump_during_a_flush_removes_no_answers_that_are_needed_to_redo_it() -> None:
@@ -366,11 +366,11 @@ def test_a_clock_jump_during_a_flush_removes_no_answers_that_are_needed_to_redo_
     while replica.machine.flush_end != replica.machine.flushed and len(list(replica.engine.scan(b"v", b"w"))) < 5:
         replica.continue_flush(1)
     replica.crash(survives=True)
-    assert replica.state.applied.index == 0 and not replica.state.is_consistent
+    assert replica.state.applied.index == 0 and not replica.state.rows.is_consistent
     for entry in log:
         answers = replica.apply(entry)
         assert [answer[0] for answer in answers[0]] == [0] * 10
-    assert all(replica.state.read(b"%d" % i) == (22 * WINDOW_STAMPS + i, b"2") for i in range(10))
+    assert all(replica.state.rows.read(b"%d" % i) == (22 * WINDOW_STAMPS + i, b"2") for i in range(10))
 
 
 @pytest.mark.parametrize("crash_after", [None, 12, 24, 36, 48])
@@ -395,7 +395,7 @@ def test_a_flush_begins_with_new_keys_and_keeps_the_history_of_an_old_one(
     replica.flush(1)
     assert len(list(replica.engine.scan(*table_range(HISTORY, DATA)))) == (old_key in keys)
     for key in keys:
-        assert [value for _, value, _ in replica.state.versions_of(key)] == [b"2", b"1"][: 1 + (key == old_key)]
+        assert [value for _, value, _ in replica.state.rows.versions_of(key)] == [b"2", b"1"][: 1 + (key == old_key)]
 
 
 TABLES = (VALUE, HISTORY, EXPIRY)
@@ -422,7 +422,7 @@ def test_a_short_page_does_not_examine_every_write_in_memory() -> None:
             replica.machine.begin_flush()
         batch = PutBatch(1, 0, index * len(keys), keys, [b"%d" % index] * len(keys))
         replica.apply(Entry(Term(1), Index(index), encode(EntryPayload(index << 40, [encode(batch)]))))
-    rows, more = replica.state.page(Bound(b"2500"), b"", 2, 1 << 20, keys_only=False)
+    rows, more = replica.state.rows.page(Bound(b"2500"), b"", 2, 1 << 20, keys_only=False)
     assert ([(key, value) for key, _, value in rows], more) == ([(b"2500", b"2"), (b"2501", b"2")], b"2501\0")
     assert 0 < Bound.comparisons < 100
 
@@ -442,4 +442,4 @@ def test_an_expired_row_stays_for_entries_that_a_restart_applies_again() -> None
     replica.engine.commit(rows)
     replica.crash(survives=True)
     assert [replica.apply(each) for each in later] == answers
-    assert replica.state.read(b"k") is None
+    assert replica.state.rows.read(b"k") is None

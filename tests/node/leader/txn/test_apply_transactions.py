@@ -96,8 +96,8 @@ class RandomLog:
 
     def _share(self, client: int) -> PrepareRequest:
         rng, state = self.rng, self.first.state
-        checks = [Check(key, state.stamp_of(key)) for key in rng.sample(KEYS, rng.randint(0, 2))]
-        ranges = [RangeCheck(b"a", b"c", state.digest(b"a", b"c"))] if rng.random() < 0.2 else []
+        checks = [Check(key, state.rows.stamp_of(key)) for key in rng.sample(KEYS, rng.randint(0, 2))]
+        ranges = [RangeCheck(b"a", b"c", state.rows.digest(b"a", b"c"))] if rng.random() < 0.2 else []
         commands = [self._command(key) for key in rng.sample(KEYS, rng.randint(0, 2))]
         snapshot = rng.choice([0, 0, self.stamp - rng.randint(1, 3 * SECOND)])
         anchor, participants = rng.choice([(0, []), (ANCHOR, []), (ANCHOR, []), (0, [98])])
@@ -112,14 +112,14 @@ class RandomLog:
             replica.continue_flush(self.rng.choice([1, 1, 2, 9]))
         elif what < 0.55 and not replica.machine.is_flushing:
             batch, is_full = DiskBatch(), self.rng.random() < 0.5
-            replica.state.collect(batch, everything=is_full)
-            replica.state.remove_expired(batch, everything=is_full)
+            replica.state.reclaimer.collect(batch, everything=is_full)
+            replica.state.reclaimer.remove_expired(batch, everything=is_full)
             replica.engine.commit(batch)
         elif replica.state.applied.index < len(self.log):
             entry = self.log[replica.state.applied.index]
             answers = plain(replica.apply(entry))
             assert replica.state.is_redoing or answers == self.results_so_far[entry.index - 1]
-        if replica.state.applied.index == len(self.log) and replica.state.is_consistent:
+        if replica.state.applied.index == len(self.log) and replica.state.rows.is_consistent:
             assert seen(replica) == seen(self.first)
 
 
@@ -131,7 +131,7 @@ def seen(replica: Replica) -> list[object]:
     """Return all state that affects later entries."""
     state, holds = replica.state, replica.state.open.locks
     free = [holds.blocks_write(key) for key in KEYS]
-    return [[state.read(key) for key in KEYS], holds.prepared, free, state.open.decided, state.stamp]
+    return [[state.rows.read(key) for key in KEYS], holds.prepared, free, state.open.decided, state.stamp]
 
 
 @pytest.mark.parametrize("seeds", [range(start, start + 25) for start in range(0, 150, 25)], ids=str)
@@ -168,13 +168,13 @@ def test_an_update_is_redone_whose_value_was_deleted_since() -> None:
     assert plain(replica.apply(log[0])) == [[(Status.WRITTEN, 2 << COUNTER_BITS)]]
     for each in log[1:]:
         replica.apply(each)
-    while replica.state.is_consistent:
+    while replica.state.rows.is_consistent:
         replica.continue_flush(1)
         if replica.engine.get(value_prefix(DATA) + b"a") is None:
             replica.crash(survives=True)
     for each in log:
         replica.apply(each)
-    assert replica.state.read(b"a") is None and replica.state.read(b"b") is not None
+    assert replica.state.rows.read(b"a") is None and replica.state.rows.read(b"b") is not None
 
 
 def test_small_updates_that_make_too_much_for_one_entry_are_refused(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -194,17 +194,17 @@ def test_a_replica_whose_disk_was_full_keeps_the_record_of_a_delete() -> None:
     replica.apply(entry(2, batch_of(1, 0, [Command(2, Kind.DELETE, key)]), wall=2_000))
     replica.flush()
     batch = DiskBatch()
-    replica.state.collect(batch, everything=True)
+    replica.state.reclaimer.collect(batch, everything=True)
     replica.engine.commit(batch)
-    replica.state.collect(again := DiskBatch(), everything=True)
+    replica.state.reclaimer.collect(again := DiskBatch(), everything=True)
     assert not again, "it is not looked at for ever"
     assert sum(len(row) for _, row in replica.engine.scan(*table_range(HISTORY, DATA))) < 50, "the value is gone"
     with pytest.raises(HistoryGone):
-        replica.state.read_at(key, 1_500 << COUNTER_BITS)
+        replica.state.rows.read_at(key, 1_500 << COUNTER_BITS)
     late = PrepareRequest(2, 0, 1, 1_500 << COUNTER_BITS, [], [], [Command(0, Kind.PUT, key, b"late")])
     assert plain(replica.apply(entry(3, late, wall=3_000)))[0][0][0] == Status.CONFLICT  # type: ignore[index]
     replica.apply(entry(4, batch_of(1, 0, [Command(3, Kind.PUT, b"b", b"")]), wall=200_000))
     replica.flush()
-    replica.state.collect(batch := DiskBatch())
+    replica.state.reclaimer.collect(batch := DiskBatch())
     replica.engine.commit(batch)
-    assert replica.state.row_stamp(key) == 0, "it is no longer needed"
+    assert replica.state.rows.row_stamp(key) == 0, "it is no longer needed"

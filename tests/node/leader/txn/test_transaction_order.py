@@ -141,7 +141,7 @@ class TransactionMachine(RuleBasedStateMachine):
     def _share(self, me: TransactionId, group: int, stamps: dict[Place, int]) -> PrepareRequest:
         wanted, ranges = self.wanted[me], []
         if wanted.range_of == group:
-            rows = [(key, found[0]) for key in KEYS if (found := self.partitions[group].replica.state.read(key))]
+            rows = [(key, found[0]) for key in KEYS if (found := self.partitions[group].replica.state.rows.read(key))]
             wanted.reads.update({(group, key): self.read((group, key))[1] for key in KEYS})
             ranges.append(RangeCheck(b"", b"", digest_of(rows)))
         commands = [
@@ -154,7 +154,7 @@ class TransactionMachine(RuleBasedStateMachine):
 
     def read(self, place: Place) -> tuple[int, bytes | None]:
         """Of what is prepared, readers see nothing."""
-        row = self.partitions[place[0]].replica.state.read(place[1])
+        row = self.partitions[place[0]].replica.state.rows.read(place[1])
         return (row[0], row[1]) if row is not None else (0, None)
 
     @rule(group=st.sampled_from([1, 2, 3]), key=st.sampled_from(KEYS))
@@ -263,7 +263,7 @@ class TransactionMachine(RuleBasedStateMachine):
             if place < len(stamps) and stamps[place][0] == stamp:
                 continue  # the clock of another partition was the same: they have no key in common
             for (group, key), value in there.items():
-                row = self.partitions[group].replica.state.read_at(key, stamp)
+                row = self.partitions[group].replica.state.rows.read_at(key, stamp)
                 assert (row[1] if row else None) == value, f"{key!r} in {group} right after {me}"
         assert {place: self.read(place)[1] for place in there} == there
 

@@ -1,0 +1,88 @@
+"""Copies the past writes of partitions from a group's log to their *archives*, and reads them back for watches.
+
+That is done before the log is cut, and before a partition moves to another group. One step copies only a *piece*, so
+that it stays short. A *share* is what one entry has for one partition. A *position* is an index of the log plus the
+partition's offset, so that positions continue when it changes its group.
+"""
+
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from kvstore.core.errors import Corruption
+from kvstore.core.ids import GroupId, Index
+from kvstore.core.log_entries import Entry, shares_of
+from kvstore.node.leader.group.partition_group import PartitionGroup
+from kvstore.replication.raft.log import Log
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.feed_archive import LoggedWrites
+
+ENTRIES_AT_ONCE = 256
+SHARES_AT_ONCE = 1_000
+BYTES_AT_ONCE = 1 << 20
+"""Limits for the entries that one step archives, which takes some 10 ms. Each run of a batch becomes a share."""
+
+
+def _next_entries(log: Log, after: Index, upto: Index) -> tuple[Entry, ...]:
+    """Return the entries for one step; none if they are damaged, until `LogCompaction.evict` has cut them off."""
+    try:
+        return log.batch_after(after, BYTES_AT_ONCE, min(upto - after, ENTRIES_AT_ONCE))[0] if after < upto else ()
+    except Corruption:
+        return ()
+
+
+def next_piece(
+    group: PartitionGroup, after: Index, upto: Index, position_of: Callable[[GroupId, Index], int | None]
+) -> tuple[dict[GroupId, list[LoggedWrites]], Index]:
+    """Return the writes in as many entries between two indexes as one step may archive, and the last of these indexes.
+
+    `position_of` returns None for partitions that are to be left out.
+    """
+
+    def has_position(index: Index, partition: GroupId) -> bool:
+        return position_of(partition, index) is not None
+
+    found: dict[GroupId, list[LoggedWrites]] = {}
+    last = after
+    share_count = 0
+    for entry in _next_entries(group.raft.log, after, upto):
+        if share_count >= SHARES_AT_ONCE:
+            break
+        last = entry.index
+        if not entry.payload:
+            continue
+        first_stamp, shares = shares_of(entry.payload, group.group, partial(has_position, entry.index))
+        share_count += len(shares)
+        for share in shares:
+            position = position_of(share.partition, entry.index)
+            assert position is not None, "the others were left out"
+            writes = found.setdefault(share.partition, [])
+            if writes and writes[-1].position == position:
+                writes[-1].shares.append(share)
+            else:
+                writes.append(LoggedWrites(position, first_stamp, [share]))
+    return found, last
+
+
+def archive_next_piece(batch: DiskBatch, group: PartitionGroup, partition: GroupId, upto: int) -> bool:
+    """Add the next writes of a partition to its archive. Return whether it has all up to an applied position."""
+    offset = group.offset_of(partition)
+    start = group.log_start_of(partition)
+    group.discard_outdated_archive(batch)
+    after = Index(max(start, group.archive.upto(partition) - offset))
+    state = group.state_of(partition)
+    changed = upto if state is None else min(upto, state.last_change)  # later entries have nothing of this partition
+    found, last = next_piece(
+        group, after, Index(max(after, changed - offset)), lambda each, at: at + offset if each == partition else None
+    )
+    end = max(last + offset, upto) if last + offset >= changed else last + offset
+    group.archive.add(batch, partition, start + offset, end, found.get(partition, ()))
+    return end >= upto
+
+
+def archived_writes_after(group: PartitionGroup, partition: GroupId, position: int) -> Iterator[LoggedWrites]:
+    """Yield the writes of a partition between a position and the start of the log. Raises FeedCompacted or NotReady."""
+    offset = group.offset_of(partition)
+    start = group.log_start_of(partition)
+    if position < start + offset:
+        group.check_archive(position)
+        yield from group.archive.read(partition, position, start + offset)

@@ -1,0 +1,95 @@
+"""Confirms that this replica still leads its group, before the queued reads of its partitions are served.
+
+A deposed leader would return outdated values. While its *lease* lasts, no other leader can be elected, and reads are
+served at once. Otherwise they wait for a *round* of heartbeats that a majority answers (Raft's ReadIndex).
+
+`PartitionGroup` calls `start` at the end of a step. One step serves reads only up to a limit of *effort*, which is
+counted in bytes; the others are queued again. A *handle* identifies a request until it is answered through `out`, the
+output of the node's present step.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from kvstore.core.errors import KvError
+from kvstore.core.ids import Millis
+from kvstore.node.leader.group.partition_queues import PartitionQueues
+from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.leader.serving.read_results import AnyRead
+from kvstore.node.leader.serving.reads import STEP_EFFORT_MAX, UNPROVEN_MS
+from kvstore.node.replicas.raft_group import RaftGroup
+from kvstore.node.step_output import StepOutput
+from kvstore.replication.raft.effects import Effects, ReadRequested
+
+QueuedRead = tuple[LeaderPartition, int, AnyRead]
+
+
+class ReadIndexRound(NamedTuple):
+    """Reads that wait for a majority to confirm the leader, and when the round began."""
+
+    begun: Millis
+    reads: list[QueuedRead]
+
+
+NO_ROUND = ReadIndexRound(Millis(0), [])
+
+
+class ReadConfirmation:
+    """Confirms for the reads of all partitions of a group that this replica leads: by its lease, or in a round."""
+
+    def __init__(self, group: RaftGroup, queues: PartitionQueues, *, lease_reads: bool) -> None:
+        self._queues = queues
+        self._lease_reads = lease_reads
+        self._group = group
+        self._rounds: dict[int, ReadIndexRound] = {}
+        self._last_round = 0
+
+    def start(self, out: StepOutput) -> None:
+        """Serve the queued reads under the lease, or begin a round for them."""
+        group = self._group
+        reads = [(each, *read) for each in self._queues.take_reading() for read in each.take_reads()]
+        has_lease = self._lease_reads and group.raft.has_lease(out.now.monotonic)
+        unconfirmed = []
+        for partition, handle, request in self._within_effort(out, reads, out.read_effort + STEP_EFFORT_MAX):
+            if partition.serve_unconfirmed(out, handle, request):
+                continue
+            if has_lease:
+                partition.serve_latest(out, handle, partition.state, request, by_lease=True)
+            else:
+                unconfirmed.append((partition, handle, request))
+        if unconfirmed:
+            self._last_round += 1
+            self._rounds[self._last_round] = ReadIndexRound(out.now.monotonic, unconfirmed)
+            group.step_replica(out, ReadRequested(self._last_round))
+
+    def on_rounds_ended(self, out: StepOutput, effects: Effects) -> None:
+        """Serve or refuse the reads of the rounds that the Raft replica has completed."""
+        for context in effects.reads_failed:
+            for partition, handle, _ in self._rounds.pop(context, NO_ROUND).reads:
+                partition.fail(out, [handle], partition.not_leader())
+        effort_max = out.read_effort + STEP_EFFORT_MAX
+        for context, index in effects.reads_ready:
+            begun, reads = self._rounds.pop(context, NO_ROUND)
+            age_ms = min(out.now.monotonic - begun, UNPROVEN_MS)
+            for partition, handle, request in self._within_effort(out, reads, effort_max):
+                if (state := self._group.state) is None or state.applied.index < index:
+                    partition.fail(out, [handle], partition.not_leader())
+                else:
+                    partition.serve_confirmed(out, handle, request, age_ms)
+
+    def fail_reads_of(self, out: StepOutput, partition: LeaderPartition, error: KvError) -> None:
+        """Answer the reads of a dropped partition."""
+        for confirming in self._rounds.values():
+            partition.fail(out, [handle for each, handle, _ in confirming.reads if each is partition], error)
+
+    def _within_effort(self, out: StepOutput, reads: list[QueuedRead], effort_max: int) -> Iterator[QueuedRead]:
+        """Yield reads to serve until the step has reached this effort, and queue the others again."""
+        for read in reads:
+            if out.read_effort < effort_max:
+                yield read
+            else:
+                partition, handle, request = read
+                partition.queue_read(handle, request)
+        if reads:
+            first, _, _ = reads[0]
+            self._queues.read_last(first)

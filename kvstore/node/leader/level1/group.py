@@ -1,0 +1,120 @@
+"""The Raft group of format level 1: it has a single partition, and both have the same id.
+
+The replica factory creates it for a partition that no shared group carries yet. Its entries and snapshots are those
+that the first release reads. Once the cluster is at level 2, it logs a *seal*, which ends its writes, and a shared
+group takes over its rows.
+
+Before that move, its log is copied to an *archive* for watches. It cuts its log without regard to the archive, so a
+cancelled move may leave one that the log does not continue.
+"""
+
+from collections.abc import Sequence
+
+from msgspec.msgpack import encode
+
+from kvstore.core.commands import EntryPayload
+from kvstore.core.errors import FeedCompacted
+from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.ids import GroupId, Index
+from kvstore.core.log_entries import GroupEntry, PartitionChange, PartitionSettings, Seal, encode_entry
+from kvstore.node.leader.group.partition_changes import PartitionChanges
+from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
+from kvstore.node.leader.level1.state import SinglePartitionState
+from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.serving.queued_writes import QueuedWrite
+from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.snapshots.history import LogSpan
+from kvstore.node.snapshots.parts import Part
+from kvstore.node.snapshots.receiver import SnapshotReceiver
+from kvstore.node.step_output import StepOutput
+from kvstore.replication.raft.effects import SnapshotChunkRequest
+from kvstore.replication.raft.messages import ROLLING_CURSOR
+from kvstore.replication.raft.replica import RaftReplica
+from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.group_metadata import GroupMetadata
+
+
+class SinglePartitionGroup(PartitionGroup):
+    """One replica of such a group."""
+
+    _state: SinglePartitionState | None
+
+    def __init__(
+        self,
+        group: GroupId,
+        raft: RaftReplica,
+        group_metadata: GroupMetadata,
+        context: GroupContext,
+        *,
+        engine: Engine,
+        settings: PartitionSettings,
+    ) -> None:
+        archive = context.archive_of(group)
+        receiver = SnapshotReceiver(group, context.snapshots, archive)
+        super().__init__(group, raft, group_metadata, context, archive, receiver)
+        self._engine = engine
+        self._settings = settings
+        self.changes = PartitionChanges(self)
+        self._open_state()
+
+    def _open_state(self) -> None:
+        settings = self._settings
+        self._state = SinglePartitionState(
+            self._engine,
+            self.group_metadata.data_id,
+            History(settings.history_versions, settings.history_seconds),
+            alone=self.raft.is_only_voter,
+            value_bytes_max=settings.value_bytes_max,
+        )
+
+    def state_of(self, partition: GroupId) -> PartitionState | None:
+        state = self._state
+        return None if state is None or state.seal is not None else state
+
+    def _may_have_transactions(self) -> list[GroupId]:
+        return [self.group]
+
+    def offset_of(self, partition: GroupId) -> int:
+        return 0
+
+    def log_start_of(self, partition: GroupId) -> Index:
+        return self.raft.log_start.index
+
+    def history_spans(self) -> dict[GroupId, LogSpan]:
+        return self.log_spans()
+
+    def _stored_partitions(self) -> list[GroupId]:
+        return [self.group]
+
+    def data_of(self, partition: GroupId) -> int | None:
+        return None if self._state is None else self.group_metadata.data_id
+
+    def seals(self) -> dict[GroupId, Seal]:
+        state = self._state
+        return {} if state is None or state.seal is None else {self.group: state.seal}
+
+    def flushed_seal(self, partition: GroupId) -> Seal | None:
+        state = self._state
+        return state.seal if state is not None and state.is_frozen else None
+
+    def encode_payload(
+        self, first_stamp: Stamp, writes: list[QueuedWrite], closed_timestamp: int, changes: Sequence[PartitionChange]
+    ) -> bytes:
+        """Return the entry of a group with a single partition."""
+        if changes:
+            return encode_entry(GroupEntry(first_stamp, first_stamp, closed_timestamp, [], list(changes)))
+        return encode(EntryPayload(first_stamp, [write.data for write in writes], closed_timestamp))
+
+    def discard_outdated_archive(self, batch: DiskBatch) -> None:
+        self.archive.discard(batch, self.group, unless_upto=self.raft.log_start.index)
+
+    def check_archive(self, position: int) -> None:
+        start = self.raft.log_start.index
+        if self.archive.upto(self.group) < start:
+            raise FeedCompacted(f"the log begins after entry {start}; the cursor is at {position}")
+
+    def _read_part(self, out: StepOutput, wanted: SnapshotChunkRequest) -> Part | None:
+        """Voters get a snapshot of one instant, because their release may not know rolling snapshots."""
+        if wanted.cursor.startswith(ROLLING_CURSOR) or wanted.peer in self.raft.configuration.learners:
+            return self.rolling.read(out.now.monotonic, wanted)
+        return self.history.read(wanted) or super()._read_part(out, wanted)

@@ -1,0 +1,83 @@
+"""Keeps the rows of a group of format level 1 until a shared group has taken them over.
+
+A *hand-over* moves a partition to another group on the same nodes: the source *seals* it, which ends its writes, and
+the target *adopts* its rows. A *data id* is the number under which the engine has the rows of one state.
+
+When the hand-over is decided, the replica lifecycle closes the source, and `add_emptied` deletes its log. Its metadata
+stays, with the voter status `EMPTIED`: it keeps the rows until they are adopted, and prevents that a node whose cluster
+metadata on disk is older opens the replica again.
+"""
+
+from collections.abc import Callable
+
+from kvstore.core.ids import GroupId
+from kvstore.core.log_entries import AdoptPartition
+from kvstore.core.voter_status import VoterStatus
+from kvstore.node.leader.group.partition_group import PartitionGroup
+from kvstore.node.leader.group.sealed_rows import SealedRows
+from kvstore.node.leader.state.carried_partitions import rows_missing
+from kvstore.node.leader.state.shared_state import SharedState
+from kvstore.node.snapshots.store import SnapshotStore
+from kvstore.node.step_output import StepOutput
+from kvstore.storage import entry_log
+from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.group_metadata import NO_DATA, GroupMetadata, delete_metadata, load_seal, put_metadata
+from kvstore.storage.keys import hard_state_key
+
+
+class Level1SealedRows(SealedRows):
+    """Also finds the rows of a group with a single partition, whether its replica is open or emptied."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        snapshots: SnapshotStore,
+        open_group: Callable[[GroupId], PartitionGroup | None],
+        close_group: Callable[[StepOutput, PartitionGroup], None],
+    ) -> None:
+        """`close_group` closes the replica of a group with a single partition, and calls `add_emptied`."""
+        super().__init__(open_group)
+        self._engine = engine
+        self._snapshots = snapshots
+        self._close_group = close_group
+        self.emptied: dict[GroupId, int] = {}
+        """Emptied groups, with the data id of their rows."""
+
+    def find(self, adoption: AdoptPartition) -> int:
+        if self._open_group(adoption.source) is not None:
+            return super().find(adoption)
+        data_id = self.emptied.get(adoption.source, NO_DATA)
+        if load_seal(self._engine, data_id) != adoption.seal:
+            raise rows_missing(adoption.partition)
+        return data_id
+
+    def take(self, out: StepOutput, adoption: AdoptPartition) -> None:
+        source = self._open_group(adoption.source)
+        if source is not None and isinstance(source.state, SharedState):
+            super().take(out, adoption)
+            return
+        if source is not None:
+            self._close_group(out, source)
+        self._put(out.batch, adoption.source, NO_DATA)
+
+    def add_emptied(
+        self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata, *, is_complete: bool
+    ) -> None:
+        """Handle that a group has lost its only partition. Without `is_complete` its rows are deleted, too."""
+        for data_id in (group_metadata.staging, NO_DATA if is_complete else group_metadata.data_id):
+            if data_id:
+                self._snapshots.states.schedule_deletion(batch, data_id)
+        entry_log.reset(batch, group)
+        batch.delete(hard_state_key(group))
+        self._put(batch, group, group_metadata.data_id if is_complete else NO_DATA)
+
+    def remove_emptied(self, batch: DiskBatch, group: GroupId) -> None:
+        """Delete what is left of an emptied group. The metadata on disk must not name it any more."""
+        data_id = self.emptied.pop(group)
+        if data_id:
+            self._snapshots.states.schedule_deletion(batch, data_id)
+        delete_metadata(batch, group)
+
+    def _put(self, batch: DiskBatch, group: GroupId, data_id: int) -> None:
+        self.emptied[group] = data_id
+        put_metadata(batch, group, GroupMetadata(data_id, voter_status=VoterStatus.EMPTIED))

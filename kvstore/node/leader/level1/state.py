@@ -1,0 +1,123 @@
+"""The state machine of a group of format level 1, which is the state of its only partition.
+
+`SinglePartitionGroup` gives it the committed entries, and lets it flush them. An entry with writes has only batches,
+and names no partition. Entries of the newer kind appear at level 2, to alter the settings or to *seal* the partition
+before a shared group takes it over.
+"""
+
+from collections.abc import Sequence
+
+from kvstore.core.commands import decode_payload
+from kvstore.core.ids import Millis
+from kvstore.core.limits import VALUE_BYTES_DEFAULT
+from kvstore.core.log_entries import (
+    AlterPartition,
+    Entry,
+    LogPosition,
+    SealPartition,
+    UnsealPartition,
+    decode_entry,
+    has_commands,
+    is_group_entry,
+)
+from kvstore.core.transaction_messages import LogBatch, decode_logged
+from kvstore.node.leader.rows.history import History
+from kvstore.node.leader.state.apply_batches import apply_batches
+from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.storage.answers import Answers
+from kvstore.storage.engine import DiskBatch, Engine
+
+
+class SinglePartitionState(PartitionState):
+    """A partition's state that also does what `SharedState` does for many: it is the `GroupState` of its group."""
+
+    def __init__(
+        self,
+        engine: Engine,
+        data_id: int,
+        history: History,
+        *,
+        alone: bool = False,
+        value_bytes_max: int = VALUE_BYTES_DEFAULT,
+    ) -> None:
+        super().__init__(engine, data_id, history, alone=alone, value_bytes_max=value_bytes_max, is_shared=False)
+        self._engine = engine
+        self.deferred_free = self.flusher.deferred_free
+
+    def apply(self, entry: Entry, batches: Sequence[LogBatch] | None = None) -> list[Answers | None]:
+        """Apply the next committed entry, and return the answers by batch. Raises Corruption."""
+        assert entry.index == self.applied.index + 1, f"entry {entry.index} after {self.applied}"
+        answers: list[Answers | None] = []
+        position = LogPosition(entry.term, entry.index)
+        if is_group_entry(entry.payload):
+            content = decode_entry(entry.payload)
+            for change in content.changes:
+                if isinstance(change, AlterPartition):
+                    self.alter(content.first_stamp, change)
+                    continue
+                assert isinstance(change, SealPartition | UnsealPartition), "the group has one partition for ever"
+                self.apply_seal(entry.index, content.first_stamp, change)
+            self.advance(position, content.next_stamp, max(self.closed_timestamp, content.closed_timestamp))
+        elif has_commands(entry.payload):
+            payload = decode_payload(entry.payload)
+            decoded = list(map(decode_logged, payload.batches)) if batches is None else batches
+            answers = apply_batches(self, entry.index, payload.first_stamp, decoded)
+            stamp = payload.first_stamp + sum(map(len, decoded))
+            self.advance(position, stamp, max(self.closed_timestamp, payload.closed_timestamp))
+        else:
+            self.rows.applied = position
+        return answers
+
+    @property
+    def log_time(self) -> Millis:
+        return self.rows.log_time
+
+    @property
+    def closed_timestamp(self) -> int:
+        return self.rows.closed_timestamp
+
+    @property
+    def is_expiring(self) -> bool:
+        return self.rows.is_expiring
+
+    @property
+    def expired_rows(self) -> int:
+        return self.reclaimer.expired_rows
+
+    @property
+    def dirty_rows(self) -> int:
+        return len(self.rows.dirty)
+
+    @property
+    def dirty_bytes(self) -> int:
+        return self.rows.dirty.size_bytes
+
+    @property
+    def flushing_bytes(self) -> int:
+        return self.rows.flushing.size_bytes
+
+    @property
+    def is_flushing(self) -> bool:
+        return self.flusher.is_flushing
+
+    @property
+    def has_slices(self) -> bool:
+        return self.flusher.has_slices
+
+    @property
+    def flush_end(self) -> LogPosition:
+        return self.flusher.flush_end
+
+    @property
+    def needs_flush(self) -> bool:
+        """Whether there is something to flush. An interrupted flush has to be redone first."""
+        return self.applied != self.flushed and not self.is_flushing and self.rows.is_consistent and not self.is_frozen
+
+    def next_expiry(self) -> Millis:
+        return self.rows.next_expiry()
+
+    def flush_slice(self, batch: DiskBatch, rows_max: int) -> int:
+        return self.flusher.next_slice(batch, rows_max, self._engine.free_bytes())
+
+    def end_slice(self) -> bool:
+        return self.flusher.end_slice()

@@ -1,0 +1,57 @@
+"""The limits of a partition's history: the replaced versions that it keeps for reads of the past.
+
+They come from the keyspace's `history_versions` and `history_seconds`. Reads, flushes and the removal of outdated rows
+all use this class, so they agree on what is kept. A *stamp* is a timestamp of the hybrid clock; each write of a
+partition has its own.
+"""
+
+from kvstore.core.errors import HistoryGone
+from kvstore.core.hybrid_clock import COUNTER_BITS
+from kvstore.node.leader.rows.meta_rows import AlteredSettings
+
+
+class History:
+    """How much history a partition keeps: up to `versions` of a key, each for `seconds` after it was replaced.
+
+    Versions that exceed the count cannot be read any more; `flush.py` describes when they are deleted. Before the stamp
+    `start`, earlier settings may have kept less.
+    """
+
+    __slots__ = ("seconds", "start", "versions")
+
+    def __init__(self, versions: int, seconds: int, start: int = 0) -> None:
+        self.versions = versions
+        self.seconds = seconds
+        self.start = start
+
+    def after(self, altered: AlteredSettings | None) -> "History":
+        """Return the history of a partition that began with this one."""
+        if altered is None:
+            return self
+        return History(altered.history_versions, altered.history_seconds, altered.history_from)
+
+    def complete_from(self, stamp: int, versions: int) -> int:
+        """Return from when on every replica has that many versions of each key, if the settings change at `stamp`."""
+        return self.horizon(stamp) if self.is_kept and versions <= self.versions else stamp
+
+    @property
+    def is_kept(self) -> bool:
+        return self.versions > 1 and self.seconds > 0
+
+    @property
+    def readable_versions(self) -> int:
+        """How many versions of a key can be read, with the current one."""
+        return self.versions if self.is_kept else 1
+
+    def horizon(self, stamp: int) -> int:
+        """Return the stamp before which superseded versions may be deleted."""
+        return max(self.start, stamp - ((self.seconds * 1000) << COUNTER_BITS))
+
+    def error(self, why: str) -> HistoryGone:
+        """Return the error for reads of history that is not kept."""
+        return HistoryGone(
+            f"{why}: this keyspace keeps history_versions={self.versions} of a key, and history_seconds={self.seconds} "
+            "of each after it was replaced; `keyspace alter` keeps more from then on",
+            history_versions=self.versions,
+            history_seconds=self.seconds,
+        )

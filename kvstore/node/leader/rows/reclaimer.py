@@ -1,0 +1,175 @@
+"""Frees the disk space of a partition's old versions, tombstones and expired values.
+
+Each slice of a flush calls this, and so does the node's periodic clean-up; on a full disk it asks for `everything`. A
+*stamp* is a timestamp of the hybrid clock; each write of a partition has its own. A replaced version is stored under
+the stamp of the write that replaced it, so the outdated ones are the first rows of the history table.
+
+The row of an expired value stays as long as a deleted version would. Age is measured by the state on disk
+(`rows.meta`), not by that in memory: entries that a restart applies again must find the rows as they were.
+"""
+
+from contextlib import suppress
+from itertools import islice
+
+from kvstore.core.checksummed import with_checksum
+from kvstore.core.errors import Corruption
+from kvstore.core.hybrid_clock import Stamp, stamp_at, wall_of
+from kvstore.core.ids import Millis
+from kvstore.node.leader.rows.expiry import expiry_of_row, key_of_row
+from kvstore.node.leader.rows.mvcc_store import PartitionRows
+from kvstore.node.leader.rows.row_format import (
+    BY_VALUE,
+    DROPPED,
+    STAMP,
+    expiry_of,
+    pack_superseded,
+    read_current,
+    unpack_superseded,
+)
+from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.keys import HISTORY, expiry_key, history_key, removed_expiry_key, table_range, value_prefix
+from kvstore.txn.locks import PreparedLocks
+
+COLLECTED_ROWS_MIN = 256
+COLLECTED_BYTES_MIN = 4 << 20
+"""Outdated rows are read to remove them. One call reads this much, and more to keep up with a flush."""
+IDLE_MS = 10_000
+"""After this time without entries, a leader proposes one if outdated rows wait for the log's time."""
+
+
+class Reclaimer:
+    """Deletes the outdated rows of one partition, a few in each call."""
+
+    def __init__(self, engine: Engine, rows: PartitionRows, locks: PreparedLocks, *, records_removals: bool) -> None:
+        """`records_removals`: store the latest expiry of a removed value, by which watches notice lost events."""
+        self._engine = engine
+        self._rows = rows
+        self._locks = locks
+        self._records_removals = records_removals
+        self._data_id = rows.data_id
+        self._prefix = value_prefix(rows.data_id)
+        self._expired_from = expiry_key(rows.data_id, 0)
+        """Up to where the index was searched for expired values."""
+        self._purged_to = b""
+        """Up to where all history was dropped before its time, for lack of space; later history comes after it."""
+        self.collected_bytes = 0
+        """Size of the rows that were read to remove them. Only differences have a meaning."""
+        self.expired_rows = 0
+        """Rows of expired values that were removed since this was opened."""
+
+    def collect(
+        self, batch: DiskBatch, rows_max: int = COLLECTED_ROWS_MIN, *, everything: bool = False, start: bytes = b""
+    ) -> bytes:
+        """Delete some of the history that is outdated (or any), and the tombstones that end there.
+
+        Examines rows from `start` on, and returns where to continue. The state on disk defines outdated: entries
+        that a restart applies again must find the tombstones as they were.
+        """
+        first, end = table_range(HISTORY, self._data_id)
+        start = max(first, start, self._purged_to if everything else b"")
+        if everything and self._rows.meta.past_from < self._rows.meta.stamp:
+            self._rows.meta = self._rows.meta._replace(past_from=self._rows.meta.stamp)
+            self._rows.meta.put(batch, self._data_id)
+        late_enough = history_key(self._data_id, self._rows.flushed_history.horizon(self._rows.meta.stamp))
+        horizon = end if everything else late_enough
+        last = b""
+        bytes_left = self._collected_bytes_max
+        for row, record in islice(self._engine.scan(start, min(end, horizon)), rows_max):
+            if bytes_left <= 0:
+                break
+            last = row
+            bytes_left = bytes_left - len(record)
+            if record[:1] == BY_VALUE:  # the usual case
+                batch.delete(row)
+                continue
+            try:
+                version = unpack_superseded(record)
+            except Corruption:  # outdated, and so short that it contains nothing
+                batch.delete(row)
+                continue
+            stamp = int.from_bytes(row[-8:], "big")
+            if version.by_tombstone and row >= late_enough:  # every replica has to keep the deletion for the same time
+                if version.record != DROPPED:
+                    batch.put(row, pack_superseded(version.key, DROPPED, by_tombstone=True))
+                continue
+            if version.by_tombstone:
+                flushing = self._rows.flushing.get(version.key)
+                if flushing is not None and flushing[STAMP] == stamp:
+                    continue  # its tombstone is being flushed: once on disk, this row leads to it
+                self._collect_tombstone(batch, version.key, stamp)
+            batch.delete(row)
+        self.collected_bytes += self._collected_bytes_max - bytes_left
+        if last:
+            start = last + b"\0"
+        if everything:
+            self._purged_to = start
+        return start
+
+    @property
+    def _collected_bytes_max(self) -> int:
+        return COLLECTED_BYTES_MIN + 2 * self._rows.flushing.size_bytes
+
+    def waits_for_time(self, wall: Millis) -> bool:
+        """Return whether rows are outdated by the wall clock, but not yet by the log's time."""
+        history = self._rows.history
+        log_time = self._rows.log_time
+        if wall < log_time + IDLE_MS:
+            return False
+        kept_ms = history.seconds * 1000 if history.is_kept else 0
+        ranges = [[history_key(self._data_id, history.horizon(stamp)) for stamp in (self._rows.stamp, stamp_at(wall))]]
+        if self._rows.is_expiring:
+            ranges.append([expiry_key(self._data_id, max(0, time - kept_ms) + 1) for time in (log_time, wall)])
+        return any(True for start, end in ranges if start < end for _ in self._engine.scan(start, end))
+
+    def _collect_tombstone(self, batch: DiskBatch, key: bytes, stamp: int) -> None:
+        if key in self._rows.flushing.newest or key in self._rows.dirty.newest:
+            return
+        record = self._engine.get(self._prefix + key)
+        try:
+            if record is not None and read_current(record)[:2] == (stamp, None):
+                batch.delete(self._prefix + key)
+        except Corruption:  # reported when it is read
+            return
+
+    def remove_expired(self, batch: DiskBatch, rows_max: int = COLLECTED_ROWS_MIN, *, everything: bool = False) -> None:
+        """Delete some expired values that are too old for any permitted read of the past.
+
+        `everything`: no reads of the past are permitted.
+        Later writes expire later than everything examined here, so no row is examined twice.
+        """
+        if not self._rows.is_expiring:
+            return
+        kept_ms = (
+            self._rows.flushed_history.seconds * 1000 if self._rows.flushed_history.is_kept and not everything else 0
+        )
+        late_enough = expiry_key(self._data_id, max(0, wall_of(Stamp(self._rows.meta.stamp)) - kept_ms) + 1)
+        if late_enough <= self._expired_from:
+            return
+        removed = 0
+        bytes_left = self._collected_bytes_max
+        for row, _ in islice(self._engine.scan(self._expired_from, late_enough), rows_max):
+            if bytes_left <= 0:
+                break
+            self._expired_from = row + b"\0"
+            key = key_of_row(row)
+            if key in self._rows.flushing.newest or key in self._rows.dirty.newest:
+                continue  # the flush of the newer write removes the row
+            record = self._engine.get(self._prefix + key)
+            bytes_left -= len(record or b"")
+            if record is not None and expiry_of(record) == expiry_of_row(row):
+                batch.delete(self._prefix + key)
+                self.expired_rows = self.expired_rows + 1
+                removed = expiry_of_row(row)
+            batch.delete(row)
+        self.collected_bytes += self._collected_bytes_max - bytes_left
+        if removed and self._records_removals:
+            with suppress(Corruption):  # a damaged row is replaced
+                removed = max(removed, self._rows.removed_expiry)
+            batch.put(removed_expiry_key(self._data_id), with_checksum(removed.to_bytes(8)))
+
+    def may_remove_expired(self) -> bool:
+        """Return whether no reader needs the row of an expired value to find out that it has to wait."""
+        try:
+            return not self._rows.expired_reads(self._locks)
+        except Corruption:  # reported when it is read
+            return True

@@ -1,0 +1,77 @@
+"""Decides at a partition's leader which writes may enter the log, and which wait for the locks of transactions.
+
+`LeaderPartition` asks for each write. A *share* is the part of a transaction in one partition. A transaction is
+*wounded* if an older one has taken one of its locks.
+
+Transactions lock keys in two ways (`txn/locks.py`): in the leader's memory while they run, and in the log once they are
+prepared. Plain writes, and transactions with only this partition, wait for either; nothing can wait for them in the
+meantime. A share of a larger transaction must not wait, for then two could wait for each other: it is refused if
+another transaction has locked what it writes. (What is prepared refuses it, too, when the log validates it.)
+"""
+
+from typing import Final
+
+from kvstore.core.commands import Status
+from kvstore.core.errors import TransactionConflict
+from kvstore.core.ids import Millis
+from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, keys_written
+from kvstore.node.storage.answers import STATUS, Answers
+from kvstore.txn.locks import LockTable, PreparedLocks, TransactionId
+
+NO_PREPARED_LOCKS: Final = PreparedLocks()
+KEY_IS_LOCKED: Final = "another transaction has locked a key that this one writes; nothing was written: run it again"
+
+
+class Admission:
+    """The locks of the running transactions in one partition."""
+
+    def __init__(self) -> None:
+        self.locks = LockTable()
+        self.is_transactional = False
+        """Whether there was a transaction. Then a write may be applied later than it is committed."""
+        self.committed = self.refused = 0
+        """Transactions that the partition's log decided, and those that it refused."""
+
+    def admit(self, share: PrepareRequest) -> None:
+        """Admit the share of a transaction to the log. Raises TransactionConflict if it lost a lock, or would have
+        to wait.
+        """
+        self.is_transactional = True
+        if not self.locks.affects_commits:
+            return  # the usual case: no transaction has taken a lock
+        me = _id_of(share)
+        if self.locks.is_wounded(me) or (not share.is_single_partition and self.is_locked_by_others(share)):
+            raise TransactionConflict(KEY_IS_LOCKED)
+        self.locks.commit(me)
+
+    def is_locked_by_others(self, share: PrepareRequest) -> bool:
+        """Return whether a running transaction has locked a key that this share writes."""
+        return bool(self.locks.owners) and self.locks.blocks_write(keys_written(share), _id_of(share))
+
+    def must_wait(self, batch: LogBatch, holds: PreparedLocks) -> bool:
+        """Return whether a batch has to wait until a transaction releases its keys."""
+        if not holds.prepared and not self.locks.owners:
+            return False  # the usual case
+        if isinstance(batch, PLAIN_BATCHES):
+            return holds.blocks_any_write(batch.keys) or self.locks.blocks_write(batch.keys)
+        if not isinstance(batch, PrepareRequest) or not batch.is_single_partition:
+            return False  # other nodes wait for it
+        return holds.conflicts_with(batch) or self.is_locked_by_others(batch)
+
+    def on_validated(self, share: PrepareRequest, answers: Answers, now: Millis, *, is_counted: bool = True) -> None:
+        """Release the locks of a validated share: its transaction is finished here, or prepared in the log."""
+        if self.locks.owners and self.locks.has(_id_of(share)):
+            self.locks.end(_id_of(share), now)
+        if not is_counted:
+            return
+        happened = next(iter(answers))[STATUS] == Status.WRITTEN
+        self.committed += happened and not share.anchor
+        self.refused += not happened
+
+    def drop_locks(self) -> None:
+        """Drop all locks, because the next leader does not have them."""
+        self.locks = LockTable()
+
+
+def _id_of(share: PrepareRequest) -> TransactionId:
+    return TransactionId(share.client, share.sequence)

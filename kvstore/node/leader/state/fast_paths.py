@@ -1,0 +1,120 @@
+"""Shortcuts for plain puts. Each leaves the same state and answers as the general way, `apply_batches.py`.
+
+    functions                             for
+    apply_put_batch                       a batch of puts among other batches of its partition
+    apply_new_puts                        a partition's only batch in an entry, or its part of a larger batch
+    as_puts                               the same with conditions that hold
+    puts_are_new_after, apply_buffered    a batch with a put or two for each of many partitions
+    has_valid_puts, commit_puts           a transaction of puts in several partitions of the group
+
+The state machine tries them first. They take only puts without a ttl that are *new*: their sequence numbers exceed all
+that the partition knows of the client, so they are no retries. A *stamp* is a timestamp of the hybrid clock; each write
+of a partition has its own. A *share* is the part of a transaction in one partition.
+
+The simulator switches the shortcuts off on some replicas (`uses_fast_paths`), so that the replicas check each other. A
+further one has to gain 10 % end to end.
+"""
+
+from kvstore.core.commands import SEQUENCE_MAX, Command, Condition, Kind, PutBatch, StampRun, Status
+from kvstore.core.ids import Index
+from kvstore.core.transaction_messages import PrepareRequest
+from kvstore.node.leader.rows.mvcc_store import RUN_WRITES
+from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.leader.state.put_buffer import BufferedPuts, columns_of
+from kvstore.node.storage.answers import Answer, Window
+
+# members of an enum are slow to look up
+_PUT = int(Kind.PUT)
+_ABSENT = int(Condition.ABSENT)
+_WRITTEN = int(Status.WRITTEN)
+
+
+def apply_put_batch(state: PartitionState, batch: PutBatch, window: Window, stamp: int) -> StampRun:
+    """Write a whole batch of puts that are neither retried nor locked. `window` has the answers of its client."""
+    state.rows.put_all(batch, stamp)
+    window.written(batch.first, len(batch), stamp)
+    return StampRun(stamp, len(batch))
+
+
+def apply_new_puts(state: PartitionState, index: Index, stamp: int, batch: PutBatch, start: int, end: int) -> int:
+    """Do what `apply_batches` does for the usual part of a batch: puts that are neither retried, redone nor locked.
+
+    Return the bytes that this adds to the memory table; 0, without any effect, for other puts. The caller has to
+    `advance` the state before it is used.
+    """
+    position = index + state.offset
+    window = state.client_table.window(batch.client)
+    first = batch.first + start
+    if first <= window.sequence_max or position <= state.rows.meta.redo_until or state.open.locks.prepared:
+        return 0
+    table = state.rows.dirty
+    size_bytes = table.size_bytes
+    if end - start == 1:
+        table.put(batch.keys[start], stamp, batch.values[start])
+    else:
+        table.put_all(batch.keys[start:end], batch.values[start:end], range(stamp, stamp + end - start))
+    window.written(first, end - start, stamp)
+    state.last_change = position  # type: ignore[assignment]  # a call of Index would cost a tenth of this function
+    if len(table.keys) - table.sorted_writes >= RUN_WRITES:
+        state.rows.sort_new_keys()
+    return table.size_bytes - size_bytes
+
+
+def puts_are_new_after(state: PartitionState, index: int, client: int) -> int | None:
+    """Return the sequence after which the entry at `index` writes all puts of a client; None if there is none."""
+    if state.has_applied(index) or not state.rows.is_consistent or state.open.locks.prepared or state.seal is not None:
+        return None
+    sequence_max = state.client_table.new_after(client)
+    return None if sequence_max == SEQUENCE_MAX else sequence_max
+
+
+def apply_buffered(state: PartitionState, puts: BufferedPuts) -> None:
+    """Take over puts that the group has applied. The caller has to `advance` the state before it is used."""
+    keys, values, stamps, sequences, clients, last_index = columns_of(puts)
+    state.rows.dirty.put_all(keys, values, stamps)
+    state.client_table.add_written(clients, sequences, stamps)
+    state.last_change = Index(last_index + state.offset)
+    state.rows.sort_new_keys()
+
+
+def as_puts(state: PartitionState, client: int, commands: list[Command]) -> PutBatch | None:
+    """Return plain puts with the same effect, if the commands are puts of different keys whose conditions hold."""
+    first = commands[0].sequence
+    values = {}
+    for command in commands:
+        if command.kind != _PUT or command.ttl_ms:
+            return None
+        if command.condition:
+            expected = 0 if command.condition == _ABSENT else command.stamp or -1
+            if state.rows.lasting_stamp(command.key) != expected:
+                return None
+        values[command.key] = command.value
+    if not len(values) == len(commands) == commands[-1].sequence - first + 1:
+        return None
+    return PutBatch(client, 0, first, [*values], [*values.values()])
+
+
+def has_valid_puts(state: PartitionState, share: PrepareRequest) -> bool:
+    """Return whether a share is the usual one: new, with plain puts, and with checks of single keys that hold.
+
+    The state must be neither ahead nor redoing, and have no prepared transactions.
+    """
+    if share.snapshot or share.ranges or share.sequence <= state.client_table.window(share.client).sequence_max:
+        return False
+    for command in share.commands:
+        if command.kind != _PUT or command.ttl_ms:
+            return False
+    for check in share.checks:  # noqa: SIM110  # a generator costs more than the check
+        if state.rows.lasting_stamp(check.key) != check.stamp:
+            return False
+    return True
+
+
+def commit_puts(state: PartitionState, share: PrepareRequest, stamp: int, committed: int) -> Answer:
+    """Do what `apply_together` does for one share, if all shares of the transaction are usual ones."""
+    answer = (_WRITTEN, committed, stamp)
+    for command in share.commands:
+        state.rows.put(command, stamp, committed)
+        stamp += 1
+    state.client_table.window(share.client).record_answer(share.sequence, answer)
+    return answer

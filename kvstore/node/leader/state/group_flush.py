@@ -1,0 +1,86 @@
+"""Writes the applied entries of all partitions of a group to disk.
+
+`SharedState` creates a `GroupFlush`, and asks it for one *slice* after the other: as many rows as keep a commit of the
+engine short. It flushes the changed partitions in turn, and finally writes the group's own meta row.
+
+That row records that all partitions are on disk up to this index. The log may be cut there, and a restart applies the
+entries from there on. A partition whose flush was complete before a crash is ahead of the group: it skips the entries
+that its rows contain. The stamp in the row is that of its index, not the latest one, because entries that are applied
+again must find the time as it was.
+
+A partition begins its own flush at its turn, or before it is used next. So no step works on all partitions.
+"""
+
+from collections import deque
+
+from kvstore.core.ids import GroupId
+from kvstore.node.leader.rows.meta_rows import GroupMeta
+from kvstore.node.leader.state.fast_paths import apply_buffered
+from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.leader.state.put_buffer import BufferedPuts
+from kvstore.storage.engine import DiskBatch
+
+UNDIVIDED_ROWS = 100
+"""A slice may get this many rows too many, so that a partition with few writes is flushed in one call."""
+
+
+class GroupFlush:
+    """One flush in progress, from the group's row `before` to `after`.
+
+    `states` have writes in between, some of them in `puts`. These take `size_bytes` together.
+    """
+
+    def __init__(
+        self,
+        data_id: int,
+        before: GroupMeta,
+        after: GroupMeta,
+        states: dict[GroupId, PartitionState],
+        puts: dict[GroupId, BufferedPuts],
+        size_bytes: int,
+    ) -> None:
+        self._data_id = data_id
+        self._before = before
+        self.after = after
+        self._puts = puts
+        self.waiting = states
+        """The partitions that have not begun their flush. They must not be used before `begin_partition`."""
+        self._unfinished = deque(sorted(states.items()))  # the rows of adjacent partitions share pages
+        self._in_slice: list[PartitionState] = []
+        self.size_bytes = size_bytes
+        """Approximate size of the writes of those partitions that are not on disk completely."""
+        self.is_done = False
+        """Whether the last slice was returned."""
+
+    def begin_partition(self, partition: GroupId) -> None:
+        state = self.waiting.pop(partition)
+        if partition in self._puts:
+            apply_buffered(state, self._puts.pop(partition))
+        state.advance(self.after.applied, self.after.stamp, self.after.closed_timestamp)
+        state.advance_flushed(self._before)
+        state.begin_flush(self._before.stamp)
+
+    def next_slice(self, batch: DiskBatch, rows_max: int, free_bytes: int) -> int:
+        """Put the next rows into a batch. Return their number, at least 1."""
+        rows = 0
+        while self._unfinished and rows < rows_max:
+            partition, state = self._unfinished[0]
+            if partition in self.waiting:
+                self.begin_partition(partition)
+            rows += state.flusher.next_slice(batch, max(rows_max - rows, min(rows_max, UNDIVIDED_ROWS)), free_bytes)
+            if not self._in_slice or self._in_slice[-1] is not state:
+                self._in_slice.append(state)
+            if not state.flusher.has_slices:
+                self._unfinished.popleft()
+        if not self._unfinished:
+            self.after.put(batch, self._data_id)
+            self.is_done = True
+        return max(1, rows)
+
+    def end_slice(self) -> None:
+        """Handle that everything put so far is on disk."""
+        for state in self._in_slice:
+            size_bytes = state.rows.flushing.size_bytes
+            if state.flusher.end_slice():
+                self.size_bytes -= size_bytes
+        self._in_slice = []

@@ -1,0 +1,86 @@
+"""Lets the partitions of a group take turns at deleting their outdated rows: old versions and expired values.
+
+The node's periodic clean-up calls this through `SharedState.reclaim`. A group may have thousands of partitions, so one
+call serves only a few. On a full disk it asks for `everything`, which includes history that is not outdated yet.
+"""
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from itertools import islice
+
+from kvstore.core.ids import GroupId, Index, Millis
+from kvstore.node.leader.rows.reclaimer import COLLECTED_BYTES_MIN, COLLECTED_ROWS_MIN
+from kvstore.node.leader.state.carried_partitions import CarriedPartitions
+from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.keys import HISTORY, meta_key
+
+RECLAIMED_BYTES_MAX = 32 << 20
+"""A step takes no further partition when it has read this much of outdated rows."""
+RECLAIMED_AT_ONCE = 8
+"""Partitions whose outdated rows one call of `reclaim` removes."""
+RECLAIMED_AT_ONCE_IF_FULL = 256
+"""The same on a full disk. It takes 2 ms if they have no such rows."""
+
+
+class GroupReclaimer:
+    """Remembers whose turn it is."""
+
+    def __init__(self, partitions: CarriedPartitions) -> None:
+        self._partitions = partitions
+        self._to_reclaim: deque[GroupId] = deque()
+        self._with_many_outdated: dict[GroupId, None] = {}
+        """Partitions whose last turn has ended at a limit."""
+
+    def reclaim(
+        self,
+        batch: DiskBatch,
+        applied: Index,
+        state_of: Callable[[GroupId], PartitionState | None],
+        *,
+        everything: bool,
+        wall: Millis | None,
+    ) -> bool:
+        """Serve the next few partitions. Return whether an entry with the time `wall` would outdate more rows.
+
+        With `everything` they are more, and each keeps its turn as long as it has rows to remove. Otherwise those
+        with many such rows get further turns, so that they do not wait for thousands of partitions without any.
+        """
+        waits_for_time = False
+        count = RECLAIMED_AT_ONCE_IF_FULL if everything else RECLAIMED_AT_ONCE
+        if not self._to_reclaim or (everything and len(self._partitions.rows) <= count):
+            self._to_reclaim = deque(self._partitions.rows)
+        unfinished = []
+        bytes_left = RECLAIMED_BYTES_MAX
+        for partition in self._reclaim_turns(count):
+            if not self._partitions.is_here(partition, applied):
+                continue
+            if partition not in self._partitions.states and not self._partitions.has_rows(partition, HISTORY):
+                continue
+            state = state_of(partition)
+            if state is None:
+                continue
+            state.advance_flushed(self._partitions.flushed)
+            before = len(batch.operations)
+            bytes_before = state.reclaimer.collected_bytes
+            meta = meta_key(state.data_id)
+            waits_for_time |= state.reclaim(batch, everything=everything, wall=wall)
+            read_bytes = state.reclaimer.collected_bytes - bytes_before
+            if everything and any(key != meta for key, _, _ in batch.operations[before:]):
+                unfinished.append(partition)
+            elif len(batch.operations) - before >= COLLECTED_ROWS_MIN or read_bytes >= COLLECTED_BYTES_MIN:
+                self._with_many_outdated[partition] = None
+            if (bytes_left := bytes_left - read_bytes) <= 0:
+                break
+        self._to_reclaim.extendleft(unfinished)
+        return waits_for_time
+
+    def _reclaim_turns(self, count: int) -> Iterator[GroupId]:
+        """Yield the next partitions, and then some with many outdated rows. Those not taken keep their turn."""
+        further = dict.fromkeys(islice(self._with_many_outdated, RECLAIMED_AT_ONCE))
+        for _ in range(min(count, len(self._to_reclaim))):
+            if (partition := self._to_reclaim.popleft()) not in further:
+                yield partition
+        for partition in further:
+            del self._with_many_outdated[partition]
+            yield partition

@@ -1,0 +1,130 @@
+"""Writes the parts of a partition's state to disk, in an order that a crash may interrupt anywhere.
+
+The group's flush calls `begin`, which freezes what is in memory. It then takes *slices* of rows with `next_slice`, and
+reports with `end_slice` that they are on disk. Entries are applied meanwhile.
+
+The replies to edits and the answers to writes come first, because a restart needs them to repeat writes whose values
+are only partly on disk. The values follow. The last slice has what must match the new applied index: the open
+transactions, and the *seal* that closes a partition for its move to another group. Each slice also deletes some
+outdated rows, so that their removal keeps up with the writes.
+"""
+
+from kvstore.core.log_entries import LogPosition, Seal
+from kvstore.node.leader.rows.flush import Flush
+from kvstore.node.leader.rows.mvcc_store import PartitionRows
+from kvstore.node.leader.rows.reclaimer import COLLECTED_ROWS_MIN, Reclaimer
+from kvstore.node.leader.state.edit_replies import EditReplies
+from kvstore.node.leader.state.open_transactions import OpenTransactions
+from kvstore.node.storage.amortized import DEFERRED_ENTRIES_MIN, DeferredFree
+from kvstore.node.storage.client_table import PARTS_PER_ROW, ClientTable
+from kvstore.storage.engine import DiskBatch
+from kvstore.storage.group_metadata import put_retained_feed, put_seal
+
+
+class PartitionFlusher:
+    """Runs the flushes of one partition, one at a time."""
+
+    def __init__(
+        self,
+        rows: PartitionRows,
+        client_table: ClientTable,
+        replies: EditReplies,
+        transactions: OpenTransactions,
+        reclaimer: Reclaimer,
+        stored_seal: Seal | None,
+    ) -> None:
+        self._rows = rows
+        self._client_table = client_table
+        self._replies = replies
+        self._transactions = transactions
+        self._reclaimer = reclaimer
+        self.stored_seal = stored_seal
+        self._flushing_seal = stored_seal
+        self.must_store_retention = False
+        """Whether the partition retains its change feed, and the disk does not say so yet."""
+        self._flush: Flush | None = None
+        self._replay_stamp = 0
+        """The stamp of the last complete flush. Until the present one is complete, a crash leaves the entries after it
+        to be applied again, and they need their answers. If this partition is ahead of its group, other partitions need
+        its answers to their joint transactions.
+        """
+        self._collect_from = b""
+        """Up to where history was examined since a slice was last on disk."""
+        self.deferred_free = DeferredFree()
+        """Memory tables that are on disk, and can be freed."""
+
+    @property
+    def is_flushing(self) -> bool:
+        return self._flush is not None
+
+    @property
+    def has_slices(self) -> bool:
+        """Whether a flush is in progress whose last slice was not returned yet."""
+        return self._flush is not None and not self._flush.is_done
+
+    @property
+    def flush_end(self) -> LogPosition:
+        """The log position up to which the flush in progress makes the rows complete."""
+        assert self._flush is not None, "no flush is in progress"
+        return self._flush.after.applied
+
+    def begin(self, seal: Seal | None, group_stamp: int) -> None:
+        """Begin a flush of everything applied so far. After a crash the group would replay from `group_stamp` on."""
+        assert not self.is_flushing, "one flush at a time"
+        self._replay_stamp = min(self._rows.meta.stamp, group_stamp)
+        self._flushing_seal = seal
+        self._flush = self._rows.freeze()
+        self._client_table.freeze()
+        self._replies.freeze()
+        self._transactions.freeze()
+
+    def next_slice(self, batch: DiskBatch, rows_max: int, free_bytes: int) -> int:
+        """Put the next rows of the flush into a batch. Return their number, at least 1.
+
+        Earlier rows must be on disk (`end_slice`), or in the same batch. `free_bytes`: of the engine.
+        """
+        assert self._flush is not None, "no flush is in progress"
+        self._collect_from = self._reclaimer.collect(batch, COLLECTED_ROWS_MIN + 2 * rows_max, start=self._collect_from)
+        if self._reclaimer.may_remove_expired():
+            self._reclaimer.remove_expired(batch, rows_max)
+        self._client_table.sweep(batch, self._replay_stamp, self._client_table.rows_to_sweep(rows_max))
+        self._replies.sweep(batch, self._replay_stamp, rows_max)
+        rows = self._replies.flush_slice(batch, rows_max)
+        if self._replies.has_slices:
+            return rows
+        if self._client_table.has_slices:
+            rows += self._client_table.flush_slice(batch, rows_max * PARTS_PER_ROW) // PARTS_PER_ROW
+            if self._client_table.has_slices:
+                return max(1, rows)
+        rows += self._flush.next_slice(batch, max(1, rows_max - rows), free_bytes) + 1
+        if self._flush.after.past_from > self._rows.meta.past_from:
+            self._rows.meta = self._rows.meta._replace(past_from=self._flush.after.past_from)
+        if self._flush.is_done:
+            self._transactions.put_frozen(batch)
+            self.put_retention(batch)
+            if self._flushing_seal != self.stored_seal:
+                put_seal(batch, self._rows.data_id, self._flushing_seal)
+        return rows
+
+    def end_slice(self) -> bool:
+        """Handle that a slice is on disk. Return whether it was the last one."""
+        assert self._flush is not None, "no flush is in progress"
+        self._client_table.end_slice()
+        self._collect_from = b""
+        if not self._flush.is_done:
+            return False
+        flush = self._flush
+        self._rows.end_flush(flush.after)
+        self._flush = None
+        self.stored_seal = self._flushing_seal
+        if len(flush.keys) >= DEFERRED_ENTRIES_MIN:
+            self.deferred_free.add(flush.keys)
+            flush.table.free_memory(self.deferred_free)
+        self._client_table.end_flush(self.deferred_free)
+        self._replies.end_flush()
+        return True
+
+    def put_retention(self, batch: DiskBatch) -> None:
+        if self.must_store_retention:
+            put_retained_feed(batch, self._rows.data_id)
+            self.must_store_retention = False

@@ -1,0 +1,115 @@
+"""Collects puts that are scattered over the partitions of a group, until each partition needs them.
+
+If a batch has one put for each of many partitions, their memory tables cost five times as much as one table. So
+`SharedState` answers such puts at once, and only appends them to a list for each partition. The table gets them all
+together, before the partition is used or flushed.
+
+A client numbers its writes with a *sequence*, by which retries are recognized. A *run* is a partition with the number
+of adjacent puts that the batch has for it.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import chain, count, repeat, starmap
+from operator import add, itemgetter
+from typing import Any, NamedTuple
+
+from kvstore.core.commands import PutBatch
+from kvstore.core.ids import GroupId, Index
+from kvstore.core.log_entries import Run
+
+BUFFERED_PUTS_MAX = 512
+BUFFERING_CLIENTS_MAX = 1_000
+_PARTITION_OF = itemgetter(0)
+BufferedPuts = list[Any]
+"""Four items for each put: key, value, the header of its batch, and its place in the batch.
+
+So a put needs no new object. The header is (first stamp, first sequence, client, index of the log entry).
+"""
+
+
+class PutColumns(NamedTuple):
+    keys: list[bytes]
+    values: list[bytes]
+    stamps: list[int]
+    sequences: list[int]
+    clients: tuple[int, ...]
+    last_index: Index
+
+
+def columns_of(puts: BufferedPuts) -> PutColumns:
+    stamps, sequences, clients, indexes = zip(*puts[2::4], strict=True)
+    places = puts[3::4]
+    return PutColumns(
+        puts[::4], puts[1::4], list(map(add, stamps, places)), list(map(add, sequences, places)), clients, indexes[-1]
+    )
+
+
+class PutBuffer:
+    """Puts that a group has applied and answered, and that the states of their partitions do not have yet.
+
+    A put is certainly written if its partition was checked for its client, and its sequence is larger than those that
+    the client has in all such partitions. The group has to `uncheck` a partition when it applies anything else to it.
+    """
+
+    __slots__ = ("_active", "_checked", "_sequence_max", "clients_of", "puts")
+
+    def __init__(self) -> None:
+        self.puts: defaultdict[GroupId, BufferedPuts] = defaultdict(list)
+        self._checked: defaultdict[int, set[GroupId]] = defaultdict(set)
+        """The partitions that were checked for each client."""
+        self.clients_of: defaultdict[GroupId, list[int]] = defaultdict(list)
+        """The same, by partition."""
+        self._sequence_max: dict[int, int] = {}
+        self._active: set[int] = set()
+        """The clients of the puts since `take_all`."""
+
+    def count(self, partition: GroupId) -> int:
+        return len(self.puts.get(partition, ())) // 4
+
+    def unchecked(self, client: int, runs: Sequence[Run]) -> list[GroupId]:
+        checked = self._checked[client]
+        if checked.issuperset(map(_PARTITION_OF, runs)):
+            return []  # the usual case
+        return sorted(set(map(_PARTITION_OF, runs)) - checked)
+
+    def set_checked(self, partition: GroupId, client: int, sequence_max: int) -> None:
+        """Record that a partition writes all puts of a client after this sequence."""
+        self._checked[client].add(partition)
+        self.clients_of[partition].append(client)
+        self._sequence_max[client] = max(sequence_max, self._sequence_max.get(client, 0))
+
+    def uncheck(self, partition: GroupId) -> None:
+        for client in self.clients_of.pop(partition, ()):
+            self._checked[client].remove(partition)
+
+    def is_new(self, batch: PutBatch) -> bool:
+        """Return whether no checked partition has an operation of the batch."""
+        return batch.first > self._sequence_max.get(batch.client, 0)
+
+    def add(self, index: Index, stamp: int, batch: PutBatch, runs: Sequence[Run]) -> None:
+        """Add a new batch, whose partitions are checked."""
+        puts = self.puts
+        header = (stamp, batch.first, batch.client, index)
+        partitions: Iterable[GroupId] = map(_PARTITION_OF, runs)
+        if len(runs) < len(batch):
+            partitions = chain.from_iterable(starmap(repeat, runs))
+        for partition, put in zip(partitions, zip(batch.keys, batch.values, repeat(header), count()), strict=True):
+            own = puts[partition]
+            own += put
+            if len(own) >= 4 * BUFFERED_PUTS_MAX:
+                self.uncheck(partition)  # the next check uses its state, which then takes the puts
+        self._sequence_max[batch.client] = batch.last
+        self._active.add(batch.client)
+
+    def take_all(self) -> dict[GroupId, BufferedPuts]:
+        """Remove and return all puts. Drop the checks if most of them are for clients that have no puts."""
+        active = sum(len(self._checked[client]) for client in self._active)
+        self._active.clear()
+        if len(self._checked) > BUFFERING_CLIENTS_MAX or sum(map(len, self._checked.values())) > 2 * active:
+            self._checked.clear()
+            self.clients_of.clear()
+            self._sequence_max.clear()
+        puts = self.puts
+        self.puts = defaultdict(list)
+        return puts

@@ -1,0 +1,221 @@
+"""Applies one committed log entry to the partitions of a group. `SharedState.apply` creates an object for each.
+
+An entry has *changes*, which open, drop, alter or hand over partitions, and then *shares* with writes. A share is one
+of these:
+
+    plain       batches of one partition
+    with runs   one batch for several partitions; each *run* is a partition and its number of adjacent commands
+    joint       a partition's part of a transaction; adjacent shares with the same number commit together
+
+Each takes a shortcut of `fast_paths.py` if one fits, and otherwise the general way. A *stamp* is a timestamp of the
+hybrid clock; each write of a partition has its own. After a restart a partition may have applied the entry already; it
+skips it, and gives no answer.
+"""
+
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from itertools import groupby, islice
+from operator import attrgetter
+from typing import TYPE_CHECKING
+
+from kvstore.core.commands import PutBatch, StampRun, WriteBatch
+from kvstore.core.ids import GroupId, Index
+from kvstore.core.log_entries import (
+    AdoptPartition,
+    AlterPartition,
+    DropPartitions,
+    GroupEntry,
+    LogPosition,
+    OpenPartitions,
+    PartitionChange,
+    RetainFeeds,
+    Run,
+    SealPartition,
+    Share,
+    UnsealPartition,
+)
+from kvstore.core.transaction_messages import PLAIN_BATCHES, LogBatch, PrepareRequest, decode_logged
+from kvstore.node.leader.rows.memtable import size_of
+from kvstore.node.leader.state.apply_batches import apply_batches
+from kvstore.node.leader.state.fast_paths import apply_new_puts, as_puts, commit_puts, has_valid_puts
+from kvstore.node.leader.state.joint_transactions import JointShare, apply_together
+from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.storage.answers import Answer, Answers
+
+if TYPE_CHECKING:
+    from kvstore.node.leader.state.shared_state import SharedState
+
+_JOINT_OF = attrgetter("joint")
+
+
+class SharedEntry:
+    """The entry at `index`, while it is applied. Its methods raise Corruption."""
+
+    __slots__ = ("_answers", "_index", "_shared", "touched")
+
+    def __init__(self, shared: "SharedState", index: Index) -> None:
+        self._shared = shared
+        self._index = index
+        self._answers: list[Answers | None] = []
+        self.touched: dict[GroupId, PartitionState] = {}
+        """The partitions that got more than new puts. The caller has to advance them."""
+
+    def apply_change(self, position: LogPosition, entry: GroupEntry, change: PartitionChange) -> None:
+        shared = self._shared
+        partitions = self._shared.partitions
+        match change:
+            case OpenPartitions():
+                partitions.add(change)
+            case DropPartitions():
+                for partition in map(GroupId, range(change.first, change.first + change.count)):
+                    partitions.drop(position.index, partition)
+            case SealPartition() | UnsealPartition():
+                state = shared.to_change(change.partition)
+                if state is None or (state.has_applied(position.index) and change.partition not in self.touched):
+                    return
+                if state.apply_seal(position.index, entry.first_stamp, change):
+                    self.touched[change.partition] = partitions.dirty[change.partition] = state
+            case AlterPartition():
+                state = shared.to_change(change.partition)
+                if state is not None and state.alter(entry.first_stamp, change):
+                    self.touched[change.partition] = partitions.dirty[change.partition] = state
+            case RetainFeeds():
+                for partition in map(GroupId, range(change.first, change.first + change.count)):
+                    state = shared.to_change(partition)
+                    if state is not None and state.seal is None and not state.has_applied(position.index):
+                        partitions.retain_feed(partition)
+                        self.touched[partition] = partitions.dirty[partition] = state
+            case AdoptPartition() if change.seal.hand_over > partitions.adopted:
+                closed_timestamp = max(shared.closed_timestamp, entry.closed_timestamp)
+                partitions.adopt(change, position, entry.next_stamp, closed_timestamp)
+
+    def apply_shares(self, shares: list[Share], batches: Sequence[LogBatch] | None) -> list[Answers | None]:
+        """Return the answers by batch. `batches` are the decoded ones, if known."""
+        known = iter(batches or [decode_logged(data) for share in shares for data in share.batches])
+        for is_joint, same in groupby(shares, key=lambda share: share.joint > 0):
+            if is_joint:
+                self._apply_joints(list(same), known)
+            else:
+                for share in same:
+                    self._apply_share(share, list(islice(known, len(share.batches))))
+        return self._answers
+
+    def _apply_share(self, share: Share, batches: list[LogBatch]) -> None:
+        self._count(share)
+        if not share.runs and not (len(batches) == 1 and isinstance(batches[0], PutBatch)):
+            self._answers += self._apply_batches(share.partition, share.first_stamp, batches)
+            return
+        batch = batches[0]
+        assert isinstance(batch, PLAIN_BATCHES), "transactions do not span partitions"
+        runs = share.runs or [(share.partition, len(batch))]
+        shared = self._shared
+        if share.runs and type(batch) is PutBatch and shared.can_buffer(batch, runs):
+            shared.partitions.buffer.add(self._index, share.first_stamp, batch, runs)
+            shared.dirty_rows += len(batch)
+            shared.dirty_bytes += size_of(batch.keys, batch.values)
+            self._answers.append(StampRun(share.first_stamp, len(batch)))
+        else:
+            self._answers.append(self._apply_runs(share.first_stamp, batch, runs))
+
+    def _apply_runs(self, stamp: int, batch: WriteBatch, runs: Iterable[Run]) -> Answers | None:
+        """Apply a batch to the partitions of its runs. Return None unless all of them have an answer."""
+        shared = self._shared
+        index = self._index
+        end = 0
+        others: list[tuple[int, int, Answers | None]] = []
+        for partition, count in runs:
+            start = end
+            end = end + count
+            state = shared.to_append(partition)
+            size_bytes = 0
+            if state is not None and state.uses_fast_paths and state.rows.applied.index < index + state.offset:
+                if isinstance(batch, PutBatch):
+                    size_bytes = apply_new_puts(state, index, stamp + start, batch, start, end)
+                elif puts := as_puts(state, batch.client, batch.commands[start:end]):
+                    size_bytes = apply_new_puts(state, index, stamp + start, puts, 0, count)
+            if state is not None and size_bytes:
+                shared.partitions.dirty[partition] = state
+                shared.dirty_rows += count
+                shared.dirty_bytes += size_bytes
+            else:
+                (found,) = self._apply_batches(partition, stamp + start, [batch.part(start, end)])
+                others.append((start, end, found))
+        run = StampRun(stamp, end)
+        if not others:
+            return run
+        answers: list[Answer] = list(run)  # type: ignore[arg-type]  # it has no contexts
+        for start, end, found in others:
+            if found is None:
+                return None
+            answers[start:end] = found  # type: ignore[assignment]
+        return answers
+
+    def _apply_batches(self, partition: GroupId, stamp: int, batches: list[LogBatch]) -> list[Answers | None]:
+        state = self._shared.to_change(partition)
+        if state is None or state.has_applied(self._index):
+            return [None] * len(batches)
+        table = state.rows.dirty
+        rows_before = len(table.keys)
+        bytes_before = table.size_bytes
+        answers = apply_batches(state, self._index, stamp, batches)
+        self._on_changed(partition, state, rows_before, bytes_before)
+        return answers
+
+    def _apply_joints(self, shares: list[Share], known: Iterator[LogBatch]) -> None:
+        """Apply transactions, each with all its shares or none."""
+        index = self._index
+        states = {each: self._shared.to_change(each) for each in {share.partition: None for share in shares}}
+        behind = {each: state for each, state in states.items() if state is not None and not state.has_applied(index)}
+        sizes = [(len(state.rows.dirty.keys), state.rows.dirty.size_bytes) for state in behind.values()]
+        for state in behind.values():
+            state.begin_entry(index, shares[0].first_stamp)
+        unlocked = {each: state for each, state in behind.items() if not state.is_redoing and not state.open.locks}
+        for _, same in groupby(shares, key=_JOINT_OF):
+            own = []
+            is_fast = self._shared.partitions.uses_fast_paths
+            for share in same:
+                self._count(share)
+                batch = next(known)
+                partition = share.partition
+                assert isinstance(batch, PrepareRequest), "a transaction has one request for each partition"
+                own.append((partition, batch, share.first_stamp))
+                is_fast = is_fast and partition in unlocked and has_valid_puts(unlocked[partition], batch)
+            if is_fast:
+                _, _, committed = own[0]
+                for partition, batch, stamp in own:
+                    self._answers.append([commit_puts(unlocked[partition], batch, stamp, committed)])
+            else:
+                self._answers += _apply_joint(own, states, behind)
+        for (partition, state), (rows_before, bytes_before) in zip(behind.items(), sizes, strict=True):
+            state.rows.sort_new_keys()
+            self._on_changed(partition, state, rows_before, bytes_before)
+
+    def _on_changed(self, partition: GroupId, state: PartitionState, rows_before: int, bytes_before: int) -> None:
+        """Count what a partition has applied since its memory table had this size."""
+        table = state.rows.dirty
+        self._shared.dirty_rows += len(table.keys) - rows_before
+        self._shared.dirty_bytes += table.size_bytes - bytes_before
+        self.touched[partition] = self._shared.partitions.dirty[partition] = state
+
+    def _count(self, share: Share) -> None:
+        """Count a share for its keyspace."""
+        row = self._shared.partitions.rows.get(share.partition)
+        if row is not None:
+            logged = self._shared.logged[row.settings.keyspace]
+            logged.shares += len(share.runs) or 1
+            for data in share.batches:
+                logged.size_bytes += len(data)
+
+
+def _apply_joint(
+    shares: list[tuple[GroupId, PrepareRequest, int]],
+    states: Mapping[GroupId, PartitionState | None],
+    behind: Container[GroupId],
+) -> list[Answers | None]:
+    """Apply the shares of any transaction, each with its stamp. Partitions that are not `behind` have the entry."""
+    parts = []
+    for partition, share, stamp in shares:
+        state = states[partition]
+        if state is None:  # the group was never sent the partition, because it was dropped before
+            return [None] * len(shares)
+        parts.append(JointShare(state, share, stamp, partition not in behind))
+    return [None if answer is None else [answer] for answer in apply_together(parts)]
