@@ -45,6 +45,7 @@ nav:
       - guides/documents.md
       - guides/offline.md
       - guides/web-frameworks.md
+      - guides/tracing.md
       - guides/command-line.md
       - guides/redis.md
       - guides/http.md

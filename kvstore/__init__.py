@@ -38,6 +38,7 @@ history.
 
 Modules are imported on first use (PEP 562): `import kvstore` is cheap, and gRPC is loaded with the first connection.
 `kvstore.v1` is generated from `proto/`. `released_paths.py` keeps the former import paths of public names working.
+`tracing.py` adds OpenTelemetry spans to the client, on request.
 """
 
 import atexit

@@ -1,0 +1,273 @@
+"""OpenTelemetry spans for the calls of all clients in this process, by the semantic conventions for databases.
+
+    import kvstore.tracing
+
+    kvstore.tracing.instrument()
+
+`instrument` wraps the public methods of the client's classes, as the instrumentations of other database drivers do.
+So the client has no code for tracing, and a program that does not trace pays nothing.
+"""
+
+from collections.abc import AsyncIterator, Callable, Iterator, Sized
+from contextlib import ExitStack, aclosing, closing, contextmanager
+from contextvars import ContextVar
+from functools import wraps
+from importlib import import_module
+from inspect import iscoroutinefunction, signature
+from typing import Any, Final, NamedTuple
+
+from kvstore import __version__
+from kvstore.client.aio.batch import AsyncBatch
+from kvstore.client.aio.crdt_values import AsyncCrdtHandle
+from kvstore.client.aio.documents import AsyncDocuments
+from kvstore.client.aio.edits import AsyncContainer
+from kvstore.client.aio.lock import AsyncLock
+from kvstore.client.aio.transaction import AsyncTransaction
+from kvstore.client.aio.view import KeyspaceView
+from kvstore.client.sync.loop_thread import Handle
+from kvstore.client.sync.transaction import Transaction
+from kvstore.core.errors import KvError
+
+try:
+    from opentelemetry import trace
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError("kvstore.tracing needs OpenTelemetry: pip install opentelemetry-sdk") from error
+
+__all__ = ["instrument", "uninstrument"]
+
+Method = Callable[..., Any]
+
+
+class _Traced(NamedTuple):
+    """Methods of a class in `kvstore.client.sync`, and of its counterpart in `kvstore.client.aio`."""
+
+    module: str
+    class_name: str
+    methods: str
+    prefix: str = ""
+    """Precedes the name of the method in the name of the operation."""
+
+
+_TRACED: Final = (
+    _Traced("space", "Space", "get read exists history get_many read_many scan scan_records outcome"),
+    _Traced("space", "Space", "put write delete erase resolve update put_many delete_range run_transaction"),
+    _Traced("edits", "EditableSpace", "edit increment append swap pop expire persist"),
+    _Traced("edits", "Hash", "value get update remove increment", "hash."),
+    _Traced("edits", "Members", "value contains add remove", "members."),
+    _Traced("batch", "Batch", "send", "batch."),
+    _Traced("transaction", "TransactionSpace", "get get_for_update read put delete scan"),
+    _Traced("transaction", "Transaction", "commit rollback"),
+    _Traced("lock", "Lock", "acquire renew release", "lock."),
+    _Traced("documents", "Documents", "get put delete find create_index drop_index", "documents."),
+    _Traced("crdt_values", "Counter", "add increment value", "counter."),
+    _Traced("crdt_values", "Set", "add remove value", "set."),
+    _Traced("crdt_values", "Register", "assign value", "register."),
+    _Traced("crdt_values", "MultiRegister", "assign value", "multi_register."),
+    _Traced("crdt_values", "Flag", "enable disable value", "flag."),
+    _Traced("crdt_values", "Maximum", "assign value", "extremum."),
+    _Traced("crdt_values", "Map", "remove value", "map."),
+)
+_SCANS: Final = frozenset({"scan", "scan_records"})
+_PARENTS: Final = frozenset({"update", "run_transaction", "transaction"})
+"""Operations that run code of the application. The calls within them have spans, too."""
+
+_is_within_call: Final = ContextVar("kvstore_is_within_call", default=False)
+"""Set while a call has a span, so that the methods by which it is implemented get none."""
+_wrapped_methods: Final = ExitStack()
+
+
+def instrument(tracer_provider: trace.TracerProvider | None = None, *, record_keys: bool = False) -> None:
+    """Trace the calls of all clients, also of those that exist already. A second call replaces the settings.
+
+    The default is the global `tracer_provider`. With `record_keys`, calls for one key have it as an attribute. Values
+    and the messages of errors are never recorded.
+    """
+    uninstrument()
+    spans = _Spans(trace.get_tracer("kvstore", __version__, tracer_provider), record_keys)
+    for traced in _TRACED:
+        blocking = getattr(import_module(f"kvstore.client.sync.{traced.module}"), traced.class_name)
+        asynchronous = getattr(import_module(f"kvstore.client.aio.{traced.module}"), f"Async{traced.class_name}")
+        for owner in (blocking, asynchronous):
+            for name in traced.methods.split():
+                wrap = _wrap_scan if name in _SCANS else _wrap_call
+                _replace(owner, name, wrap(vars(owner)[name], traced.prefix + name, spans))
+    _trace_transaction_blocks(spans)
+
+
+def uninstrument() -> None:
+    """Stop tracing. Call it outside of transactions, whose spans would not end."""
+    _wrapped_methods.close()
+
+
+def _replace(owner: type, name: str, wrapper: Method) -> None:
+    original = vars(owner)[name]
+    setattr(owner, name, wraps(original)(wrapper))
+    _wrapped_methods.callback(setattr, owner, name, original)
+
+
+# ── spans ────────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+class _Call(NamedTuple):
+    operation: str
+    view: KeyspaceView[Any]
+    key: object = None
+    batch: object = None
+
+
+def _describe(operation: str, receiver: Any, arguments: dict[str, Any]) -> _Call:
+    """Find the keyspace and the keys of a call in its arguments, or in the object whose method it is."""
+    match receiver:
+        case Handle():
+            return _describe(operation, receiver._inner, arguments)
+        case AsyncBatch():
+            return _Call(operation, receiver, batch=receiver)
+        case AsyncContainer():
+            return _Call(operation, receiver._space, receiver._key)
+        case AsyncCrdtHandle():
+            return _Call(operation, receiver._location.view, receiver._location.key)
+        case AsyncLock():
+            return _Call(operation, receiver._keys, receiver._name)
+        case AsyncDocuments():
+            return _Call(operation, receiver._space)
+    return _Call(operation, receiver, arguments.get("key"), arguments.get("keys", arguments.get("items")))
+
+
+class _Spans:
+    def __init__(self, tracer: trace.Tracer, record_keys: bool) -> None:
+        self._tracer = tracer
+        self._record_keys = record_keys
+
+    @contextmanager
+    def current(self, call: _Call) -> Iterator[None]:
+        """Record a block as a span that is the parent of others in it."""
+        with self.detached(call) as span, trace.use_span(span, record_exception=False, set_status_on_exception=False):
+            if call.operation in _PARENTS:
+                yield
+                return
+            token = _is_within_call.set(True)
+            try:
+                yield
+            finally:
+                _is_within_call.reset(token)
+
+    @contextmanager
+    def detached(self, call: _Call) -> Iterator[trace.Span]:
+        """Record a block as a span. Of an error only the type is recorded: its message may quote keys and values."""
+        kind = trace.SpanKind.INTERNAL if call.operation in _PARENTS else trace.SpanKind.CLIENT
+        name = f"{call.operation} {call.view._keyspace}"
+        span = self._tracer.start_span(name, kind=kind, attributes=self._attributes(call))
+        try:
+            yield span
+        except GeneratorExit:  # the application has left a scan early
+            raise
+        except BaseException as error:
+            span.set_status(trace.StatusCode.ERROR)
+            span.set_attribute("error.type", type(error).__qualname__)
+            if isinstance(error, KvError):
+                span.set_attribute("db.response.status_code", error.code)
+                span.set_attribute("kvstore.error.definite", error.definite)
+            raise
+        finally:
+            span.end()
+
+    def _attributes(self, call: _Call) -> dict[str, str | int]:
+        attributes: dict[str, str | int] = {
+            "db.system.name": "kvstore",
+            "db.namespace": call.view._keyspace,
+            "db.operation.name": call.operation,
+        }
+        if (target := call.view._runtime.target) is not None:
+            host, _, port = target.endpoints[0].rpartition(":")
+            attributes["server.address"] = host.strip("[]")
+            attributes["server.port"] = int(port)
+        if isinstance(call.batch, Sized) and len(call.batch) > 1:
+            attributes["db.operation.batch.size"] = len(call.batch)
+        if self._record_keys and isinstance(call.key, str | bytes):
+            key = call.key.encode(errors="backslashreplace") if isinstance(call.key, str) else call.key
+            attributes["kvstore.key"] = (call.view._prefix + key).decode(errors="backslashreplace")
+        return attributes
+
+
+# ── wrappers ─────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _wrap_call(method: Method, operation: str, spans: _Spans) -> Method:
+    _, *parameters = signature(method).parameters
+
+    def describe(receiver: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> _Call:
+        return _describe(operation, receiver, dict(zip(parameters, arguments, strict=False), **keywords))
+
+    def call(self: Any, /, *arguments: Any, **keywords: Any) -> Any:
+        if _is_within_call.get():
+            return method(self, *arguments, **keywords)
+        with spans.current(describe(self, arguments, keywords)):
+            return method(self, *arguments, **keywords)
+
+    async def call_async(self: Any, /, *arguments: Any, **keywords: Any) -> Any:
+        if _is_within_call.get():
+            return await method(self, *arguments, **keywords)
+        with spans.current(describe(self, arguments, keywords)):
+            return await method(self, *arguments, **keywords)
+
+    return call_async if iscoroutinefunction(method) else call
+
+
+def _wrap_scan(method: Method, operation: str, spans: _Spans) -> Method:
+    """The span of a scan is never the current one, because the application runs between its rows."""
+
+    def iterate(rows: Any, call: _Call) -> Iterator[Any]:
+        with spans.detached(call), closing(rows):
+            yield from rows
+
+    async def iterate_async(rows: Any, call: _Call) -> AsyncIterator[Any]:
+        with spans.detached(call):
+            async with aclosing(rows):
+                async for row in rows:
+                    yield row
+
+    def scan(self: Any, /, *arguments: Any, **keywords: Any) -> Any:
+        rows = method(self, *arguments, **keywords)
+        if _is_within_call.get():
+            return rows
+        traced = iterate if isinstance(self, Handle) else iterate_async
+        return traced(rows, _describe(operation, self, {}))
+
+    return scan
+
+
+def _trace_transaction_blocks(spans: _Spans) -> None:
+    """Give each `with` block of a transaction a span, which includes its commit."""
+    original = {**vars(Transaction), **vars(AsyncTransaction)}
+
+    def begin(tx: Any) -> Any:
+        tx._span = ExitStack()
+        if not _is_within_call.get():
+            tx._span.enter_context(spans.current(_describe("transaction", tx, {})))
+        return tx
+
+    @contextmanager
+    def ending(tx: Any, raised: tuple[Any, ...]) -> Iterator[None]:
+        """End the span with the error of the commit, or else with the one that the block has raised."""
+        with vars(tx).pop("_span", ExitStack()) as span:
+            yield
+            span.__exit__(*raised)
+
+    def enter(tx: Any) -> Any:
+        return begin(original["__enter__"](tx))
+
+    def leave(tx: Any, *raised: Any) -> None:
+        with ending(tx, raised):
+            original["__exit__"](tx, *raised)
+
+    async def enter_async(tx: Any) -> Any:
+        return begin(await original["__aenter__"](tx))
+
+    async def leave_async(tx: Any, *raised: Any) -> None:
+        with ending(tx, raised):
+            await original["__aexit__"](tx, *raised)
+
+    _replace(Transaction, "__enter__", enter)
+    _replace(Transaction, "__exit__", leave)
+    _replace(AsyncTransaction, "__aenter__", enter_async)
+    _replace(AsyncTransaction, "__aexit__", leave_async)
