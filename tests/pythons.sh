@@ -19,14 +19,34 @@ unit_tests=(
 floors=()
 if [ "${1:-}" = --lowest ]; then
     shift
-    mapfile -t floors < <(sed -nE '/^dependencies/,/^fsspec/s/.*"([a-z0-9-]+)>=([0-9.]+).*/\1==\2/p' "$root/pyproject.toml")
+    floors=($(sed -nE '/^dependencies/,/^fsspec/s/.*"([a-z0-9-]+)>=([0-9.]+).*/\1==\2/p' "$root/pyproject.toml"))
+    floors+=(grpcio-tools==1.76.0) # the compiler of the oldest protobuf
 fi
 
 work="$(mktemp -d)"
 trap 'rm -rf "$work"' EXIT
 mkdir -m 700 "$work/run"
-unset PYTHONPATH PYTHONHOME VIRTUAL_ENV KVSTORE_URL KVSTORE_PROFILE
+unset PYTHONDONTWRITEBYTECODE PYTHONPATH PYTHONHOME VIRTUAL_ENV KVSTORE_URL KVSTORE_PROFILE
 export XDG_RUNTIME_DIR="$work/run" XDG_STATE_HOME="$work/state" XDG_CONFIG_HOME="$work/config"
+export KVSTORE_TIMEOUT=60s # elections take long on a busy machine
+sed -E 's/= 7[0-9]00/= 0/g' "$root/cluster/three.toml" >"$work/three.toml" # any free ports
+
+# The optional features, and that kvstore/v1 is what the compiler of the oldest protobuf writes.
+check_floors() {
+    python -c '
+import kvstore.tracing
+kvstore.tracing.instrument()
+with kvstore.connect(timeout=60) as db:
+    assert db.get("fruit:3") == b"plum"
+    db.backup("memory://backups")
+'
+    kvstore export --to fruit.jsonl.zst
+    mkdir -p generated
+    python -m grpc_tools.protoc -I"$root/proto" --python_out=generated "$root"/proto/kvstore/v1/*.proto
+    for file in generated/kvstore/v1/*; do
+        cmp "$file" "$root/${file#generated/}"
+    done
+}
 
 # Stops at the first command that fails, and says which. To be called in a subshell, and not as a condition: bash would
 # ignore `set -e` there.
@@ -35,12 +55,12 @@ main_job() {
     trap 'echo "failed: $BASH_COMMAND" >&2' ERR
     "$1" -m venv "$work/venv"
     PATH="$work/venv/bin:$PATH"
-    python -m pip install --disable-pip-version-check -qq "$root" pytest pytest-asyncio pytest-timeout hypothesis \
-        ${floors[@]+"${floors[@]}"}
+    python -m pip install --disable-pip-version-check -q --no-compile "$root" \
+        pytest pytest-asyncio pytest-timeout hypothesis ${floors[@]+"${floors[@]}"}
     cd "$work" # the package that was installed, not the checkout
     trap 'kvstore local down >/dev/null 2>&1' EXIT
     kvstore help >/dev/null
-    kvstore local up -n 3
+    kvstore local up --file three.toml
     kvstore put fruit:1 apple
     kvstore put fruit:2 pear
     test "$(kvstore get fruit:1)" = apple
@@ -52,7 +72,7 @@ main_job() {
     kvstore local start 1 2 3
     test "$(kvstore get fruit:3)" = plum
     if [ "${#floors[@]}" -gt 0 ]; then
-        python -c 'import kvstore; kvstore.connect().backup("memory://backups")'
+        check_floors
     fi
     kvstore local down
     trap - EXIT

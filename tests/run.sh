@@ -2,7 +2,7 @@
 # Checks formatting, lint and types, and runs tests.
 #
 #     tests/run.sh            the quick suite of tests/quick.txt: about five minutes on two cores
-#     tests/run.sh --full     the suite that CI runs
+#     tests/run.sh --full     the suite that CI runs; one test installs and tries the oldest allowed dependencies
 #     tests/run.sh -k raft    other arguments go to pytest, and select from the full suite
 #     tests/run.sh -m heavy   long runs of benchmarks and seeds, which the full suite leaves out
 #

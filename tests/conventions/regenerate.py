@@ -4,6 +4,7 @@ Run `python tests/conventions/regenerate.py` after a change of a .proto file, th
 or a metric. The output is committed, so that an installation needs no compiler; `test_generated.py` proves it fresh.
 """
 
+import re
 import sys
 import tempfile
 from importlib.resources import files
@@ -37,6 +38,18 @@ def generate_messages(target: Path) -> None:
     if protoc.main(["protoc", *includes, *outputs, *contracts]) != 0:
         raise SystemExit("protoc refused: its message is above")
     (target / PACKAGE / "__init__.py").write_text(INIT, encoding="utf-8")
+    for file in (target / PACKAGE).glob("*_pb2.py"):
+        file.write_text(for_oldest_protobuf(file.read_text(encoding="utf-8")), encoding="utf-8")
+
+
+def for_oldest_protobuf(code: str) -> str:
+    """Return generated code as the compiler of our oldest protobuf writes it, which differs only in the version.
+
+    Installing that compiler would hold all tests at that protobuf. `tests/pythons.sh --lowest` compares with it.
+    """
+    (version,) = re.findall(r'"protobuf>=([\d.]+)', (ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    code = re.sub(r"(?<=# Protobuf Python Version: ).*", version, code)
+    return re.sub(r"(?<=Domain.PUBLIC,\n)( +\d+,\n){3}", "".join(f"    {part},\n" for part in version.split(".")), code)
 
 
 def contents(root: Path) -> dict[Path, bytes]:

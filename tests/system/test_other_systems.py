@@ -35,7 +35,7 @@ class EmulatedSystem:
             [sys.executable, *words], input=stdin, env=self.environment, cwd=self.folder, capture_output=True, text=True
         )
         assert done.returncode == code and "Traceback" not in done.stderr, done.stderr
-        return (done.stderr if code else done.stdout).strip()
+        return (done.stdout or done.stderr).strip()
 
     def kvstore(self, *words, **keywords):
         return self.python("-m", "kvstore", *words, **keywords)
@@ -82,7 +82,7 @@ with kvstore.open("data") as db:
 def test_macos_pauses_kills_and_restarts_nodes(macos, cluster):
     macos.kvstore("put", "fruit", "apple", "--timeout", "60s")
     macos.kvstore("local", "pause", "3")
-    assert "paused" in macos.kvstore("local", "status")
+    assert "paused" in macos.kvstore("local", "status", code=5)
     macos.kvstore("local", "kill", "3")
     macos.kvstore("local", "start", "3")
     assert macos.kvstore("get", "fruit", "--node", "n3", "--timeout", "60s") == "apple"
@@ -123,7 +123,7 @@ assert asyncio.run(read()) == b"open"
 
 def test_windows_has_the_command_line(windows, cluster):
     windows.kvstore("cert", "--client", "ada")
-    script = "help\nput tree oak\nexport keys.jsonl\nimport keys.jsonl\nget tree | tr a-z A-Z\n"
+    script = "help\nput tree oak\nexport --to keys.jsonl\nimport keys.jsonl\nget tree | tr a-z A-Z\n"
     assert windows.kvstore("-c", cluster.url, "--timeout", "60s", stdin=script).endswith("OAK")
 
 

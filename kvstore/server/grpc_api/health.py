@@ -42,8 +42,11 @@ class HealthService:
             await abort(context, grpc.StatusCode.NOT_FOUND, "this node has no service with that name")
         return pb.HealthCheckResponse(status=status)
 
-    async def List(self, _: pb.HealthListRequest, context: Context) -> pb.HealthListResponse:
-        """Name keyspaces only while authentication is off: this service is open to anyone."""
+    async def List(self, _: "pb.HealthListRequest", context: Context) -> "pb.HealthListResponse":
+        """Name keyspaces only while authentication is off: this service is open to anyone.
+
+        The releases of the health package for protobuf 6 lack this call, so gRPC answers UNIMPLEMENTED with them.
+        """
         ring = self._runtime.node.ring if self._runtime.gate.anonymous.sees_all else None
         keyspaces = [f"{KV}/{keyspace.name}" for keyspace in (ring.keyspaces if ring is not None else ())]
         found = {name: pb.HealthCheckResponse(status=self._status(name)) for name in ("", *self._services, *keyspaces)}
