@@ -23,20 +23,27 @@
     node_process.py        runs a node in this process
     programs.py            runs programs of the user, which end with kvstore
 
-Start-up time matters: `kvstore get` imports neither rich nor prompt_toolkit, and imports the client only when it
-connects.
+Start-up time matters: `kvstore get` imports neither rich, prompt_toolkit nor the other verbs, imports the client only
+when it connects, and runs without the garbage collector.
 """
 
+import atexit
+import gc
 import os
 import sys
 from collections.abc import Sequence
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the command `kvstore` and return its exit code."""
-    from kvstore.cli.entry_point import run_program
+    """Run the command `kvstore` and return its exit code. Without `arguments`, the process must end afterwards."""
+    words = sys.argv[1:] if arguments is None else arguments
+    gc.disable()  # imports create many objects and little garbage
+    from kvstore.cli.entry_point import is_short_command, run_program
     from kvstore.cli.terminal import Terminal
 
-    words = sys.argv[1:] if arguments is None else arguments
+    if arguments is None and is_short_command(words):
+        atexit.register(gc.freeze)  # or Python would visit all objects once more as it ends
+    else:
+        gc.enable()
     texts = [os.fsencode(word).decode("utf-8", "surrogateescape") for word in words]
     return run_program(texts, Terminal.of_this_process())

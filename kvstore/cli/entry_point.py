@@ -62,11 +62,26 @@ COMMAND_MODULES = (
     "verbs.meta",
 )
 """The modules that define `COMMANDS`, in the order in which help lists them."""
+SHORT_VERBS = ("get", "put")
+"""Verbs of `verbs.data` that scripts call in loops, and whose time is mostly that of starting Python."""
 
 
-def make_registry() -> Registry:
-    """Return the registry with all commands."""
-    commands = tuple(command for name in COMMAND_MODULES for command in import_module(f"kvstore.cli.{name}").COMMANDS)
+def is_short_command(words: Sequence[str]) -> bool:
+    """Return whether the verb is one of SHORT_VERBS, with nothing but global options before it."""
+    options = {flag: option for option in GLOBAL_OPTIONS for flag in option.flags}
+    rest = iter(words)
+    for word in rest:
+        flag, has_value, _ = word.partition("=")
+        if flag not in options:
+            return word in SHORT_VERBS
+        if options[flag].takes_value and not has_value:
+            next(rest, None)
+    return False
+
+
+def make_registry(modules: Sequence[str] = COMMAND_MODULES) -> Registry:
+    """Return the registry with the commands of these modules."""
+    commands = tuple(command for name in modules for command in import_module(f"kvstore.cli.{name}").COMMANDS)
     return Registry(commands, GLOBAL_OPTIONS, names_for_tab, ALIASES)
 
 
@@ -136,7 +151,7 @@ def run_program(
 
     click's own `main` is not used because it ends the process.
     """
-    registry = make_registry()
+    registry = make_registry(["verbs.data"] if is_short_command(words) else COMMAND_MODULES)
     variables = os.environ if environment is None else environment
 
     def invoke(command: CliCommand, parsed: Parsed, given: dict[str, Any]) -> int:

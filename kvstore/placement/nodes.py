@@ -13,7 +13,7 @@ any of its writes is taken.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from enum import StrEnum
 
 import msgspec
@@ -218,3 +218,18 @@ def _check_new(leaders: tuple[OfflineLeader, ...], new: OfflineLeader, nodes: tu
         raise InvalidRequest(
             f"the keyspace has {OFFLINE_LEADERS_MAX} offline leaders already: forget some (cluster forget)"
         )
+
+
+def fallback_nodes_of(nodes: Iterable[NodeId], replicas: Sequence[NodeId]) -> tuple[NodeId, ...]:
+    """Return the fallback nodes in order of preference: nodes without a replica, by name, starting after the last
+    replica.
+
+    All of them vote before a tombstone is removed (`tombstone_gc.py`). The list is not cut short, because a node that
+    joins would push one out that is down and has hints, and later rounds would make these too old to be accepted.
+
+    >>> fallback_nodes_of(["n1", "n2", "n3", "n4", "n5"], ["n2", "n3", "n4"])
+    ('n5', 'n1')
+    """
+    others = sorted(set(nodes) - set(replicas))
+    after = [node for node in others if node > replicas[-1]]
+    return (*after, *(node for node in others if node <= replicas[-1]))

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.cli.entry_point import is_short_command
 from kvstore.cli.node_process import GRPC_EXPERIMENTS
 
 ROOT = Path(__file__).parents[2]
@@ -62,6 +63,25 @@ def test_a_real_get_loads_the_client_and_nothing_heavier() -> None:
     script = NO_CLUSTER.format(words=["-c", "kv://127.0.0.1:1", "get", "a"], code=8)
     assert loaded(script) & (HEAVY | CLIENT) >= {"grpc", "asyncio"}
     assert loaded(script) & HEAVY == set()
+
+
+@pytest.mark.parametrize("line", ["get a", "-q -c demo put a b", "--cluster=demo get a"])
+def test_a_short_command_loads_neither_other_verbs_nor_the_node(line):
+    script = f"""
+import gc, sys
+from kvstore.cli import main
+sys.argv[1:] = {line.split()} + ["--help"]
+assert main() == 0 and not gc.isenabled()
+import kvstore.client.rpc.framed_transport, kvstore.client.sync.client
+assert not {{"kvstore.cli.verbs.local", "kvstore.node"}} & sys.modules.keys()
+print(*sys.modules)
+"""
+    assert "grpc" in loaded(script)
+
+
+@pytest.mark.parametrize("line", ["", "-k get scan", "--help get", "help get", "-c"])
+def test_other_lines_are_not_taken_for_short_commands(line):
+    assert not is_short_command(line.split())
 
 
 def test_a_shell_script_loads_no_prompt() -> None:

@@ -11,16 +11,14 @@ from kvstore.core.errors import MalformedFrame, NotLeader, RequestTooLarge
 from kvstore.node.requests.messages import AdminResult, Answer, DataRequest, Failure
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.client_messages import (
-    TOKEN_BYTES,
-    SessionFrameReader,
     decode_answer,
     decode_failure,
     decode_request,
     encode_call,
     encode_failure,
     encode_reply,
-    encode_session_frame,
 )
+from kvstore.wire.session_frames import TOKEN_BYTES, SessionFrameReader, encode_session_frame
 from tests.support.wire.messages import DATA_ANSWERS, DATA_REQUESTS, U32, U64
 
 SLOW = settings(suppress_health_check=[HealthCheck.too_slow])

@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
 from kvstore.core.errors import KvError, NotConnected
 from kvstore.system.sockets import set_tcp_options
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.wire.client_messages import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
+from kvstore.wire.session_frames import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
 
 WAIT_S: Final = 0.05
 """Seconds for which a calling thread waits for a reply. That is less than any timeout of `request_timeouts.py`."""

@@ -19,7 +19,7 @@ from kvstore.core.errors import KvError, NotConnected
 from kvstore.system.sockets import set_tcp_options, unacknowledged_bytes
 from kvstore.tls.certificates import Certificates
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.wire.client_messages import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
+from kvstore.wire.session_frames import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
 
 LAST_REPLIES_S: Final = 0.25
 """Seconds for which replies may still arrive on the framed connection after the gRPC stream has ended."""

@@ -27,7 +27,7 @@ from kvstore.tls.channels import find_tls_error, open_channel
 from kvstore.tls.credentials import CallMetadata
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2_grpc, ring_pb2
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
+from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
 
 T = TypeVar("T")
 WELCOME_TIMEOUT_S: Final = 2.0

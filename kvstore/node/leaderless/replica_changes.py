@@ -7,10 +7,10 @@ largest becomes the *floor*: no replica accepts records from before that round, 
 """
 
 from kvstore.core.ids import NodeId
+from kvstore.placement.nodes import fallback_nodes_of
 from kvstore.placement.replica_change import ReplicaSet
 from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.configuration import ChangeStep, Configuration
-from kvstore.replication.leaderless.handoff import fallback_nodes_of
 
 _ROUND_BYTES = 8
 KNOWS_OF_DEAD = b"dead"

@@ -11,7 +11,7 @@ hint on the disk of such a fallback node counts like that replica. Reads never q
 returned, R + W > N does not guarantee that a read finds the write.
 """
 
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Container
 from typing import TYPE_CHECKING, NamedTuple
 
 from kvstore.core.errors import Corruption
@@ -172,21 +172,6 @@ class Hints:
 
 
 # ── sloppy quorums ────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def fallback_nodes_of(nodes: Iterable[NodeId], replicas: Sequence[NodeId]) -> tuple[NodeId, ...]:
-    """Return the fallback nodes in order of preference: nodes without a replica, by name, starting after the last
-    replica.
-
-    All of them vote before a tombstone is removed (`tombstone_gc.py`). The list is not cut short, because a node that
-    joins would push one out that is down and has hints, and later rounds would make these too old to be accepted.
-
-    >>> fallback_nodes_of(["n1", "n2", "n3", "n4", "n5"], ["n2", "n3", "n4"])
-    ('n5', 'n1')
-    """
-    others = sorted(set(nodes) - set(replicas))
-    after = [node for node in others if node > replicas[-1]]
-    return (*after, *(node for node in others if node <= replicas[-1]))
 
 
 class FallbackNodes:

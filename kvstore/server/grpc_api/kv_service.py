@@ -59,7 +59,8 @@ from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.session import ServerSession, SessionStream
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import kv_pb2_grpc
-from kvstore.wire.client_messages import RESPONSE_BYTES_MAX, encode_failure, encode_receipt
+from kvstore.wire.client_messages import encode_failure, encode_receipt
+from kvstore.wire.session_frames import RESPONSE_BYTES_MAX
 
 # ── the Session stream ────────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -17,7 +17,7 @@ from kvstore.server.tls.listener import TlsListener, bind_all
 from kvstore.server.tls.node_tls import NodeTls
 from kvstore.server.tls.origin import origin_of
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, TOKEN_BYTES, SessionFrameReader, encode_session_frame
+from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, TOKEN_BYTES, SessionFrameReader, encode_session_frame
 
 TICKET_S_MAX: Final = 20.0
 """Seconds after which a connection without a ticket is closed."""

@@ -14,7 +14,7 @@ from kvstore.node.config import FramedConfig
 from kvstore.server.sessions import framed_endpoint
 from kvstore.server.sessions.framed_endpoint import FramedEndpoint
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.wire.client_messages import MESSAGE_BYTES_MAX, TOKEN_BYTES, encode_session_frame
+from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, TOKEN_BYTES, encode_session_frame
 from tests.support.server.real_nodes import (
     InProcessCluster,
     RawFramedSession,

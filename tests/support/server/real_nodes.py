@@ -23,7 +23,8 @@ from kvstore.server.opening import open_runtime
 from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import admin_pb2_grpc, kv_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb
-from kvstore.wire.client_messages import TOKEN_BYTES, decode_failure, encode_session_frame
+from kvstore.wire.client_messages import decode_failure
+from kvstore.wire.session_frames import TOKEN_BYTES, encode_session_frame
 
 TIMEOUT_S = 60.0
 """Longer than anything takes on a slow machine; reached only by a test that fails."""
