@@ -5,7 +5,7 @@ from collections import defaultdict
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-_MARKER = re.compile(r"^ *(?:@|\w+ = )pytest\.mark\.detects\(([^)]*)\)", re.MULTILINE)
+_MARKER = re.compile(r"pytest\.mark\.detects\(([^)]*)\)")
 
 
 def marked_files() -> dict[str, list[Path]]:

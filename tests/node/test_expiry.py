@@ -217,3 +217,15 @@ def test_with_last_writer_wins_an_expired_value_hides_older_ones() -> None:
     assert carts.read(N2, KEY).values == [b"brief"]
     carts.run(600)
     assert carts.read(N2, KEY).is_deleted
+
+
+@pytest.mark.detects("expiry-by-the-log")
+def test_the_time_of_a_replica_stands_still_while_its_log_does(cluster: SteppedCluster) -> None:
+    """By its own clock, each replica would judge the conditions of later entries differently."""
+    write(cluster, KEY, ttl_ms=500)
+    cluster.run(200)
+    groups = [node.replicas.raft_group(cluster.group_of(KEY, "brief")) for node in cluster.nodes.values()]
+    before = [group.state.log_time for group in groups]
+    cluster.cut = set(cluster.names)
+    cluster.run(1_000)
+    assert [group.state.log_time for group in groups] == before

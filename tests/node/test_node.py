@@ -246,7 +246,7 @@ def test_acks_leader_answers_when_the_leader_alone_has_it(cluster: SteppedCluste
     assert isinstance(answer, Written) and answer.receipt.on_disk == 1
 
 
-@pytest.mark.detects("wiped-is-noticed")
+@pytest.mark.detects("wiped-is-noticed", "lost-disk-is-noticed")
 def test_a_node_that_lost_its_disk_recovers_before_it_votes(cluster: SteppedCluster) -> None:
     for number in range(20):
         cluster.answer("n1", cluster.put(b"key%d" % number, b"v"))

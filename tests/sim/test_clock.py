@@ -2,6 +2,7 @@
 
 import doctest
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -45,3 +46,10 @@ def test_when_returns_the_first_instant_at_which_the_clock_shows_that_time(
     assert at >= now
     assert clock.monotonic(at) >= wanted
     assert at == now or clock.monotonic(at - 1) < wanted
+
+
+@pytest.mark.detects("leases-count-suspension", "clock-after-inbox")
+def test_a_process_reads_the_present_time_also_after_a_suspension() -> None:
+    clock = SimClock()
+    clock.suspended(500_000)
+    assert [clock.instant(ms * 1_000).monotonic for ms in range(1_000, 1_020)] == list(range(1_000, 1_020))

@@ -92,6 +92,7 @@ def test_a_group_that_may_be_older_than_a_disk_loss_recovers_even_if_newer_chang
     assert replica.raft.voter_status is VoterStatus.VOTER
 
 
+@pytest.mark.detects("opening-is-written")
 def test_a_replica_with_a_damaged_hard_state_drops_its_log_and_records_that_it_must_recover() -> None:
     cluster = SteppedCluster(single_groups=True)
     cluster.run(FOUNDED_MS)

@@ -98,6 +98,7 @@ def many(nodes: SteppedCluster, count: int) -> list[Command]:
     return [Command(begin + i, Kind.PUT.value, key, b"v") for i, key in enumerate(keys)]
 
 
+@pytest.mark.detects("empty-slices-end")
 def test_many_rows_are_written_before_their_interval_is_over_and_in_slices() -> None:
     alone = SlowDisks(1, storage=StorageConfig(flush_interval_ms=60_000, flush_rows_max=50, flush_slice_rows=10))
     alone.run(FOUNDED_MS)

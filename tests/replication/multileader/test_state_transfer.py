@@ -285,3 +285,33 @@ def test_no_transfer_begins_for_writes_that_only_a_leader_has_that_is_catching_u
     cluster.heal()
     cluster.run(5_000)
     assert same_rows(cluster) and len(cluster.tables[N2].rows) == 3
+
+
+@pytest.mark.detects("deletes-stay")
+def test_a_transfer_removes_a_value_that_was_replaced_meanwhile() -> None:
+    cluster = MultileaderCluster(log_bytes_max=100)
+    cluster.write(N1, b"k", b"old")
+    cluster.run(500)
+    cluster.cut_off(N3)
+    for turn in range(20):
+        cluster.write(N2, b"k", b"%d" % turn, cluster.tables[N2].known(b"k").context)
+    cluster.run(500)
+    cluster.flush(N1)
+    cluster.flush(N2)
+    cluster.heal()
+    cluster.run(5_000)
+    assert cluster.tables[N3].known(b"k").values == [b"19"]
+
+
+@pytest.mark.detects("applied-once")
+def test_a_commit_that_arrives_twice_does_not_restore_a_replaced_value() -> None:
+    cluster = MultileaderCluster()
+    cluster.run(500)
+    cluster.write(N1, b"k", b"old")
+    cluster.sync(N1)
+    repeated = list(cluster.in_flight)
+    cluster.settle()
+    cluster.write(N2, b"k", b"new", cluster.tables[N2].known(b"k").context)
+    cluster.in_flight += repeated
+    cluster.settle()
+    assert cluster.tables[N2].known(b"k").values == [b"new"]

@@ -88,7 +88,7 @@ def test_a_refusal_from_a_later_term_ends_a_campaign() -> None:
     assert cluster["n1"].hard_state == HardState(Term(7), None) and str(cluster["n1"].role.value) == "follower"
 
 
-@pytest.mark.detects("vote-after-disk", "vote-for-longer-logs")
+@pytest.mark.detects("vote-after-disk")
 def test_a_denied_request_does_not_reset_the_election_timer() -> None:
     """Otherwise a candidate that cannot win would keep the others from campaigning."""
     cluster = RaftCluster(watch=RaftInvariants())

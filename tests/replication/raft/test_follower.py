@@ -17,7 +17,6 @@ def led_by_n1() -> RaftCluster:
     return cluster
 
 
-@pytest.mark.detects("voters-are-loyal")
 def test_a_follower_knows_how_fresh_it_is_by_its_own_clock() -> None:
     cluster = led_by_n1()
     cluster.nodes[N2].clock_offset += 1_000_000  # its clock is unrelated to those of others

@@ -38,6 +38,7 @@ def cut_off_with_an_entry() -> tuple[RaftCluster, Millis]:
     return cluster, cluster.clock(cluster.nodes[N1])
 
 
+@pytest.mark.detects("recovering-does-not-count")
 def test_a_recovering_replica_does_not_count_for_commits() -> None:
     cluster, now = cut_off_with_an_entry()
     acknowledge(cluster, "n2", 2, now, recovering=True)
@@ -143,3 +144,14 @@ def test_a_pause_ends_the_lease() -> None:
     cluster.now += 10_000  # no step ran, and the next event is a read
     cluster.read("n1", 1)
     assert cluster.nodes[N1].answered == []
+
+
+@pytest.mark.detects("lease-from-speaking")
+def test_a_late_reply_to_a_heartbeat_gives_no_lease() -> None:
+    cluster, sent_at = cut_off_with_an_entry()
+    cluster.now += cluster.settings.lease_ms + 1
+    now = cluster.clock(cluster.nodes[N1])
+    beat(cluster, "n2", sent_at)
+    assert not cluster["n1"].has_lease(now)
+    beat(cluster, "n2", now)
+    assert cluster["n1"].has_lease(now)

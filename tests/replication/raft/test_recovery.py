@@ -56,7 +56,6 @@ def know_the_terms(cluster: RaftCluster, *terms: int) -> Effects:
     return effects
 
 
-@pytest.mark.detects("recovering-does-not-count")
 def test_a_wiped_replica_recovers_by_itself() -> None:
     cluster = wiped()
     cluster.run(1_500)
@@ -73,7 +72,6 @@ def test_a_wiped_replica_recovers_with_a_snapshot() -> None:
     assert cluster["n3"].voter_status is VoterStatus.VOTER and cluster["n3"].log_start.index == 2
 
 
-@pytest.mark.detects("recovery-asks-terms")
 def test_a_wiped_replica_recovers_while_the_group_is_quiesced() -> None:
     laws = RaftInvariants()
     cluster = RaftCluster(watch=laws)
@@ -147,6 +145,7 @@ def test_the_own_term_counts_too() -> None:
     assert know_the_terms(cluster, 4, 7).hard_state == HardState(Term(9), VOTE_USED)
 
 
+@pytest.mark.detects("recovery-asks-terms")
 def test_all_other_replicas_must_have_reported_their_terms() -> None:
     cluster = wiped(5)
     for peer in ("n1", "n2", "n4", "n4"):

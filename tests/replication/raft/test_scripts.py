@@ -15,6 +15,8 @@ from tests.support import golden
     "reads-ask-anew",
     "reads-after-own-entry",
     "loyal-after-restart",
+    "voters-are-loyal",
+    "vote-for-longer-logs",
 )
 def test_script(path: Path) -> None:
     assert golden.played(path) == path.read_text(encoding="utf-8"), "rewrite it and read the difference"

@@ -69,6 +69,9 @@ class SteppedCluster:
         self.behind: dict[NodeId, str] = {}
         """Nodes whose disks were detected as rolled back, with their messages."""
         self.cut: set[NodeId] = set()
+        self.stalled_disks: set[NodeId] = set()
+        """Nodes whose log writes never complete."""
+        self.wall_offset = 0
         self.handles = 0
         self.sequence = 0
         self.nodes: dict[NodeId, Node] = {}
@@ -76,7 +79,7 @@ class SteppedCluster:
             self.start(name)
 
     def instant(self) -> Instant:
-        return Instant(Millis(self.now), Millis(WALL + self.now))
+        return Instant(Millis(self.now), Millis(WALL + self.now + self.wall_offset))
 
     def start(self, name: NodeId) -> None:
         self.boots += 1
@@ -136,7 +139,7 @@ class SteppedCluster:
         self.format_levels[name] = max(self.format_levels[name], effects.level)
         for peer, messages in effects.send.items():
             self._send(name, peer, messages)
-        if effects.batch is not None:
+        if effects.batch is not None and name not in self.stalled_disks:
             self.engines[name].commit(effects.batch)
             self.inbox.append((name, Persisted(effects.ticket)))
         if effects.rows is not None:

@@ -444,3 +444,12 @@ def test_a_cut_of_the_source_keeps_the_archive_that_the_target_got_with_a_snapsh
     cluster.run(100)
     assert cluster.leader_of(KEY) == "n4"
     assert changes(cluster, cursor)[0] == [b"last"]
+
+
+@pytest.mark.detects("adoption-moves-the-clock")
+def test_stamps_rise_although_the_clock_of_the_target_is_behind(cluster):
+    cluster.wall_offset = 400
+    last = write(cluster, cluster.put(KEY, b"last")).receipt
+    cluster.wall_offset = -10_000
+    hand_over(cluster)
+    assert write(cluster, cluster.put(KEY, b"after")).receipt.stamp > last.stamp

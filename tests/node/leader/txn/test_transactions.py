@@ -164,7 +164,6 @@ def test_a_snapshot_shows_all_of_a_transaction_or_nothing_of_it(bank: Bank) -> N
 
 
 @pytest.mark.parametrize("first", ["the same", "another"])
-@pytest.mark.detects("anchor-decides")
 def test_a_transaction_begun_after_a_commit_sees_it_although_its_stamp_is_ahead_of_the_clock(
     bank: Bank, first: str
 ) -> None:
@@ -398,3 +397,49 @@ def test_a_leader_that_comes_back_does_not_count_on_an_entry_that_was_lost_meanw
     cluster.run(500)
     assert cluster.leader_of(bank.a) == leader
     assert isinstance(cluster.answer(leader, snapshot, ms=500), Found)
+
+
+@pytest.mark.detects("transactions-once")
+def test_a_repeated_commit_gets_its_first_result_and_undoes_no_later_write(bank: Bank) -> None:
+    shares = bank.share({}, {bank.a: b"1"}), bank.share({}, {bank.b: b"2"})
+    first = bank.commit(*shares)
+    bank.cluster.run(2_000)
+    bank.commit(bank.share({}, {bank.a: b"later"}))
+    assert bank.commit(*shares) == first
+    assert bank.read(bank.a)[1] == b"later"
+
+
+@pytest.mark.detects("anchor-decides")
+def test_a_conflict_at_the_anchor_aborts_the_prepared_participants(bank: Bank) -> None:
+    outdated = bank.share({bank.a: 1}, {bank.a: b"1"})
+    assert bank.commit(outdated, bank.share({}, {bank.b: b"2"})).status == Status.CONFLICT
+    assert bank.read(bank.b)[1] == b"100"
+
+
+@pytest.mark.detects("reads-are-held")
+def test_a_key_that_a_prepared_transaction_has_read_is_not_written(bank: Bank) -> None:
+    cluster = bank.cluster
+    bank.send_share(replace(bank.share({bank.a: bank.read(bank.a)[0]}, {}), anchor=cluster.group_of(bank.b)))
+    handle = cluster.request(cluster.leader_of(bank.a), cluster.put(bank.a, b"1"))
+    cluster.run(100)
+    assert handle not in cluster.answers
+
+
+@pytest.mark.detects("reads-wait-for-verdicts")
+def test_a_read_waits_for_the_decision_of_a_prepared_write(bank: Bank) -> None:
+    cluster = bank.cluster
+    bank.send_share(replace(bank.share({}, {bank.a: b"1"}), anchor=cluster.group_of(bank.b)))
+    handle = cluster.request(cluster.leader_of(bank.a), ReadRequest(cluster.group_of(bank.a), [bank.a]))
+    cluster.run(100)
+    assert handle not in cluster.answers
+    cluster.run(DECISION_TIMEOUT_MS + 1_000)
+    assert isinstance(cluster.answers[handle], Found)
+
+
+@pytest.mark.detects("inquiries-decide")
+def test_the_anchor_refuses_a_share_after_it_has_told_a_participant_to_abort(bank: Bank) -> None:
+    late = bank.share({}, {bank.a: b"1"})
+    prepared = replace(bank.share({}, {bank.b: b"2"}), sequence=late.sequence, anchor=bank.cluster.group_of(bank.a))
+    bank.send_share(prepared)
+    bank.cluster.run(DECISION_TIMEOUT_MS + 1_000)
+    assert bank.commit(late).status == Status.ABORTED

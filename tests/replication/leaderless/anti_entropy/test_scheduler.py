@@ -156,7 +156,6 @@ BAD_ANSWERS = [
 
 
 @pytest.mark.parametrize(("nth", "bad", "failed"), BAD_ANSWERS)
-@pytest.mark.detects("repairs-are-read-late")
 def test_an_invalid_response_does_no_harm(nth: int, bad: TreesCompared | HashesFetched | Pulled, failed: str) -> None:
     """The nth response is replaced: the exchange fails or continues, and the next one repairs everything."""
     cluster = filled(10)
@@ -354,6 +353,7 @@ def test_a_repeated_repair_has_the_present_tag_and_no_record_that_was_removed():
     assert list(theirs.records) == [key(1)] and not cluster.exchangers[N1].counts.given_up
 
 
+@pytest.mark.detects("repairs-are-read-late")
 def test_a_record_that_is_removed_while_the_batch_before_it_is_sent_is_not_sent():
     cluster = ExchangeCluster(batch_bytes=1)
     cluster.fill([N1], {key(number): versions_of(1, number + 1) for number in range(2)})
