@@ -14,7 +14,7 @@ COMMANDS = {
     "check": ("chaos.checkers.command", "check", "Check a recorded history."),
     "demo": ("chaos.demo.command", "demo", "Show faults on five real nodes, in all three modes."),
     "export": ("chaos.writers.command", "export", "Convert a history for other checkers."),
-    "corpus": ("chaos.campaigns.corpus", "corpus", "Run every seed that has ever failed."),
+    "corpus": ("chaos.campaigns.corpus", "corpus", "Run failed seeds that have no test yet."),
     "live": ("chaos.runner.command", "live", "Inject faults into real nodes under load."),
     "mutants": ("chaos.mutations.command", "mutants", "Break safety rules, and see which checks fail."),
     "report": ("chaos.reporting.command", "report", "Write an HTML report of a recorded run."),

@@ -19,6 +19,7 @@ from chaos.campaigns.corpus import CORPUS, KnownSeed, add_seed, read_corpus
 from chaos.campaigns.jobs import Job, JobResult, Live, Seed, ShrinkJob
 from chaos.campaigns.totals import Bug, CampaignTotals, add_to_file, claim_number
 from chaos.campaigns.workers import Workers
+from chaos.mixed_versions.revisions import available_releases
 from chaos.simulation.command import SECONDS_DEFAULT
 from chaos.simulation.run import DRAW_FUNCTIONS
 from chaos.workloads.registry import WORKLOADS
@@ -33,6 +34,8 @@ LIVE_OVERHEAD_S = 30
 NEMESES = ("kill,partition", "all", "pairs", "pause,transfer", "stop,isolate-leader")
 CHANGES = ("members", "move", "members,move")
 """One of these is added to the nemesis of each live run."""
+MIXED_ROUNDS = 5
+"""In one of this many rounds of live runs, some nodes run a release."""
 SHRINK_RUNS = 150
 
 
@@ -108,8 +111,12 @@ class Campaign:
         rng = Random(f"campaign {number}")
         nemesis = f"{rng.choice(NEMESES)},{rng.choice(CHANGES)}" + (",hand-over" if mode == LEADER else "")
         nemesis += rng.choice(("", ",small-limits"))
+        previous = ""
+        if round_number % MIXED_ROUNDS == 1 and (releases := available_releases()):
+            previous = releases[round_number // MIXED_ROUNDS % len(releases)]
+            nemesis = "kill,stop,partition"  # each restart changes the version
         workload = workloads[round_number % len(workloads)]
-        return Live(mode, workload, nemesis, FIRST_SEED + number, self.plan.live_seconds, self.plan.folder)
+        return Live(mode, workload, nemesis, FIRST_SEED + number, self.plan.live_seconds, self.plan.folder, previous)
 
     def on_done(self, job: Job, outcome: JobResult) -> None:
         """Count the outcome of a job, and report what is wrong."""

@@ -1,8 +1,7 @@
-"""The corpus: seeds that find the faults of earlier revisions, and the commits that fixed these.
+"""The corpus: seeds that have failed, and that no scripted test has replaced yet. `python -m chaos corpus` runs them.
 
-`python -m chaos corpus` runs them. A seed stands for the same run only while clients and faults are drawn in the same
-way. Therefore a fault is also kept as a rule of `chaos/mutations`: with the rule broken the fault is back, and the seed
-must find it. When it no longer does, `python -m chaos mutants RULE` finds another seed.
+Any change of the code changes what a seed does, so a seed soon stops reaching its bug. It leaves the corpus when the
+bug has a scripted test.
 
 Exit status: 0 if all pass, 1 if one fails. The last line begins with `valid` or `invalid`.
 """
@@ -17,9 +16,8 @@ from pathlib import Path
 import click
 import msgspec
 
-from chaos.mutations.rules import RULES
-from chaos.simulation.command import SECONDS_DEFAULT, reports, run_guarded
-from chaos.simulation.run import Report
+from chaos.simulation.command import SECONDS_DEFAULT, reports
+from chaos.simulation.run import DRAW_FUNCTIONS, Report
 from kvstore.core.errors import ConfigError
 
 REQUIRED_FIELDS = ("mode", "seed", "found", "what")
@@ -35,11 +33,7 @@ class KnownSeed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     what: str
     fixed_in: str = ""
     """The commit that fixed it; empty while it still fails."""
-    rule: str = ""
-    """The rule whose violation is the fault; empty until there is one."""
     seconds: int = SECONDS_DEFAULT
-    quick: bool = False
-    """Whether the test suite runs it; there is no time for all of them."""
 
     @property
     def parameters(self) -> tuple[str, int, int]:
@@ -70,12 +64,6 @@ def add_seed(kept: KnownSeed, path: Path = CORPUS) -> bool:
     return True
 
 
-def reproduces(kept: KnownSeed) -> bool:
-    """Return whether the seed finds the fault when the rule is broken."""
-    with RULES[kept.rule].broken():
-        return not run_guarded(kept.seed, kept.seconds, kept.mode).valid
-
-
 def run_seeds(kept: Iterable[KnownSeed], processes: int = 1) -> Iterator[tuple[KnownSeed, Report]]:
     """Run the seeds, and yield each with its report. Seeds of one mode run together."""
     for (mode, seconds), group in groupby(kept, lambda each: (each.mode, each.seconds)):
@@ -93,15 +81,11 @@ def _value(value: object) -> str:
     "--processes", type=click.IntRange(1), default=1, show_default=True, help="Number of seeds run in parallel."
 )
 def corpus(mode: str | None, processes: int) -> None:
-    """Run every seed that once failed, and check that it would find its fault again."""
+    """Run the seeds that have failed and have no scripted test yet."""
+    if mode is not None and mode not in DRAW_FUNCTIONS:
+        raise click.BadParameter(f"there is no mode {mode}; modes: {', '.join(DRAW_FUNCTIONS)}")
     kept = [each for each in read_corpus() if mode in (None, each.mode)]
-    if not kept:
-        raise click.BadParameter(f"the corpus has no seeds of mode {mode}")
     failed = 0
-    for each in kept:
-        if each.rule and not reproduces(each):
-            failed += 1
-            click.echo(f"{each.mode} {each.seed} no longer finds its fault, the violation of {each.rule}")
     for each, report in run_seeds(kept, processes):
         if not report.valid:
             failed += 1
@@ -109,6 +93,8 @@ def corpus(mode: str | None, processes: int) -> None:
             click.echo(f"  once: {each.what}")
     if failed:
         click.echo(f"invalid: {failed} failures on {len(kept)} seeds")
+    elif not kept:
+        click.echo("valid: no seed is waiting for a scripted test")
     else:
         click.echo(f"valid: all {len(kept)} seeds that once failed pass")
     sys.exit(1 if failed else 0)

@@ -108,12 +108,16 @@ class Live:
     seconds: int
     folder: Path
     """Receives the recording if a guarantee was violated."""
+    previous: str = ""
+    """The release that some of the nodes run."""
 
     def __str__(self) -> str:
         return f"live {self.mode} {self.workload} seed {self.seed}"
 
     def apply(self) -> JobResult:
         options = {"mode": self.mode, "workload": self.workload, "nemesis": self.nemesis, "seconds": self.seconds}
+        if self.previous:
+            options["previous"] = self.previous
         arguments = [word for name, value in options.items() for word in (f"--{name}", str(value))]
         command = " ".join(("kvstore chaos live", *arguments, f"--seed {self.seed}"))
         began = time.monotonic()

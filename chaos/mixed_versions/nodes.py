@@ -7,11 +7,13 @@ clients.
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from random import Random
 from typing import Any, cast
 
-from chaos.mixed_versions.package import Package, Unknown
+import msgspec
+
+from chaos.mixed_versions.package import Package, Unknown, attribute
 from kvstore.core.ids import Instant, NodeId
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import (
@@ -27,7 +29,6 @@ from kvstore.node.effects import (
 )
 from kvstore.node.members.identity import Identity
 from kvstore.node.node import Node
-from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.messages import Answer
 from kvstore.placement.ring import Ring
 from kvstore.sim.machine import Machine
@@ -40,6 +41,8 @@ from kvstore.wire.rings import decode_ring
 _JOURNAL_TABLES = frozenset((HARD_STATE, LOG, POSITION, *CONFLICT_TABLES))
 """Earlier versions recognize log writes by their tables."""
 _COPIED_FIELDS = ("ticket", "rows_ticket", "wake_at", "ring_changed", "failure")
+_LATER_FIELDS = ("level", "removal", "rollback_proof")
+"""Fields of effects that the first revisions lack."""
 
 
 class OtherNode:
@@ -56,16 +59,17 @@ class OtherNode:
             self.identity = package.find("kvstore.node.members.identity.Identity")(
                 identity.me, identity.incarnation, identity.boot, identity.members, identity.place
             )
+            if hasattr(self.identity, "member_list"):
+                self.identity.member_list = carried(identity.member_list)
             self._node = package.node.Node(carried(config), self.identity, engine, carried(now), rng)
 
     def __getattr__(self, name: str) -> Any:
         """Return attributes that need no translation: numbers, names and booleans are the same in both packages."""
-        return getattr(self._node, self._package.member(Node, name))
+        return attribute(self._node, name)
 
     @property
     def replicas(self) -> "OtherReplicas":
-        name = "replicas" if hasattr(self._node, "replicas") else "groups"  # the releases call them `groups`
-        return OtherReplicas(self._package, getattr(self._node, name))
+        return OtherReplicas(attribute(self._node, "replicas"))
 
     @property
     def ring(self) -> Ring | None:
@@ -87,8 +91,11 @@ class OtherNode:
             answers = [(handle, frames.encode_frame([(NODE_LEVEL, reply(1, one))])) for handle, one in theirs.replies]
         effects = Effects()
         for name in _COPIED_FIELDS:
-            setattr(effects, name, getattr(theirs, package.member(Effects, name)))
-        effects.founding = None if theirs.founding is None else ClusterFormation(theirs.founding.members)
+            setattr(effects, name, attribute(theirs, name))
+        for name in _LATER_FIELDS:
+            with suppress(AttributeError):
+                setattr(effects, name, attribute(theirs, name))
+        effects.founding = msgspec.convert(msgspec.to_builtins(theirs.founding), ClusterFormation | None)
         effects.send = {peer: _decode(data) for peer, data in sent.items()}
         effects.batch, effects.rows = _copy_batch(theirs.batch), _copy_batch(theirs.rows)
         effects.replies = [(handle, _decode_answer(data)) for handle, data in answers]
@@ -103,8 +110,9 @@ class OtherNode:
             for message in package.frames.decode_messages(frame)
         ]
         match event:
-            case FrameArrived(sender, incarnation):
-                yield package.effects.FrameArrived(sender, incarnation, messages)
+            case FrameArrived():
+                empty = package.convert(msgspec.structs.replace(event, messages=[]))
+                yield msgspec.structs.replace(empty, messages=messages)
             case ClientRequest(handle, _, deadline):
                 yield package.find("kvstore.node.effects.ClientRequest")(handle, messages[0][1].request, deadline)
             case _:
@@ -117,11 +125,11 @@ class OtherNode:
 class OtherReplicas:
     """The replicas of a node of the other package, under today's names."""
 
-    def __init__(self, package: Package, replicas: Any) -> None:
-        self._package, self._replicas = package, replicas
+    def __init__(self, replicas: object) -> None:
+        self._replicas = replicas
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._replicas, self._package.member(Replicas, name))
+        return attribute(self._replicas, name)
 
 
 def _encode_event(event: Event) -> bytes:
@@ -149,7 +157,10 @@ def _copy_batch(theirs: Any) -> DiskBatch | None:
         return None
     ours = DiskBatch(urgent=theirs.urgent)
     ours.operations, ours.size_bytes = theirs.operations, theirs.size_bytes
-    ours.log_writes = sum(key[:1] in _JOURNAL_TABLES for key, _, _ in ours.operations)
+    if hasattr(theirs, "log_writes"):
+        ours.log_writes = theirs.log_writes
+    else:
+        ours.log_writes = sum(key[:1] in _JOURNAL_TABLES for key, _, _ in ours.operations)
     return ours
 
 

@@ -4,10 +4,9 @@ Python finds modules by name in `sys.modules`, and protobuf finds messages by na
 package runs, its modules replace the current ones there, including those it imports late; its messages have a pool of
 their own. Neither package can use the other's objects: they cross as bytes, or are rebuilt by `convert`.
 
-`renamed.json` maps each former dotted name of a module, class or member to today's one.
+Definitions are found by name, so today's code may move within its layer. A new name needs a line in `FORMER_NAMES`.
 """
 
-import json
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -24,6 +23,17 @@ from google.protobuf import descriptor_pool
 from chaos.mixed_versions.revisions import checkout
 
 NAME = "kvstore"
+FORMER_NAMES: Final = {
+    "ClientRequest": "Asked",
+    "OfflineLeaderConnected": "OutsideUp",
+    "OfflineLeaderDisconnected": "OutsideDown",
+    "OfflineLeaderMessages": "OutsideHeard",
+    "encode_ring": "ring_to",
+    "raft_group": "raft_host",
+    "replicas": "groups",
+    "rollback_proof": "behind",
+}
+"""What a release calls the classes, functions and attributes that the simulator uses, by today's name."""
 
 
 class Unknown(Exception):
@@ -35,9 +45,8 @@ class Package:
 
     def __init__(self, tree: Path) -> None:
         self._tree = str(tree)
-        self._has_former_names = has_former_names(tree)
         self._modules: dict[str, ModuleType] = {}
-        self._found: dict[tuple[str, str], Any] = {}
+        self._found: dict[str, Any] = {}
         with self._own_messages(), self.active():
             self.node: Any = import_module("kvstore.node.node")
             self.effects: Any = import_module("kvstore.node.effects")
@@ -71,19 +80,12 @@ class Package:
 
     def find(self, name: str) -> Any:
         """Return the class or function that has this dotted name today. Works only inside `active`. Raise Unknown."""
-        name = name.replace(".config.sections.", ".config.")  # every revision has the tables there
-        module, _, kind = (former_name(name) if self._has_former_names else name).rpartition(".")
-        if (module, kind) not in self._found:
-            self._found[module, kind] = _find_definition(module, kind)
-        if (found := self._found[module, kind]) is None:
+        if name not in self._found:
+            module, _, kind = name.rpartition(".")
+            self._found[name] = _find_definition(module, FORMER_NAMES.get(kind, kind)) or _find_definition(module, kind)
+        if self._found[name] is None:
             raise Unknown(name)
-        return found
-
-    def member(self, kind: type, name: str) -> str:
-        """Return the name that a member of a current class has in this package."""
-        if not self._has_former_names:
-            return name
-        return former_name(f"{kind.__module__}.{kind.__qualname__}.{name}").rpartition(".")[2]
+        return self._found[name]
 
     def convert(self, value: Any) -> Any:
         """Rebuild a value with the classes of this package, without the fields that it does not have. Works only inside
@@ -108,10 +110,7 @@ class Package:
                 known = {field.name for field in fields(self._class_of(value))}
             case _:
                 return value
-        renamed = {self.member(type(value), name): name for name in names}
-        return self._class_of(value)(
-            **{t: self.convert(getattr(value, ours)) for t, ours in renamed.items() if t in known}
-        )
+        return self._class_of(value)(**{name: self.convert(getattr(value, name)) for name in names if name in known})
 
     def _class_of(self, value: object) -> Any:
         """Return the class of this package that corresponds to the value's class."""
@@ -141,19 +140,8 @@ def _remove_modules() -> dict[str, ModuleType]:
     return {name: sys.modules.pop(name) for name in names}
 
 
-_TODAY: Final[dict[str, str]] = json.loads(Path(__file__).with_name("renamed.json").read_text(encoding="utf-8"))
-_FORMER: Final = {today: former for former, today in _TODAY.items()}
-_RENAMED_MODULE: Final = Path("kvstore", "node", "step_output.py")
-
-
-def has_former_names(tree: Path) -> bool:
-    """Return whether the revision checked out in this folder is older than the renaming."""
-    return not (tree / _RENAMED_MODULE).exists()
-
-
-def former_name(name: str) -> str:
-    """Return the former dotted name of a module, class or member; the name itself if it did not change."""
-    if name in _FORMER:
-        return _FORMER[name]
-    owner, _, last = name.rpartition(".")
-    return f"{former_name(owner)}.{last}" if owner else last
+def attribute(theirs: object, name: str) -> Any:
+    """Return the attribute of another package's object that has this name today. Raise AttributeError."""
+    if not hasattr(theirs, name):
+        name = FORMER_NAMES.get(name, name)
+    return getattr(theirs, name)

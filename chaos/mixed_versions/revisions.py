@@ -6,12 +6,14 @@ import sys
 import tarfile
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kvstore.core.errors import ConfigError
 
 ROOT = Path(__file__).parents[2]
+RELEASES = ("2c0d979", "57729df9")
+"""The revisions whose nodes must run beside the current ones."""
 
 
 @contextmanager
@@ -22,6 +24,16 @@ def checkout(revision: str) -> Iterator[Path]:
         with tarfile.open(fileobj=io.BytesIO(archive)) as files:
             extract(files, Path(folder))
         yield Path(folder)
+
+
+def available_releases() -> list[str]:
+    """Return the releases that git has. An installed package or a shallow clone has none."""
+    found = []
+    for release in RELEASES:
+        with suppress(ConfigError):
+            _archive(release)
+            found.append(release)
+    return found
 
 
 def extract(files: tarfile.TarFile, folder: Path) -> None:

@@ -5,13 +5,14 @@ import signal
 import subprocess
 import sys
 import time
+from datetime import date
 from pathlib import Path
 
 from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.campaigns.campaign import FIRST_SEED, Campaign, CampaignPlan
-from chaos.campaigns.corpus import read_corpus
+from chaos.campaigns.corpus import KnownSeed, add_seed, read_corpus
 from chaos.campaigns.jobs import JobResult, Live, Seed, ShrinkJob
 from chaos.campaigns.totals import CampaignTotals, add_to_file, read_totals
 from chaos.simulation.run import DRAW_FUNCTIONS
@@ -20,9 +21,11 @@ from chaos.workloads.workload import MODES
 
 def test_corpus_seeds_run_first_and_new_seeds_continue_the_last_campaign(tmp_path: Path) -> None:
     add_to_file(tmp_path / "totals", CampaignTotals(seeds={"leader": 5}))
-    campaign = Campaign(CampaignPlan(seconds=600, processes=1, file=tmp_path / "totals"), print)
-    for kept in read_corpus():
-        assert campaign.next_job(600) == Seed(kept.mode, kept.seed, kept.seconds, is_new=False)
+    corpus = tmp_path / "corpus.toml"
+    corpus.touch()
+    add_seed(KnownSeed("crdt", 7, date(2026, 12, 17), "lost", seconds=5), corpus)
+    campaign = Campaign(CampaignPlan(seconds=600, processes=1, file=tmp_path / "totals", corpus=corpus), print)
+    assert campaign.next_job(600) == Seed("crdt", 7, 5, is_new=False)
     live, *seeds = (campaign.next_job(600) for _ in range(len(DRAW_FUNCTIONS) + 1))
     assert isinstance(live, Live)
     assert {(job.mode, job.seed) for job in seeds} >= {("leader", FIRST_SEED + 5), ("leaderless", FIRST_SEED)}
@@ -33,6 +36,15 @@ def test_campaigns_at_the_same_time_repeat_no_job(tmp_path: Path) -> None:
     jobs = [campaign.next_job(600) for _ in range(60) for campaign in campaigns]
     new = [job for job in jobs if isinstance(job, Live) or job.is_new]
     assert len(set(new)) == len(new) == len(jobs) - 2 * len(read_corpus())
+
+
+def test_live_runs_mix_each_release_into_each_mode(tmp_path, monkeypatch):
+    monkeypatch.setattr("chaos.campaigns.campaign.available_releases", lambda: ["first", "second"])
+    campaign = Campaign(CampaignPlan(seconds=60, processes=1, file=tmp_path / "totals", include_seeds=False), print)
+    jobs = [campaign.next_job(600) for _ in range(30)]
+    assert {(job.mode, job.previous) for job in jobs} == {
+        (mode, previous) for mode in MODES for previous in ("", "first", "second")
+    }
 
 
 def test_a_live_run_begins_only_if_there_is_time_for_it(tmp_path: Path) -> None:

@@ -7,28 +7,20 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.__main__ import main
-from chaos.campaigns.corpus import KnownSeed, add_seed, read_corpus, reproduces
-from chaos.simulation.command import run_guarded
+from chaos.campaigns.corpus import KnownSeed, add_seed, read_corpus
 from chaos.simulation.run import DRAW_FUNCTIONS
 from kvstore.core.errors import ConfigError
 
 KEPT = read_corpus()
 
 
-@pytest.mark.parametrize("kept", [kept for kept in KEPT if kept.quick], ids=lambda kept: f"{kept.mode}-{kept.seed}")
-def test_a_corpus_seed_passes(kept: KnownSeed) -> None:
-    report = run_guarded(kept.seed, kept.seconds, kept.mode)
-    assert report.valid, f"{report.message}\nonce: {kept.what}"
-
-
-@pytest.mark.parametrize("kept", [kept for kept in KEPT if kept.quick and kept.rule], ids=lambda kept: kept.rule)
-@pytest.mark.heavy
-def test_a_seed_would_find_its_fault_again(kept: KnownSeed) -> None:
-    assert reproduces(kept)
+def test_the_seeds_of_the_corpus_pass() -> None:
+    result = CliRunner().invoke(main, ["corpus"])
+    assert result.exit_code == 0 and result.output.startswith("valid"), result.output
 
 
 def test_every_seed_has_a_known_mode_and_is_listed_once() -> None:
-    assert len({kept.parameters for kept in KEPT}) == len(KEPT) > 0
+    assert len({kept.parameters for kept in KEPT}) == len(KEPT)
     assert {kept.mode for kept in KEPT} <= set(DRAW_FUNCTIONS)
 
 
@@ -36,7 +28,7 @@ def test_a_seed_is_added_once(tmp_path: Path) -> None:
     file = tmp_path / "corpus.toml"
     file.write_text("# a line for people\n")
     first = KnownSeed("leader", 7, date(2026, 12, 17), 'it said "no"')
-    second = KnownSeed("crdt", 8, date(2026, 12, 18), "lost", fixed_in="abc", seconds=5, quick=True)
+    second = KnownSeed("crdt", 8, date(2026, 12, 18), "lost", fixed_in="abc", seconds=5)
     assert add_seed(first, file) and add_seed(second, file) and not add_seed(first, file)
     assert read_corpus(file) == [first, second]
     assert file.read_text().startswith("# a line for people\n")

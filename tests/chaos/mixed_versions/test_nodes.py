@@ -2,25 +2,27 @@
 
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
+from typing import get_args
 
 import pytest
 
 from chaos.mixed_versions.nodes import mixed_nodes
-from chaos.mixed_versions.package import Package
-from chaos.mixed_versions.revisions import checkout
+from chaos.mixed_versions.package import Package, Unknown
+from chaos.mixed_versions.revisions import RELEASES, checkout
 from kvstore.core.errors import ConfigError
+from kvstore.node.effects import Event
 from kvstore.node.node import Node
 from kvstore.testing import SimCluster
 
-EARLIER = "8bd3eba"
 KEYS = [f"key:{i}" for i in range(20)]
 
 
-@pytest.fixture(scope="module")
-def tree() -> Iterator[Path]:
+@pytest.fixture(scope="module", params=RELEASES)
+def tree(request) -> Iterator[Path]:
     try:
-        with checkout(EARLIER) as folder:
+        with checkout(request.param) as folder:
             yield folder
     except ConfigError as error:
         pytest.skip(str(error))
@@ -39,6 +41,16 @@ def test_two_packages_of_one_name(package: Package, tree: Path) -> None:
         assert sys.modules["kvstore.node.node"].Node is package.node.Node
 
 
+def test_every_event_of_the_release_is_found_by_its_present_name(package: Package) -> None:
+    """An event that is not found is taken for a new kind, and withheld from the node."""
+    found = set()
+    with package.active():
+        for kind in get_args(Event):
+            with suppress(Unknown):
+                found.add(package.find(f"{kind.__module__}.{kind.__name__}"))
+    assert found == set(get_args(package.effects.Event))
+
+
 @pytest.mark.parametrize("mode", ["leader", "leaderless", "multileader"])
 def test_nothing_is_lost_while_nodes_change_their_version(package: Package, mode: str) -> None:
     with mixed_nodes(package) as versions, SimCluster(nodes=3, seed=7, mode=mode) as cluster:
@@ -51,3 +63,5 @@ def test_nothing_is_lost_while_nodes_change_their_version(package: Package, mode
                 cluster.start(node)
                 assert db.get_many(KEYS) == dict.fromkeys(KEYS, b"%d" % turn)
         assert versions == {"ours": 5, "other": 4}
+        level = 2 if "level" in package.effects.Effects.__annotations__ else 1
+        assert {machine.format_level for machine in cluster._cluster.machines.values()} == {level}

@@ -6,32 +6,34 @@ import pytest
 
 import kvstore
 from chaos.mixed_versions.processes import MixedCluster, mixed_cluster
+from chaos.mixed_versions.revisions import RELEASES
 from kvstore.core.errors import ConfigError
 from kvstore.local.topology import Topology
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
 
-EARLIER = "8bd3eba"
 MODES = ("leader", "leaderless", "multileader")
 
 
 @pytest.fixture
-def cluster() -> Iterator[MixedCluster]:
+def cluster(release) -> Iterator[MixedCluster]:
     try:
-        with mixed_cluster(EARLIER, Topology.plain(3, "mixed")) as made:
+        with mixed_cluster(release, Topology.plain(3, "mixed")) as made:
             yield made
     except ConfigError as error:
         pytest.skip(str(error))
 
 
-def test_all_modes_are_served_while_a_cluster_is_upgraded_and_back(cluster: MixedCluster) -> None:
+@pytest.mark.parametrize("release", RELEASES)
+def test_all_modes_are_served_while_a_cluster_is_upgraded_and_back(cluster: MixedCluster, release) -> None:
     """In one session: it reads what it wrote, whichever version answers."""
     assert [cluster.is_upgraded(node) for node in cluster.nodes] == [True, False, True]
     with kvstore.Client(cluster.url, timeout=30) as db, db.session() as session:
         for mode in MODES:
             db.create_keyspace(mode, mode=mode)
-        for _ in range(6):  # whichever node gets the call first
-            assert db.hold_level() == ["n2"]
+        if release == "2c0d979":  # its nodes do not know the call
+            for _ in range(6):  # whichever node gets it first
+                assert db.hold_level() == ["n2"]
         written: dict[str, bytes] = {}
         for turn, node in enumerate(cluster.nodes):
             written[f"turn:{turn}"] = b"%d" % turn

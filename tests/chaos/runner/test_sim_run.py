@@ -50,13 +50,13 @@ def test_nodes_of_an_earlier_revision_take_part(tmp_path: Path) -> None:
     schedule_file = tmp_path / "day.toml"
     schedule_file.write_text('seconds = 1\n[[fault]]\nat = 0.2\nuntil = 0.5\ndo = "Crash"\nnodes = ["n1"]\n')
     result = CliRunner().invoke(
-        sim, ["--previous", "8bd3eba", "--nodes", "3", "--seed", "3", "--schedule", str(schedule_file)]
+        sim, ["--previous", "57729df9", "--nodes", "3", "--seed", "3", "--schedule", str(schedule_file)]
     )
     if "git does not have it" in result.output:
         pytest.skip("no git history here")
     assert result.exit_code == 0, result.output
     assert result.output.splitlines()[-1].startswith("valid: ")
-    assert "nodes started 2 times in revision 8bd3eba, 2 times in the current one" in " ".join(result.output.split())
+    assert "nodes started 2 times in revision 57729df9, 2 times in the current one" in " ".join(result.output.split())
 
 
 def test_a_revision_that_is_not_there_is_refused() -> None:

@@ -4,6 +4,7 @@ import pytest
 
 from chaos.checkers.locks import Resource
 from chaos.workloads.lock import LOCK
+from kvstore.core.errors import LockHeld
 from kvstore.testing import SimCluster
 
 
@@ -13,6 +14,7 @@ def test_the_resource_refuses_a_fence_below_the_largest():
     assert [resource.write(fence) for fence in (1, 2, 1, 2)] == [True, True, False, True]
 
 
+@pytest.mark.detects("locks-are-taken-if-absent")
 def test_a_held_lock_is_not_granted_again():
-    with SimCluster(nodes=1) as cluster, cluster.client().lock(LOCK):
-        assert not cluster.client().lock(LOCK).acquire(timeout=0.5)
+    with SimCluster(nodes=1) as cluster, cluster.client().lock(LOCK), pytest.raises(LockHeld):
+        cluster.client().lock(LOCK, timeout=0.5).acquire()
