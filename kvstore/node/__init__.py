@@ -1,32 +1,32 @@
 """Layer 3: one whole node without sockets, as a function `Node.step(now, events) -> Effects`.
 
-The events are frames of peers, requests of clients, completed disk writes, and time. The node hosts a replica of each
-of its groups, with the state that it has applied. One rule connects messages and the disk, and is kept in one place
-(`step_output.py`): a message that depends on a disk write leaves only when the write is on disk.
+The events are frames of peers, requests of clients, completed disk writes, and time. `Node` builds the components and
+calls them in order. A component gets the others that it uses in its constructor, and none imports `node.py`.
 
-    effects.py           events, messages of peers, effects      environment.py      carries out effects; failpoints
-    node.py              the step of a node                      step_output.py      collects its effects
-    requests.py          requests of clients, and answers        request_router.py   which replica or node answers
-    cluster_requests.py  those about members, moves and backups
-    open_requests.py     admission, limits, deadlines            forwards.py         requests that pass between nodes
-    replicas.py          all replicas of the node                replica_factory.py  creates them from their rows
-    replica_lifecycle.py opens and removes them, by the ring     causal_partition.py leaderless and multileader
-    conflict_ledger.py   values that conflicts dropped           liveness.py         heartbeats, peers that are up
-    status.py            status report                           member_tracker.py   peers follow the members
-    config.py            configuration of a node                 config_schema.py    checks of its values
-    config_sections.py   its tables and their settings           readiness.py        replicas that lack their data
-    change_reports.py    progress of moves, for group 0          node_reports.py     sizes and load, for plans
-    address_book.py      addresses after a move, and in a copy
-    ledger_hand_over.py  the ledger of a node that leaves        disaster_recovery.py  groups without a quorum
-    backlog.py           requests that wait for a later step     client_records.py   checks of restores, offline writes
+    effects.py         the events, the messages between nodes, and the effects of a step
+    node.py            the step
+    step_output.py     collects the effects during a step
+    peer_frames.py     handles what arrives from other nodes
+    heartbeat_work.py  the periodic work
+    disk_writes.py     submits the writes of a step, and reports their completion to the replicas
+    pending_writes.py  holds a message back until the write that it depends on is on disk
+    environment.py     the interface through which the server and the simulator carry out effects
+    failpoints.py      the moments at which a test can stop a node
 
-    leader/       partitions in leader mode, transactions
-    leaderless/   partitions in leaderless mode, hints
+    config/       the configuration and its checks
+    requests/     admits, checks, routes and answers requests
+    members/      peers, heartbeats, clocks, and reports to the leader of the metadata group
+    replicas/     opens, finds and removes the replicas of this node
+    metadata/     the metadata group (group 0): nodes, keyspaces, users, moves
+    leader/       partitions in leader mode, and transactions
+    leaderless/   partitions in leaderless mode, and hints
     multileader/  partitions in multileader mode
-    metadata/     group 0: nodes, keyspaces, partitions
+    causal/       what the last two modes share
+    feeds/        change feeds for watches
+    snapshots/    copies of a state for other replicas
+    storage/      flushes, disk space, scrubs, disks that were rolled back
     backup/       pages of backups and restores
-    feeds/        change feeds
-    storage/      flushes, snapshots, scrubs, disks that were rolled back
+    status/       the status report, health and readiness
 
-Start with `effects.py`, then read `node.py` and follow a request from `request_router.py` into its partition.
+Start with `effects.py`, then read `node.py`, and follow a request from `requests/request_router.py` into its partition.
 """

@@ -124,7 +124,7 @@ class Housekeeping:
         replicas: Replicas,
         lifecycle: ReplicaLifecycle,
         clock_guard: ClockGuard,
-        clock_rejections: ClockRefusals,
+        clock_refusals: ClockRefusals,
         disk_space: DiskSpace,
         ledger: ConflictLedger,
         ledger_hand_over: LedgerHandOver,
@@ -135,7 +135,7 @@ class Housekeeping:
         self._replicas = replicas
         self._lifecycle = lifecycle
         self._clock_guard = clock_guard
-        self._clock_rejections = clock_rejections
+        self._clock_refusals = clock_refusals
         self._disk_space = disk_space
         self._ledger = ledger
         self._ledger_hand_over = ledger_hand_over
@@ -144,10 +144,11 @@ class Housekeeping:
 
     def run(self, out: StepOutput) -> None:
         is_full = self._disk_space.is_full or self._disk_space.was_short
+        # Only the clock of a peer can confirm that this one is right.
         is_verified = any(map(self._liveness.is_up, self._liveness.peers)) and not self._clock_guard.is_ahead
         self._lifecycle.reclaim(out, full=is_full, is_clock_verified=is_verified)
         self._disk_space.was_short = False
-        self._clock_rejections.report_lost(out, self._replicas.partition)
+        self._clock_refusals.report_lost(out, self._replicas.partition)
         self._ledger.sweep(out)
         self._ledger_hand_over.on_heartbeat(out)
         self._feeds.on_heartbeat(out, self._replicas.partition)

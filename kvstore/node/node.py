@@ -132,9 +132,11 @@ class Node:
     # ── the step ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def step(self, now: Instant, events: list[Event]) -> Effects:
-        """Handle all events since the last step, in order. The effects have one batch, and one frame for each peer.
+        """Handle all events since the last step. The effects have one batch, and one frame for each peer.
 
-        Most steps have one small event, so a component is called only if it has something to do.
+        A step has five phases: the events in their order, the timers that are due, the proposals of the replicas,
+        background work, and the effects. Most steps have one small event, so a component is called only if it has
+        something to do.
         """
         out = StepOutput(self.liveness.clocks.begin_step(now))
         if self._initial_batch.operations:
@@ -239,7 +241,7 @@ class Node:
         effects = out.effects
         if out.damaged:
             found = dict.fromkeys(f"group {group}: {damage}" for group, damage in out.damaged)
-            self.damage += [damage for damage in found if damage not in self.damage]
+            self.damage.extend(damage for damage in found if damage not in self.damage)
         if self.epoch_waiters.waiting:
             self.epoch_waiters.answer_ready(out, self.replicas.metadata.epoch)
         if self.stored_epoch_waiters.waiting:
@@ -334,7 +336,7 @@ class Node:
         self.write_admission = WriteAdmission(self.me, self.disk_space, self.disk_health, self.quota_meter)
         self.scrubber = Scrubber(self.config.storage, self.engine, now.monotonic, self.identity.boot)
         self.ledger = ConflictLedger(self.config.conflicts, self.engine)
-        self.clock_rejections = ClockRefusals()
+        self.clock_refusals = ClockRefusals()
         self.lost_writes = LostWrites(self.engine)
         self._peer_disks = PeerDisks(self.engine, self.liveness.peers)
         self._position_reports = PositionReports(self.liveness)
@@ -427,7 +429,7 @@ class Node:
             level_raise=self.level_raise,
             transaction_coordinators=self.transaction_coordinators,
             clock_guard=self.clock_guard,
-            clock_rejections=self.clock_rejections,
+            clock_refusals=self.clock_refusals,
             functions=self.functions,
             disk_space=self.disk_space,
             scrubber=self.scrubber,
@@ -449,7 +451,7 @@ class Node:
             redirects=redirects,
             transaction_coordinators=self.transaction_coordinators,
             clock_guard=self.clock_guard,
-            clock_rejections=self.clock_rejections,
+            clock_refusals=self.clock_refusals,
             write_admission=self.write_admission,
             usage=self.usage,
             operations=self.operations,
@@ -548,7 +550,7 @@ class Node:
             replicas=self.replicas,
             lifecycle=self.lifecycle,
             clock_guard=self.clock_guard,
-            clock_rejections=self.clock_rejections,
+            clock_refusals=self.clock_refusals,
             disk_space=self.disk_space,
             ledger=self.ledger,
             ledger_hand_over=self.ledger_hand_over,

@@ -6,7 +6,7 @@ file, key and expected form:
 
     n1.toml: raft.election_timeout_ms_min: expected an integer from 50 to 60000, got "fast"
 
-The tables are defined in `config_sections.py`.
+The tables are defined in `sections.py`, and `schema.py` checks their values.
 """
 
 import tomllib

@@ -122,7 +122,10 @@ def check_value(where: str, value: Any, form: Any) -> None:
 
 def describe_type(form: Any) -> str:
     """Describe a type in words, such as: an integer from 1 to 9."""
-    kind, limits = (get_args(form)[0], get_args(form)[1]) if get_origin(form) is Annotated else (form, Meta())
+    kind = form
+    limits = Meta()
+    if get_origin(form) is Annotated:
+        kind, limits = get_args(form)
     if limits.description:
         return str(limits.description)
     if kind is bool:

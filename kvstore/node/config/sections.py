@@ -1,4 +1,4 @@
-"""The tables of a configuration, one class for each. Import them from `config.py`.
+"""The tables of a configuration, one class for each. Import them from `kvstore.node.config`.
 
 The form of a value is defined once, in the type of its field; the messages are made from it.
 """
@@ -27,7 +27,10 @@ from kvstore.node.config.schema import (
     format_value,
 )
 
-KIB, MIB, GIB, TIB = 1 << 10, 1 << 20, 1 << 30, 1 << 40
+KIB = 1 << 10
+MIB = 1 << 20
+GIB = 1 << 30
+TIB = 1 << 40
 HOUR_MS = 3_600_000
 MEMBERS_MAX = 100
 
@@ -236,7 +239,9 @@ class RaftConfig(Section):
     """
 
     def check_section(self) -> None:
-        low, high, heartbeat = self.election_timeout_ms_min, self.election_timeout_ms_max, self.heartbeat_ms
+        low = self.election_timeout_ms_min
+        high = self.election_timeout_ms_max
+        heartbeat = self.heartbeat_ms
         if high <= low:
             raise ConfigError(
                 f"raft.election_timeout_ms_max: expected more than election_timeout_ms_min ({low}), got {high}"

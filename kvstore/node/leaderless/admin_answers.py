@@ -6,16 +6,9 @@
 
 from msgspec import json
 
-from kvstore.node.requests.messages import (
-    AdminResult,
-    ComparedPeer,
-    WhyNotGc,
-)
+from kvstore.node.requests.messages import AdminResult, ComparedPeer, WhyNotGc
 from kvstore.replication.leaderless.anti_entropy.merkle_exchange import ExchangeResult
-from kvstore.replication.leaderless.effects import (
-    Compared,
-    TombstoneKept,
-)
+from kvstore.replication.leaderless.effects import Compared, TombstoneKept
 
 
 def repair_answer(compared: Compared) -> AdminResult:

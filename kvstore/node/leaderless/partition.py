@@ -18,9 +18,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.commands import PutBatch, WriteBatch
-from kvstore.core.errors import (
-    NotReady,
-)
+from kvstore.core.errors import NotReady
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.vector_clocks import draw_node_actor

@@ -7,18 +7,8 @@ result to the protocol. That turns `MAJORITY` and `ALL` into numbers, because th
 
 from typing import Final
 
-from kvstore.core.errors import (
-    ConsistencyNotSupported,
-    InvalidRequest,
-)
-from kvstore.node.requests.messages import (
-    Acks,
-    PageRequest,
-    ReadLevel,
-    ReadRequest,
-    Sloppy,
-    WriteRequest,
-)
+from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest
+from kvstore.node.requests.messages import Acks, PageRequest, ReadLevel, ReadRequest, Sloppy, WriteRequest
 from kvstore.placement.keyspaces import REPLICAS_MAX, Settings
 
 MAJORITY: Final = 0

@@ -1,1 +1,12 @@
-"""The other nodes of the cluster: which are members, which are up, and what this node reports to their leader."""
+"""This node among the others: which are members, which are up, and what it reports about itself.
+
+identity.py           who this node is, and whether an empty disk founds a cluster
+member_tracker.py     keeps the peers equal to the members; `address_book.py` has their addresses
+liveness.py           what heartbeats say about the peers; `failure_detector.py` rates their delays
+position_reports.py   extra heartbeats after disk writes
+peer_clocks.py        replaces a clock that is far ahead; otherwise `clock_guard.py` refuses writes
+report_sender.py      delivers reports to the leader of the metadata group
+change_reports.py     reports the progress of moves
+node_reports.py       reports the load, and the sizes from `keyspace_sizes.py`
+disaster_recovery.py  lets groups continue that have lost their quorum
+"""

@@ -4,18 +4,8 @@ Every replica is a leader. A write is executed by one of them, and can wait unti
 is always answered by one leader alone.
 """
 
-from kvstore.core.errors import (
-    ConsistencyNotSupported,
-    InvalidRequest,
-)
-from kvstore.node.requests.messages import (
-    Acks,
-    PageRequest,
-    ReadLevel,
-    ReadRequest,
-    Sloppy,
-    WriteRequest,
-)
+from kvstore.core.errors import ConsistencyNotSupported, InvalidRequest
+from kvstore.node.requests.messages import Acks, PageRequest, ReadLevel, ReadRequest, Sloppy, WriteRequest
 from kvstore.placement.keyspaces import Settings, majority_of
 from kvstore.replication.multileader.membership import ALL_LEADERS
 

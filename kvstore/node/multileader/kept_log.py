@@ -9,9 +9,7 @@ come back, so it goes to the conflict ledger instead.
 """
 
 from kvstore.core.dropped_values import DroppedValue
-from kvstore.core.errors import (
-    Corruption,
-)
+from kvstore.core.errors import Corruption
 from kvstore.core.ids import GroupId, Index
 from kvstore.node.step_output import StepOutput
 from kvstore.replication.multileader.conflict_policies import LAST_WRITER_WINS

@@ -7,9 +7,7 @@ Changes of replicas are numbered. `joined` is the number of the change that adde
 first; a smaller number means an older replica.
 """
 
-from kvstore.core.errors import (
-    OperationExpired,
-)
+from kvstore.core.errors import OperationExpired
 from kvstore.core.ids import Index, NodeId
 from kvstore.core.limits import OUTCOME_WINDOW_MS
 from kvstore.core.session_token import decode_position

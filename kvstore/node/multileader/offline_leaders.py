@@ -7,10 +7,7 @@ runs on both sides: `keyspace.home` is set in the embedded database, and `keyspa
 
 from collections.abc import Iterable
 
-from kvstore.core.errors import (
-    NotReady,
-    OutsidePrefix,
-)
+from kvstore.core.errors import NotReady, OutsidePrefix
 from kvstore.core.ids import NodeId
 from kvstore.core.text_format import quoted
 from kvstore.placement.keyspace_table import Place

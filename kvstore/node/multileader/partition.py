@@ -24,10 +24,7 @@ from msgspec.msgpack import encode
 from kvstore.core.causality import Context, descends, encode_context
 from kvstore.core.change_feed import ACTOR_KEY
 from kvstore.core.commands import PutBatch, WriteBatch
-from kvstore.core.errors import (
-    Corruption,
-    KvError,
-)
+from kvstore.core.errors import Corruption, KvError
 from kvstore.core.hybrid_clock import Stamp
 from kvstore.core.ids import GroupId, Index, Millis, NodeId
 from kvstore.core.log_entries import LogPosition

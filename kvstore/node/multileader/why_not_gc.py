@@ -8,15 +8,9 @@ from collections.abc import Mapping
 
 from msgspec import json
 
-from kvstore.core.errors import (
-    Corruption,
-)
+from kvstore.core.errors import Corruption
 from kvstore.core.ids import Millis, NodeId
-from kvstore.node.requests.messages import (
-    AdminResult,
-    Failure,
-    WhyNotGc,
-)
+from kvstore.node.requests.messages import AdminResult, Failure, WhyNotGc
 from kvstore.replication.multileader.replica import MultileaderReplica
 
 

@@ -1,1 +1,14 @@
-"""Requests to a node: their messages, their admission, and their way to a replica or to another node."""
+"""Requests to a node, in the order of their way through it.
+
+messages.py          the requests and answers; `cluster_requests.py` has those that change a cluster
+handles.py           the numbers of open requests
+request_router.py    the entrance, for clients, peers and the node itself
+open_requests.py     admission, limits and deadlines
+write_router.py      writes and commits; `default_ttl.py` adds the keyspace's expiry
+read_router.py       reads, pages and polls; `backlog.py` spreads them over steps
+admin_router.py      all others; `key_copies.py` and `epoch_waiters.py` answer two of them
+validation.py        checks of reads and writes
+redirects.py         chooses another node for a request
+forwards.py          the requests that are on their way between nodes
+answers.py           delivers each answer once
+"""

@@ -50,7 +50,7 @@ class WriteRouter:
         redirects: Redirects,
         transaction_coordinators: TransactionCoordinators,
         clock_guard: ClockGuard,
-        clock_rejections: ClockRefusals,
+        clock_refusals: ClockRefusals,
         write_admission: WriteAdmission,
         usage: UsageCounter,
         operations: dict[str, int],
@@ -60,7 +60,7 @@ class WriteRouter:
         self._redirects = redirects
         self._transaction_coordinators = transaction_coordinators
         self._clock_guard = clock_guard
-        self._clock_rejections = clock_rejections
+        self._clock_refusals = clock_refusals
         self._write_admission = write_admission
         self._usage = usage
         self._operations = operations
@@ -93,7 +93,7 @@ class WriteRouter:
         except ClockTooFarAhead:
             # The conflict ledger keeps the refused values, so that an operator can restore them.
             if not place.keyspace.settings.merges and isinstance(batch, PLAIN_BATCHES):
-                self._clock_rejections.add(out.now, place.partition.group, batch)
+                self._clock_refusals.add(out.now, place.partition.group, batch)
             raise
         if isinstance(partition, LeaderPartition):
             partition.write(out, handle, request, batch)

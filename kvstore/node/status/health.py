@@ -70,7 +70,7 @@ class Health:
     def problems(self) -> list[str]:
         """Return all present problems; none if the node is healthy."""
         return [
-            *self._damaged_data(),
+            *self._incidents(),
             *self._missing_members(),
             *self._recovering_replicas(),
             *self._older_disks(),
@@ -78,15 +78,15 @@ class Health:
             *self._disk_and_clock(),
         ]
 
-    def _damaged_data(self) -> Iterator[str]:
-        yield from [*map(str, self._lost_writes.losses), *self._damage, *self._refused_peers.values()]
+    def _incidents(self) -> Iterator[str]:
+        yield from map(str, self._lost_writes.losses)
+        yield from self._damage
+        yield from self._refused_peers.values()
         if self._identity.founded and self._replicas.metadata_group.damage:
             yield self._replicas.metadata_group.damage
-        yield from [
-            f"group {host.group} waits for a snapshot: its outdated rows were deleted to make room"
-            for host in self._replicas.raft_groups()
-            if host.has_discarded_rows
-        ]
+        for host in self._replicas.raft_groups():
+            if host.has_discarded_rows:
+                yield f"group {host.group} waits for a snapshot: its outdated rows were deleted to make room"
         yield from _far_behind(self._replicas)
 
     def _missing_members(self) -> Iterator[str]:
@@ -94,13 +94,15 @@ class Health:
             yield f"waiting to join the cluster at {', '.join(self._config.cluster.join)}"
         elif not self._identity.founded:
             missing = [name for name, peer in self._liveness.peers.items() if not peer.up]
-            yield (f"waiting for the founding: no message of {', '.join(missing) or 'a peer that knows this node'} yet")
+            yield f"waiting for the founding: no message of {', '.join(missing) or 'a peer that knows this node'} yet"
         elif is_being_founded(self._replicas.metadata):
             yield "this node has not received the keyspaces yet, or the cluster is being founded"
-        yield from [f"{name} is down" for name, peer in self._liveness.peers.items() if not peer.up]
-        without = sum(host.raft.leader is None for host in self._replicas.settled_raft_groups())
-        if without:
-            yield f"{without} groups have no leader" if without > 1 else "1 group has no leader"
+        for name, peer in self._liveness.peers.items():
+            if not peer.up:
+                yield f"{name} is down"
+        without_leader = sum(host.raft.leader is None for host in self._replicas.settled_raft_groups())
+        if without_leader:
+            yield f"{without_leader} groups have no leader" if without_leader > 1 else "1 group has no leader"
 
     def _recovering_replicas(self) -> Iterator[str]:
         hosts = [host for host in counted_replicas(self._replicas, self._me) if host.group_metadata.is_recovering]
@@ -126,20 +128,20 @@ class Health:
                 "that, stop one such node and run: kvstore node accept-older DIR (writes that only newer disks "
                 "had are lost then)"
             )
-        yield from [
-            f"{name} has an older disk: its messages are ignored"
-            for name, state in self._liveness.peers.items()
-            if state.is_behind
-        ]
+        for name, state in self._liveness.peers.items():
+            if state.is_behind:
+                yield f"{name} has an older disk: its messages are ignored"
 
     def _missing_merge_functions(self) -> Iterator[str]:
-        yield from [f"merge function {name} was not admitted: {why}" for name, why in self._functions.refused.items()]
-        yield from [
-            f"{keyspace.name} is not served here: there is no merge function {keyspace.settings.function}"
-            for keyspace in self._replicas.metadata.keyspaces.with_own_replicas
-            if keyspace.settings.function and self._functions.get(keyspace.settings.function) is None
-            if any(self._me in partition.replicas for partition in keyspace.partitions)
-        ]
+        for name, why in self._functions.refused.items():
+            yield f"merge function {name} was not admitted: {why}"
+        for keyspace in self._replicas.metadata.keyspaces.with_own_replicas:
+            if (
+                keyspace.settings.function
+                and self._functions.get(keyspace.settings.function) is None
+                and any(self._me in partition.replicas for partition in keyspace.partitions)
+            ):
+                yield f"{keyspace.name} is not served here: there is no merge function {keyspace.settings.function}"
 
     def _disk_and_clock(self) -> Iterator[str]:
         if (lack := disk_space_problem(self._disk_space, self._engine)) is not None:

@@ -46,7 +46,7 @@ class StatusReporter:
         level_raise: LevelRaise,
         transaction_coordinators: TransactionCoordinators,
         clock_guard: ClockGuard,
-        clock_rejections: ClockRefusals,
+        clock_refusals: ClockRefusals,
         functions: MergeFunctionRegistry,
         disk_space: DiskSpace,
         scrubber: Scrubber,
@@ -69,7 +69,7 @@ class StatusReporter:
         self._level_raise = level_raise
         self._transaction_coordinators = transaction_coordinators
         self._clock_guard = clock_guard
-        self._clock_rejections = clock_rejections
+        self._clock_refusals = clock_refusals
         self._functions = functions
         self._disk_space = disk_space
         self._scrubber = scrubber
@@ -114,7 +114,7 @@ class StatusReporter:
             },
             groups=listing.entries,
             scrub=self._scrubber.status,
-            conflicts=conflicts_status(self._ledger, self._clock_rejections),
+            conflicts=conflicts_status(self._ledger, self._clock_refusals),
             transactions=transactions_status(self._replicas, self._transaction_coordinators),
             outside=offline_leaders_status(self._replicas),
             format_level=self._level_raise.status,

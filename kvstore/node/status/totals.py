@@ -72,11 +72,11 @@ def hints_status(replicas: Replicas) -> HintsStatus:
     )
 
 
-def conflicts_status(ledger: ConflictLedger, clock_rejections: ClockRefusals) -> ConflictsStatus:
+def conflicts_status(ledger: ConflictLedger, clock_refusals: ClockRefusals) -> ConflictsStatus:
     """Sum up the conflicts of all modes."""
     return ConflictsStatus(
         dropped={str(reason): count for reason, count in ledger.counts.items()},
         kept=ledger.entries,
         kept_bytes=ledger.size_bytes,
-        pushed_out=ledger.evicted + clock_rejections.unrecorded,
+        pushed_out=ledger.evicted + clock_refusals.unrecorded,
     )

@@ -440,7 +440,7 @@ class NodeCollector(Collector):
         scrubbed.add_metric(["sound"], scrub.rows - scrub.damaged)
         scrubbed.add_metric(["damaged"], scrub.damaged)
         yield scrubbed
-        yield from conflict_metrics(conflicts_status(node.ledger, node.clock_rejections))
+        yield from conflict_metrics(conflicts_status(node.ledger, node.clock_refusals))
         yield from transaction_metrics(transactions_status(node.replicas, node.transaction_coordinators))
         yield from self._groups()
         yield from raft_group_metrics(node.replicas)

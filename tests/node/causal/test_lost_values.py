@@ -125,5 +125,5 @@ def test_writes_refused_by_the_clock_check_use_bounded_memory() -> None:
     for _ in range(6):
         clock_ahead(carts, N1, 60_000)
         carts.try_to_write(N1, b"k", b"v" * (1 << 20))
-    refusals = carts.nodes[N1].clock_rejections
+    refusals = carts.nodes[N1].clock_refusals
     assert refusals.unrecorded == 6 - WAITING_BYTES_MAX // (1 << 20) + 1

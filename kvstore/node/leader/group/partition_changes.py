@@ -12,12 +12,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from kvstore.core.ids import GroupId, Index
-from kvstore.core.log_entries import (
-    AlterPartition,
-    PartitionChange,
-    SealPartition,
-    UnsealPartition,
-)
+from kvstore.core.log_entries import AlterPartition, PartitionChange, SealPartition, UnsealPartition
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import MetadataView, Stage

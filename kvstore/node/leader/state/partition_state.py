@@ -17,16 +17,8 @@ is not 0 only after a hand-over. Methods take indexes of the log.
 from kvstore.core.commands import WriteBatch
 from kvstore.core.hybrid_clock import COUNTER_BITS, STAMP_MAX
 from kvstore.core.ids import Index, Millis
-from kvstore.core.log_entries import (
-    AlterPartition,
-    LogPosition,
-    Seal,
-    SealPartition,
-    UnsealPartition,
-)
-from kvstore.core.transaction_messages import (
-    PrepareRequest,
-)
+from kvstore.core.log_entries import AlterPartition, LogPosition, Seal, SealPartition, UnsealPartition
+from kvstore.core.transaction_messages import PrepareRequest
 from kvstore.node.leader.rows.history import History
 from kvstore.node.leader.rows.meta_rows import GroupMeta
 from kvstore.node.leader.rows.mvcc_store import PartitionRows

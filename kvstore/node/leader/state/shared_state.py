@@ -20,22 +20,12 @@ from kvstore.core.commands import PutBatch
 from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import COUNTER_BITS, Stamp, wall_of
 from kvstore.core.ids import GroupId, Index, Millis
-from kvstore.core.log_entries import (
-    AdoptPartition,
-    Entry,
-    LogPosition,
-    Run,
-    decode_entry,
-    has_commands,
-)
+from kvstore.core.log_entries import AdoptPartition, Entry, LogPosition, Run, decode_entry, has_commands
 from kvstore.core.transaction_messages import LogBatch
 from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.rows.meta_rows import GroupMeta, load_group_meta
 from kvstore.node.leader.state.carried_partitions import CarriedPartitions
-from kvstore.node.leader.state.fast_paths import (
-    apply_buffered,
-    puts_are_new_after,
-)
+from kvstore.node.leader.state.fast_paths import apply_buffered, puts_are_new_after
 from kvstore.node.leader.state.group_flush import GroupFlush
 from kvstore.node.leader.state.group_reclaimer import GroupReclaimer
 from kvstore.node.leader.state.partition_state import PartitionState

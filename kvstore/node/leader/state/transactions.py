@@ -18,12 +18,7 @@ in the rows. A write is repeated if the row is older.
 """
 
 from kvstore.core.commands import Command, Status
-from kvstore.core.transaction_messages import (
-    Decision,
-    DecisionForgotten,
-    DecisionQuery,
-    PrepareRequest,
-)
+from kvstore.core.transaction_messages import Decision, DecisionForgotten, DecisionQuery, PrepareRequest
 from kvstore.node.leader.state.open_transactions import Decided
 from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.storage.answers import DECIDED, STATUS, Answer
