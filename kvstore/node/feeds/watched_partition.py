@@ -39,7 +39,7 @@ class WatchedPartition:
         self.majority_at = now
         """When this node last reached a majority of the replicas."""
         self.cut_off_notified_at = now
-        """When it last told the waiting clients that it does not."""
+        """When it last notified the waiting clients that it does not."""
         self.end = feed.end
         self.position = feed.end_position
         """Up to where the log was examined for all waiting requests."""

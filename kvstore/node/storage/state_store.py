@@ -1,7 +1,7 @@
 """Allocates the data ids under which states are stored, and deletes the states that are no longer used.
 
 A *state* is the rows that a replica has built from its log. Their keys all have the same *data id*. A state may be too
-large to delete at once. So whoever drops or replaces one calls `schedule_deletion`, which stores a *deletion marker*,
+large to delete at once. So code that drops or replaces one calls `schedule_deletion`, which stores a *deletion marker*,
 and the node calls `delete_some` at each heartbeat. The markers let this continue after a restart.
 
 The snapshot of a shared group brings a state for each partition. While it is being received, these are *staged*: their
