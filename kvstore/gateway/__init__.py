@@ -8,7 +8,7 @@ retries, transactions and watches from the client, and the node checks its right
     commit_delay.py lets the writes of many busy connections share one log entry
     redis/          the Redis protocol
     http/           the HTTP API
-    grpc_services/  sessions, locks and transactions as unary calls
+    grpc_services/  the gRPC calls for programs in other languages
     page/           the page for browsers
 """
 

@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.transport import Listener
-from kvstore.core.errors import NotConnected
+from kvstore.core.errors import NotConnected, Overloaded, QuorumNotMet, QuorumUnreachable
 from kvstore.gateway.commit_delay import CommitDelay
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.fairness import Share
@@ -32,6 +32,7 @@ class LocalClients:
     def __init__(self, runtime: NodeRuntime) -> None:
         self._runtime = runtime
         self._clients: dict[Caller, AsyncClient] = {}
+        self._failing_fast: dict[Caller, AsyncClient] = {}
         self.delays: dict[Caller, CommitDelay] = {}
         """That of each client."""
         self._closing: set[asyncio.Task[None]] = set()
@@ -46,26 +47,40 @@ class LocalClients:
             raise caller.refusal()
         client = self._clients.get(caller)
         if client is None:
-            runtime = self._runtime
-            delay = self.delays[caller] = CommitDelay(runtime)
-            client = AsyncClient(URL, link=lambda address: LocalTransport(runtime, caller, address, delay))
-            self._clients[caller] = client
+            self.delays[caller] = CommitDelay(self._runtime)
+            client = self._clients[caller] = self._new_client(caller, self.delays[caller])
         return client
 
+    def failing_fast(self, caller: Caller) -> AsyncClient:
+        """Like `of`, but the client does not wait for a quorum or for capacity, so its caller can try another node."""
+        if caller.is_refused:
+            raise caller.refusal()
+        client = self._failing_fast.get(caller)
+        if client is None:
+            client = self._failing_fast[caller] = self._new_client(caller, CommitDelay(self._runtime))
+            client._runtime.final_errors = (Overloaded, QuorumNotMet, QuorumUnreachable)
+        return client
+
+    def _new_client(self, caller: Caller, delay: CommitDelay) -> AsyncClient:
+        return AsyncClient(URL, link=lambda address: LocalTransport(self._runtime, caller, address, delay))
+
     def _drop_refused(self) -> None:
-        for caller in [caller for caller in self._clients if caller.is_refused]:
-            del self.delays[caller]
-            closing = self._runtime.loop.create_task(_close_later(self._clients.pop(caller)))
-            self._closing.add(closing)
-            closing.add_done_callback(self._closing.discard)
+        for clients in (self._clients, self._failing_fast):
+            for caller in [caller for caller in clients if caller.is_refused]:
+                self.delays.pop(caller, None)
+                closing = self._runtime.loop.create_task(_close_later(clients.pop(caller)))
+                self._closing.add(closing)
+                closing.add_done_callback(self._closing.discard)
 
     async def close(self) -> None:
         self._runtime.gate.unwatch(self._drop_refused)
         for closing in self._closing:
             closing.cancel()
         await asyncio.gather(*self._closing, return_exceptions=True)
-        while self._clients:
-            await self._clients.popitem()[1].close()
+        for clients in (self._clients, self._failing_fast):
+            while clients:
+                _, client = clients.popitem()
+                await client.close()
 
 
 async def _close_later(client: AsyncClient) -> None:
@@ -79,7 +94,10 @@ class LocalTransport(InProcessAdmin):
     """See `kvstore.client.rpc.transport.Transport`."""
 
     def __init__(self, runtime: NodeRuntime, caller: Caller, address: str, delay: CommitDelay) -> None:
-        self._runtime, self._caller, self._address, self._delay = runtime, caller, address, delay
+        self._runtime = runtime
+        self._caller = caller
+        self._address = address
+        self._delay = delay
         self._session: ServerSession | None = None
         self._listener: Listener | None = None
 
@@ -129,7 +147,9 @@ class LocalTransport(InProcessAdmin):
             self._listener.on_writable()
 
     def on_closed(self, reason: str) -> None:
-        listener, self._listener, self._session = self._listener, None, None
+        listener = self._listener
+        self._listener = None
+        self._session = None
         if listener is not None:
             listener.on_lost(NotConnected(reason or "the node has ended the session"))
 

@@ -22,7 +22,7 @@ class Gateways:
         self.redis: RedisServer | None = None
 
     def add_services(self, server: grpc.aio.Server) -> list[str]:
-        return GrpcServices(self._runtime, lambda: self.clients).add_to(server)
+        return GrpcServices(self._runtime, self.clients).add_to(server)
 
     async def open(self) -> None:
         """Open the gateways. Raises ConfigError naming the port that is taken."""

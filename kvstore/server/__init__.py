@@ -1,33 +1,25 @@
 """Node server: runs a node on real sockets, a real disk and real clocks (layer 4).
 
-Start reading at `main.py`, which opens a node's data directory and listeners, and `runtime.py`, which steps the node.
+Start reading at `main.py`, which opens the listeners of a node, and `runtime.py`, which steps the node.
 
+    main.py              runs a node as a process: listeners, signals, shutdown
+    opening.py           opens a node on its data directory, without listeners
     runtime.py           event loop: gathers events, steps the node, carries out the effects
-    peer_connections.py  framed TCP between nodes
-    duplicate_nodes.py   refuses a copy of a member that runs
-    joining.py           asks a member to admit this node
-    garbage.py           the garbage collector, collections after replicas were removed, and the return of freed memory
-    shared_machine.py    several nodes on one server
-    sessions/            sessions of the Python client, and their framed TCP endpoint
-    access/              authentication, rights and limits of clients
-    tls/                 certificates, and listeners with TLS
-    exposure.py          refuses to listen beyond loopback without TLS and users
-    grpc_api/            gRPC services for clients and administration
-    http_server.py       the HTTP port: health checks, metrics and status
-    http_connection.py   reads requests and writes responses, within limits
-    http_messages.py     requests, responses, and errors as problem documents
-    http_access.py       credentials in headers; rules against foreign web pages
-    offline_sync.py      streams between a cluster and offline leaders
-    home_cluster.py      the connections of an offline leader to its cluster
-    storage/             data directory, journal and disk writer
-    metrics.py           Prometheus metrics
-    keyspace_metrics.py  those with the names of keyspaces
-    merge_functions.py   finds, tries and admits merge functions
-    clock.py             wall clock and monotonic clock
-    cpu_load.py          used and idle cores
     config_file.py       reads the configuration file
-    logs.py              log file and format
-    event_log.py         logs changes of the cluster
+    exposure.py          refuses to listen beyond loopback without TLS and users
+    merge_functions.py   finds, tries and admits merge functions
+    metadata_changes.py  submits a change of the cluster metadata until it is committed
+    storage/             data directory, journal and disk writer
+    peers/               connections between nodes, and joining
+    sessions/            sessions of the Python client, and their framed TCP endpoint
+    grpc_api/            the gRPC port: admission, errors, health checks, the stream of a session
+    http/                the HTTP port: limits, health checks, metrics and status
+    tls/                 certificates, and listeners with TLS
+    access/              authentication, rights and limits of clients
+    admin/               administration requests
+    offline/             connections between a cluster and offline leaders
+    monitoring/          logs and metrics
+    process/             clocks, memory, and the node's share of the machine
     fault_injection/     faults for tests; imported only if `testing.faults` is set
 """
 

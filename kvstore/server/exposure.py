@@ -35,12 +35,14 @@ class Exposure:
     """What protects the listeners of a running node."""
 
     def __init__(self, runtime: "NodeRuntime") -> None:
-        self._runtime, self._config = runtime, runtime.config
+        self._runtime = runtime
+        self._config = runtime.config
         self._address = _exposed_address(runtime.config)
 
     def check(self, *, is_new: bool) -> None:
         """Check the node before its listeners open. Raises ConfigError or StorageFull."""
-        directory, has_users = self._runtime.directory, self._runtime.node.replicas.metadata.access.enabled
+        directory = self._runtime.directory
+        has_users = self._runtime.node.replicas.metadata.access.enabled
         if is_new or not _missing(self._config, has_users):
             directory.mark_protected()
         if directory.is_protected:

@@ -28,10 +28,10 @@ from kvstore.server.grpc_api.admission import AdmissionInterceptor, current_call
 from kvstore.server.grpc_api.draining import RunningCalls, close_connections
 from kvstore.server.grpc_api.errors import MalformedRequestInterceptor
 from kvstore.server.grpc_api.health import HealthService
-from kvstore.server.grpc_api.kv_service import KvService
+from kvstore.server.grpc_api.session_stream import add_session_call
 from kvstore.server.http.server import HttpServer
 from kvstore.server.monitoring.logs import reopen_logs, set_up_logs
-from kvstore.server.offline.offline_sync import SyncService
+from kvstore.server.offline.sync_service import SyncService
 from kvstore.server.opening import open_runtime
 from kvstore.server.peers.joining import join_cluster
 from kvstore.server.process.garbage import free_removed_replicas, return_freed_memory, tune_collector
@@ -41,7 +41,7 @@ from kvstore.server.sessions.session import ServerSession, SessionStream
 from kvstore.server.storage.data_directory import is_unused, make_unused
 from kvstore.server.tls.grpc_relay import GrpcRelay
 from kvstore.system.processes import raise_file_limit
-from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, kv_pb2_grpc, sync_pb2, sync_pb2_grpc
+from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2, sync_pb2, sync_pb2_grpc
 from kvstore.wire.session_frames import MESSAGE_BYTES_MAX, RESPONSE_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -148,7 +148,8 @@ async def _serve_once(
         runtime.exposure.check(is_new=is_new)
         await listeners.open()
         log.info("node %s of %s: clients %s, http %s", config.node.id, config.cluster.id, listen.client, listen.http)
-        stopping, joining = asyncio.ensure_future(stop.wait()), asyncio.ensure_future(join_cluster(runtime))
+        stopping = asyncio.ensure_future(stop.wait())
+        joining = asyncio.ensure_future(join_cluster(runtime))
         freeing = asyncio.ensure_future(free_removed_replicas(runtime.node.replicas))
         returning = asyncio.ensure_future(return_freed_memory())
         await asyncio.wait([stopping, runtime.ended], return_when=asyncio.FIRST_COMPLETED)
@@ -199,7 +200,8 @@ class Listeners:
     """A node's listeners: gRPC and framed TCP for clients, TCP for peers, HTTP for health checks and metrics."""
 
     def __init__(self, runtime: NodeRuntime, listen: ListenConfig, frontend: FrontendFactory | None = None) -> None:
-        self._runtime, self._listen = runtime, listen
+        self._runtime = runtime
+        self._listen = listen
         self._http = HttpServer(runtime, listen.http)
         self.frontend = frontend(runtime, listen, self._http) if frontend is not None else None
         self._calls = RunningCalls()
@@ -233,10 +235,11 @@ class Listeners:
         """Open all listeners. Raises ConfigError naming the port that is taken."""
         if self.fault_injector is not None:
             self.fault_injector.open(self._grpc)
-        runtime, listen = self._runtime, self._listen
+        runtime = self._runtime
+        listen = self._listen
         self._setting_root = start_setting_root(runtime)
         runtime.metrics.export_node(runtime.node, runtime.now)
-        kv_pb2_grpc.add_KvServicer_to_server(KvService(runtime, self._open_session), self._grpc)
+        add_session_call(self._grpc, self._open_session)
         admin_pb2_grpc.add_AdminServicer_to_server(AdminService(self._admin_api), self._grpc)
         sync_pb2_grpc.add_SyncServicer_to_server(SyncService(runtime, lambda: current_call().caller), self._grpc)
         services = (*_SERVICES, *(self.frontend.add_services(self._grpc) if self.frontend is not None else ()))
@@ -263,7 +266,8 @@ class Listeners:
             raise _port_error("listen.http", listen.http, error) from error
 
     async def _open_framed(self) -> None:
-        framed, (host, grpc_port) = self._runtime.config.framed, split_address(self._listen.client)
+        framed = self._runtime.config.framed
+        (host, grpc_port) = split_address(self._listen.client)
         if not framed.enabled:
             return
         try:
@@ -276,7 +280,8 @@ class Listeners:
         return AdminApi(self._runtime, None if call.is_node else call.caller)
 
     def _open_session(self, stream: SessionStream) -> ServerSession:
-        faults, call = self.fault_injector, current_call()
+        faults = self.fault_injector
+        call = current_call()
         create = ServerSession if faults is None else faults.client_interceptor.open_session
         return create(self._runtime, stream, self.framed, call.caller, call.share)
 

@@ -1,19 +1,16 @@
 """Submits a change of the cluster metadata (group 0), and retries while its leader is missing or busy."""
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from kvstore.core.errors import Unavailable
 from kvstore.node.requests.messages import ChangeRequest, Failure
 from kvstore.server.process.clock import seconds
-
-if TYPE_CHECKING:
-    from kvstore.server.runtime import NodeRuntime
+from kvstore.server.runtime import NodeRuntime
 
 _RETRY_DELAY_S = 0.03
 
 
-async def commit_change(runtime: "NodeRuntime", request: ChangeRequest, deadline_ms: int) -> None:
+async def commit_change(runtime: NodeRuntime, request: ChangeRequest, deadline_ms: int) -> None:
     """Submit the change until it succeeds. It may be applied more than once, so it must be idempotent. Raises
     KvError.
     """

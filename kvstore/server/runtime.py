@@ -42,7 +42,7 @@ from kvstore.server.access.gate import Gate
 from kvstore.server.exposure import Exposure
 from kvstore.server.monitoring.event_log import ClusterEventLog
 from kvstore.server.monitoring.metrics import Metrics
-from kvstore.server.offline.offline_sync import SyncStreams
+from kvstore.server.offline.sync_streams import SyncStreams
 from kvstore.server.peers.peer_connections import PeerConnections
 from kvstore.server.process.clock import Clock
 from kvstore.server.process.cpu_load import CpuMeter

@@ -230,7 +230,7 @@ class RequestDispatcher:
             node=batch.node,
             rng=self._rng,
         )
-        if isinstance(decision, Fail):
+        if isinstance(decision, Fail) or isinstance(error, self._runtime.final_errors):
             if isinstance(error, StorageFull):
                 self.enqueue_parts(batch, batch.take_deletes())
             self.fail(batch, as_unknown_outcome(batch.last_error, batch.maybe_applied))

@@ -404,6 +404,17 @@ async def find_outcome(
     # a transaction: its coordinating group, perhaps of another keyspace
     if isinstance(named, KvError) and "group" in named.facts:
         groups = (named.facts["group"],)
+    found = await find_result(runtime, route, operation, groups, deadline)
+    if found is None:
+        return Outcome(Verdict.NOT_SEEN)
+    group, result = found
+    return _to_outcome(route, group, stored, result)
+
+
+async def find_result(
+    runtime: "ClientRuntime", route: Route, operation: OperationId, groups: Sequence[GroupId], deadline: float
+) -> tuple[GroupId, Result] | None:
+    """Return the first stored result of an operation in these partitions, and its partition; None if none has one."""
     targets = [(group, node) for group in groups for node in _nodes_to_query(runtime, route, group)]
     queries: list[Future[Any]] = []
     for group, node in targets:
@@ -413,13 +424,13 @@ async def find_outcome(
     answers = await _wait_for_first_result(queries)
     for (group, _), answer in zip(targets, answers, strict=True):
         if answer is not None and not isinstance(answer, BaseException):
-            return _to_outcome(route, group, stored, answer)
+            return group, answer
     for (_, node), answer in zip(targets, answers, strict=True):
         if isinstance(answer, KvError) and node:
             raise type(answer)(f"no other node has seen it, but {node} may have: {answer}", **answer.facts) from answer
         if isinstance(answer, BaseException):
             raise answer  # the node that did not respond may know the outcome
-    return Outcome(Verdict.NOT_SEEN)
+    return None
 
 
 def _nodes_to_query(runtime: "ClientRuntime", route: Route, group: GroupId) -> tuple[str, ...]:

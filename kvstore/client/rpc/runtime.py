@@ -131,6 +131,8 @@ class ClientRuntime:
         """Returns the text by which others recognize this process, for example as the holder of a lock."""
         self.target: Target | None = None
         """The addresses, TLS files and login of this client; None if other processes cannot connect in that way."""
+        self.final_errors: tuple[type[Exception], ...] = ()
+        """Errors that are not retried although they may pass."""
         self.closed = False
         self.slow_writes = SlowWrites()
         self.dispatched_stamp = 0

@@ -9,7 +9,7 @@ The history of a key is read in pages, too.
 """
 
 from asyncio import Future
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
@@ -252,13 +252,22 @@ async def read_history(
     runtime: ClientRuntime, route: Route, mode: ReadMode, key: bytes, limit: int, deadline: float
 ) -> list[StoredVersion]:
     """Return the stored versions of a key, newest first, at most `limit`."""
-    versions: list[StoredVersion] = []
+    pages = history_pages(runtime, route, mode, key, limit, lambda: deadline)
+    return [version async for page in pages for version in page]
+
+
+async def history_pages(
+    runtime: ClientRuntime, route: Route, mode: ReadMode, key: bytes, limit: int, deadline: Callable[[], float]
+) -> AsyncIterator[list[StoredVersion]]:
+    """Yield the same versions in pages. `deadline` returns that of the next page."""
+    before = 0
     more = True
-    while more and len(versions) < limit:
-        before = versions[-1].stamp if versions else 0
-        request = HistoryCall(route, deadline, mode, key, limit - len(versions), before)
+    while more and limit > 0:
+        request = HistoryCall(route, deadline(), mode, key, limit, before)
         answer = request.create_future(runtime.loop)
         runtime.dispatcher.enqueue(request)
         page, more = await answer
-        versions += page
-    return versions
+        if page:
+            before = page[-1].stamp
+            limit -= len(page)
+            yield page

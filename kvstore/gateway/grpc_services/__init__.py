@@ -1,7 +1,25 @@
-"""The gRPC services of `coordination.proto`: what the Python client does by itself, as unary calls for other languages.
+"""The gRPC calls for programs in other languages: those of `kv.proto` but Session, and those of `coordination.proto`.
 
-dispatch.py      registers the services, and imports their code at the first call
-sessions.py      reads and writes with a session token
-locks.py         locks with fencing numbers
-transactions.py  interactive transactions
+    dispatch.py        registers the services, and passes each call to its function
+    call.py            the caller of a call, its client and its deadline
+    records.py         records as messages; splits replies
+
+These calls use the client of the caller:
+
+    space.py           a keyspace of the client with the options of a request
+    reads.py           Get, GetMany, Scan, History, Outcome
+    put_many.py        PutMany
+    watch.py           Watch
+    unread_replies.py  limits the memory of replies that are not read
+    sessions.py        reads and writes with a session token
+    locks.py           locks with fencing numbers
+    transactions.py    interactive transactions
+
+The other writes may have an operation id of the caller, who may send it again to another node. A client cannot send
+them: it numbers its own writes, and tells the nodes which results they may forget. So they go to the node directly:
+
+    single_writes.py   Put, Delete, Update, Increment, Expire
+    transact.py        Transact
+    versions.py        version tokens in conditions and results
+    writer.py          submits these writes; retry.py repeats them while leaders change
 """

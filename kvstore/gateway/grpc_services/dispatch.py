@@ -1,70 +1,103 @@
-"""Passes the calls of `coordination.proto` to their services, with the client of the caller."""
+"""Registers the services, and passes each call to its function, with the client of the caller."""
 
-from collections.abc import Callable
-from dataclasses import dataclass
-from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import aclosing
+from functools import partial
+from typing import Any
 
 import grpc
+from google.protobuf.descriptor import MethodDescriptor, ServiceDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from kvstore.node.metadata.state import DEFAULT_KEYSPACE
-from kvstore.server.access.caller import Caller
+from kvstore.client.deadlines import timeout
+from kvstore.gateway.clients import LocalClients
+from kvstore.gateway.grpc_services import locks, reads, sessions
+from kvstore.gateway.grpc_services.call import Call
+from kvstore.gateway.grpc_services.put_many import put_many
+from kvstore.gateway.grpc_services.single_writes import SingleWrites
+from kvstore.gateway.grpc_services.transact import transact
+from kvstore.gateway.grpc_services.transactions import Transactions
+from kvstore.gateway.grpc_services.unread_replies import UnreadReplies
+from kvstore.gateway.grpc_services.watch import watch
+from kvstore.gateway.grpc_services.writer import Writer
 from kvstore.server.grpc_api.admission import current_call
-from kvstore.server.grpc_api.errors import Context, handle_errors, remaining_ms
+from kvstore.server.grpc_api.errors import Context, Handler, handle_errors
 from kvstore.server.runtime import NodeRuntime
-from kvstore.v1.coordination_pb2 import DESCRIPTOR
+from kvstore.v1 import coordination_pb2, kv_pb2
 
-if TYPE_CHECKING:
-    from kvstore.client.aio.client import AsyncClient
-    from kvstore.client.aio.space import AsyncSpace
-    from kvstore.gateway.clients import LocalClients
-
-
-@dataclass(frozen=True, slots=True)
-class Call:
-    """What a service needs beside the request."""
-
-    caller: Caller
-    client: "AsyncClient"
-    timeout_s: float
-
-    def keyspace(self, name: str) -> "AsyncSpace[bytes]":
-        return self.client.keyspace(name or DEFAULT_KEYSPACE)
+Unary = Callable[[Call, Any], Awaitable[Message]]
+Streaming = Callable[[Call, Any], AsyncGenerator[Message]]
 
 
 class GrpcServices:
     """The services of one node."""
 
-    def __init__(self, runtime: NodeRuntime, clients: Callable[[], "LocalClients"]) -> None:
-        self._runtime, self._clients = runtime, clients
+    def __init__(self, runtime: NodeRuntime, clients: LocalClients) -> None:
+        self._runtime = runtime
+        self._clients = clients
+        self._unread = UnreadReplies(runtime.config.limits.queue_bytes_max)
 
     def add_to(self, server: grpc.aio.Server) -> list[str]:
-        """Register the services, and return their names."""
-        for service in DESCRIPTOR.services_by_name.values():
-            handlers: dict[str, grpc.RpcMethodHandler[Any, Any]] = {
-                method.name: grpc.unary_unary_rpc_method_handler(
-                    partial(self._serve, service.name, method.name.lower()),
-                    GetMessageClass(method.input_type).FromString,
-                    GetMessageClass(method.output_type).SerializeToString,
-                )
-                for method in service.methods
-            }
-            server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service.full_name, handlers)])
-        return [service.full_name for service in DESCRIPTOR.services_by_name.values()]
+        """Register the calls. Return the names of the services, except Kv, which the server has for its sessions."""
+        self._register(server, kv_pb2.DESCRIPTOR.services_by_name["Kv"], self._kv_functions())
+        owners = {"Sessions": sessions, "Locks": locks, "Transactions": Transactions(self._runtime)}
+        services = coordination_pb2.DESCRIPTOR.services_by_name.values()
+        for service in services:
+            functions = {name: getattr(owners[service.name], name.lower()) for name in service.methods_by_name}
+            self._register(server, service, functions)
+        return [service.full_name for service in services]
 
-    @cached_property
-    def _services(self) -> dict[str, object]:
-        from kvstore.gateway.grpc_services import locks, sessions, transactions
+    def _kv_functions(self) -> dict[str, Unary | Streaming]:
+        writer = Writer(self._runtime)
+        writes = SingleWrites(writer)
+        return {
+            "Get": partial(self._count_until_read, reads.get),
+            "GetMany": partial(self._count_until_read, reads.get_many),
+            "Scan": reads.scan,
+            "History": reads.history,
+            "Outcome": reads.outcome,
+            "Watch": watch,
+            "PutMany": put_many,
+            "Put": writes.put,
+            "Delete": writes.delete,
+            "Update": writes.update,
+            "Increment": writes.increment,
+            "Expire": writes.expire,
+            "Transact": partial(transact, writer),
+        }
 
-        return {"Sessions": sessions, "Locks": locks, "Transactions": transactions.Transactions(self._runtime)}
+    def _register(
+        self, server: grpc.aio.Server, service: ServiceDescriptor, functions: Mapping[str, Unary | Streaming]
+    ) -> None:
+        handlers = {name: self._handler(service.methods_by_name[name], each) for name, each in functions.items()}
+        server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service.full_name, handlers)])
 
-    async def _serve(self, service: str, method: str, request: Message, context: Context) -> Any:
-        from kvstore.client.deadlines import timeout
+    def _handler(self, method: MethodDescriptor, function: Any) -> Handler:
+        parse = GetMessageClass(method.input_type).FromString
+        serialize = GetMessageClass(method.output_type).SerializeToString
+        if method.server_streaming:
+            return grpc.unary_stream_rpc_method_handler(partial(self._serve_stream, function), parse, serialize)
+        return grpc.unary_unary_rpc_method_handler(partial(self._serve, function), parse, serialize)
 
+    async def _serve(self, function: Unary, request: Message, context: Context) -> Message:
         async with handle_errors(context):
-            caller = current_call().caller
-            call = Call(caller, await self._clients().of(caller), max(1, remaining_ms(context)) / 1_000)
+            call = await self._call_of(context)
             with timeout(call.timeout_s):
-                return await getattr(self._services[service], method)(call, request)
+                return await function(call, request)
+
+    async def _serve_stream(self, function: Streaming, request: Message, context: Context) -> AsyncIterator[Message]:
+        async with handle_errors(context):
+            call = await self._call_of(context)
+            async with aclosing(self._unread.stream(context, function(call, request))) as replies:
+                async for reply in replies:
+                    yield reply
+
+    async def _call_of(self, context: Context) -> Call:
+        caller = current_call().caller
+        return Call(caller, await self._clients.of(caller), self._clients, context, self._runtime)
+
+    async def _count_until_read(self, read: Unary, call: Call, request: Message) -> Message:
+        reply = await read(call, request)
+        self._unread.add(call.context, reply.ByteSize())
+        return reply

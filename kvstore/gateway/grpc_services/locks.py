@@ -19,7 +19,7 @@ from kvstore.client.aio.lock import (
 from kvstore.client.aio.space import AsyncSpace
 from kvstore.client.deadlines import MACHINE
 from kvstore.core.errors import InvalidRequest, PreconditionFailed
-from kvstore.gateway.grpc_services.dispatch import Call
+from kvstore.gateway.grpc_services.call import Call
 from kvstore.v1 import coordination_pb2 as pb
 
 WAIT_SHARE: Final = 0.9
@@ -29,7 +29,9 @@ WAIT_SHARE: Final = 0.9
 async def acquire(call: Call, request: pb.AcquireLockRequest) -> pb.AcquireLockReply:
     began = MACHINE.monotonic()
     gives_up_at = began + min(request.wait_ms / 1_000, WAIT_SHARE * call.timeout_s)
-    keys, ttl, bound_s = await _keys(call, request), _ttl_s(request), POLL_DELAY_S_FIRST
+    keys = await _keys(call, request)
+    ttl = _ttl_s(request)
+    bound_s = POLL_DELAY_S_FIRST
     with closing(await create_turn(keys, request.name, ttl, began + call.timeout_s)) as turn:
         if request.wait_ms and (await keys.read(request.name)).value != request.owner:
             await turn.wait(gives_up_at)
@@ -51,7 +53,8 @@ async def acquire(call: Call, request: pb.AcquireLockRequest) -> pb.AcquireLockR
 
 
 async def renew(call: Call, request: pb.RenewLockRequest) -> pb.RenewLockReply:
-    keys, ttl = await _keys(call, request), _ttl_s(request)
+    keys = await _keys(call, request)
+    ttl = _ttl_s(request)
     while (holder := await keys.read(request.name)).value == request.owner:
         with suppress(PreconditionFailed):
             await keys.put(request.name, request.owner, if_version=holder, ttl=ttl)

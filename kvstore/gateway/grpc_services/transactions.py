@@ -4,7 +4,7 @@ import asyncio
 import secrets
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionSpace
 from kvstore.client.transactions.attempt import DURATION_S_MAX
@@ -16,11 +16,11 @@ from kvstore.core.errors import (
     TransactionConflict,
     TransactionExpired,
 )
-from kvstore.gateway.grpc_services.dispatch import Call
+from kvstore.gateway.grpc_services.call import Call
+from kvstore.gateway.grpc_services.records import PART_BYTES
 from kvstore.node.metadata.state import DEFAULT_KEYSPACE
 from kvstore.server.access.caller import Caller
 from kvstore.server.grpc_api.errors import MaybeApplied
-from kvstore.server.grpc_api.record_encoding import PART_BYTES
 from kvstore.server.runtime import NodeRuntime
 from kvstore.v1 import coordination_pb2 as pb
 
@@ -44,30 +44,33 @@ class _Open:
         return self.transaction.keyspace(name or DEFAULT_KEYSPACE)
 
 
-_Id = tuple[Caller, str]
+class _Id(NamedTuple):
+    caller: Caller
+    transaction: str
 
 
 class Transactions:
     """The transactions that were begun on this node. Each one belongs to its caller."""
 
     def __init__(self, runtime: NodeRuntime) -> None:
-        self._loop, self._node = runtime.loop, runtime.config.node.id
+        self._loop = runtime.loop
+        self._node = runtime.config.node.id
         self._open: dict[_Id, _Open] = {}
-        self._counts: Counter[str] = Counter()
-        """Open transactions by user."""
+        self._open_per_user: Counter[str] = Counter()
         self._commits: dict[_Id, asyncio.Task[KvError | None]] = {}
         """The oldest one is first."""
 
     async def begin(self, call: Call, request: pb.BeginRequest) -> pb.BeginReply:
-        if self._counts[call.caller.name] >= OPEN_MAX:
+        if self._open_per_user[call.caller.name] >= OPEN_MAX:
             raise Overloaded(f"{OPEN_MAX:,} transactions are open: commit or roll back each one", retry_after_ms=1_000)
         seconds = request.timeout_ms / 1_000 or DURATION_S_MAX
-        strategy, level = cast(Any, request.strategy or None), cast(Any, request.isolation or "serializable")
+        strategy = cast(Any, request.strategy or None)
+        level = cast(Any, request.isolation or "serializable")
         transaction = call.client.transaction(strategy=strategy, level=level, timeout=seconds)  # checks the texts
-        name = call.caller, f"{self._node}/{secrets.token_hex(16)}"
+        name = _Id(call.caller, f"{self._node}/{secrets.token_hex(16)}")
         self._open[name] = _Open(transaction, self._loop.call_later(seconds, self._close, name))
-        self._counts[call.caller.name] += 1
-        return pb.BeginReply(transaction=name[1])
+        self._open_per_user[call.caller.name] += 1
+        return pb.BeginReply(transaction=name.transaction)
 
     async def get(self, call: Call, request: pb.TransactionGetRequest) -> pb.TransactionGetReply:
         found = self._find(call, request.transaction)
@@ -77,7 +80,9 @@ class Transactions:
         return pb.TransactionGetReply(exists=value is not None, value=value or b"")
 
     async def scan(self, call: Call, request: pb.TransactionScanRequest) -> pb.TransactionScanReply:
-        found, reply, size = self._find(call, request.transaction), pb.TransactionScanReply(), 0
+        found = self._find(call, request.transaction)
+        reply = pb.TransactionScanReply()
+        size = 0
         limit = request.limit + 1 if request.limit else None  # one more shows where the next page begins
         async with found.turn:
             pairs = found.keyspace(request.keyspace).scan(start=request.start, end=request.end, limit=limit)
@@ -90,7 +95,7 @@ class Transactions:
         return reply
 
     async def commit(self, call: Call, request: pb.CommitRequest) -> pb.CommitReply:
-        name = call.caller, request.transaction
+        name = _Id(call.caller, request.transaction)
         if (found := self._close(name)) is not None:
             self._commits[name] = self._loop.create_task(_commit(found, request))
             if len(self._commits) > RESULTS_MAX:
@@ -108,14 +113,14 @@ class Transactions:
         raise _without_frames(error)
 
     async def rollback(self, call: Call, request: pb.RollbackRequest) -> pb.RollbackReply:
-        if (call.caller, request.transaction) in self._commits:
+        if _Id(call.caller, request.transaction) in self._commits:
             raise InvalidRequest("Commit was called for this transaction: call it again for the result")
-        if (found := self._close((call.caller, request.transaction))) is not None:
+        if (found := self._close(_Id(call.caller, request.transaction))) is not None:
             await found.transaction.rollback()
         return pb.RollbackReply()
 
     def _find(self, call: Call, transaction: str) -> _Open:
-        found = self._open.get((call.caller, transaction))
+        found = self._open.get(_Id(call.caller, transaction))
         if found is None:
             raise TransactionExpired(f"{self._unknown()}. Begin it again")
         return found
@@ -130,7 +135,7 @@ class Transactions:
         found = self._open.pop(name, None)
         if found is not None:
             found.expiry.cancel()
-            self._counts[name[0].name] -= 1
+            self._open_per_user[name.caller.name] -= 1
         return found
 
 

@@ -52,7 +52,9 @@ class HttpApi:
     """Answers the requests that the HTTP server passes to the gateway."""
 
     def __init__(self, runtime: NodeRuntime, server: HttpServer, clients: LocalClients) -> None:
-        self._runtime, self._server, self._clients = runtime, server, clients
+        self._runtime = runtime
+        self._server = server
+        self._clients = clients
 
     async def respond(self, request: Request) -> Response:
         """Raises HttpError or KvError if the request is refused before its route runs."""

@@ -94,8 +94,10 @@ async def read_keys(call: Call, keyspace: KeyspaceName, query: ReadOptions, body
 
     They are read at one instant only with `as_of`.
     """
-    space, keys = space_of(call, keyspace, query), [bytes_of(key) for key in body.keys]
-    found, size = [], 0
+    space = space_of(call, keyspace, query)
+    keys = [bytes_of(key) for key in body.keys]
+    found = []
+    size = 0
     with time_limit_of(space, None):
         step = READ_BYTES_MAX // (await space.info()).value_bytes_max
         for first in range(0, len(keys), step):
@@ -128,7 +130,9 @@ async def write_batch(call: Call, keyspace: KeyspaceName, query: WriteOptions, b
 
 
 def _add(batch: AsyncBatch[bytes], write: BatchPut | BatchDelete) -> None:
-    key, version, context = bytes_of(write.key), write.if_version, write.context
+    key = bytes_of(write.key)
+    version = write.if_version
+    context = write.context
     if isinstance(write, BatchDelete):
         batch.delete(key, if_version=version, context=context)
     else:

@@ -203,7 +203,9 @@ async def put_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: PutQ
     The body is stored as it is, unless its type is `application/vnd.kvstore+json`. Without a leader, the value replaces
     those that `context` covers and becomes a sibling of all others.
     """
-    space, stored, conditions = space_of(call, keyspace, query), bytes_of(key), Conditions.of(call.request)
+    space = space_of(call, keyspace, query)
+    stored = bytes_of(key)
+    conditions = Conditions.of(call.request)
     await _check_mode(space, conditions)
     value = await call.request.read_body()
     if call.request.content_type == JSON_FORM:
@@ -226,7 +228,9 @@ async def delete_key(call: Call, keyspace: KeyspaceName, key: KeyInUrl, query: D
 
     Without a leader, it deletes the values that `context` covers; by default those that a read finds.
     """
-    space, stored, conditions = space_of(call, keyspace, query), bytes_of(key), Conditions.of(call.request)
+    space = space_of(call, keyspace, query)
+    stored = bytes_of(key)
+    conditions = Conditions.of(call.request)
     await _check_mode(space, conditions)
 
     async def delete_if(version: Version | str | None) -> bool:

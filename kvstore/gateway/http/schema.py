@@ -148,7 +148,8 @@ def count_on_page(sizes: Iterable[int]) -> int:
     for size in sizes:
         if total >= PAGE_BYTES:
             break
-        total, count = total + size, count + 1
+        total = total + size
+        count = count + 1
     return count
 
 

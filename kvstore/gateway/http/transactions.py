@@ -109,7 +109,8 @@ async def run_transaction(call: Call, keyspace: KeyspaceName, query: Timed, body
 
 async def _execute(tx: AsyncTransaction[bytes], call: Call, body: Transaction) -> TransactionResult:
     succeeded = all([_holds(condition, record) async for condition, record in _read_all(tx, body.conditions)])
-    found, size = [], 0
+    found = []
+    size = 0
     for is_read, run in groupby(body.then if succeeded else body.otherwise, lambda each: isinstance(each, Get)):
         if not is_read:
             for operation in run:

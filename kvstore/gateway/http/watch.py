@@ -52,7 +52,8 @@ async def watch_keys(call: Call, keyspace: KeyspaceName, query: WatchQuery) -> R
     `compacted` concern the watch itself. `problem` is the last event after an error. `since` or Last-Event-ID continue
     after the event with that id. `snapshot` begins with all existing keys. `expirations` adds the event `expire`.
     """
-    key, prefix = None if query.key is None else bytes_of(query.key), bytes_of(query.prefix)
+    key = None if query.key is None else bytes_of(query.key)
+    prefix = bytes_of(query.prefix)
     since = call.request.headers.get("last-event-id") or query.since
     space = call.client.keyspace(keyspace)
     watch = space.watch(
@@ -68,7 +69,8 @@ async def watch_keys(call: Call, keyspace: KeyspaceName, query: WatchQuery) -> R
 async def _events(call: Call, keyspace: str, prefix: bytes, watch: AsyncWatch[bytes]) -> AsyncGenerator[bytes, None]:
     try:
         yield _format(EventKind.PROGRESS, {}, watch.cursor)  # a client that reconnects at once misses nothing
-        sent_at, is_lagging = monotonic(), False
+        sent_at = monotonic()
+        is_lagging = False
         while True:
             event = await anext(watch)
             call.caller.require(Right.READ, keyspace, prefix)
@@ -88,10 +90,12 @@ async def _events(call: Call, keyspace: str, prefix: bytes, watch: AsyncWatch[by
 
 def _piece(watch: AsyncWatch[bytes], event: Event[bytes]) -> bytes:
     """Format an event and those that wait behind it. Only the last has an id: a cursor grows with the partitions."""
-    piece, text = bytearray(), _format(event.kind, _data_of(event))
+    piece = bytearray()
+    text = _format(event.kind, _data_of(event))
     while len(piece) + len(text) < PIECE_BYTES and (following := watch.pop_event()) is not None:
         piece += text
-        event, text = following, _format(following.kind, _data_of(following))
+        event = following
+        text = _format(following.kind, _data_of(following))
     return bytes(piece) + f"id: {event.cursor}\n".encode() + text
 
 

@@ -17,7 +17,8 @@ from kvstore.server.access.stamps import check_reached
 from kvstore.v1 import access_pb2
 from kvstore.v1 import admin_pb2 as pb
 
-READ, ADMIN = Right.READ, Right.ADMIN
+READ = Right.READ
+ADMIN = Right.ADMIN
 CREATE_WATCH_GROUPS: Final = pb.CreateKeyspaceRequest(name=WATCH_GROUPS, mode="leader", partitions=1, if_absent=True)
 WITH_KNOWN_RIGHTS: Final = frozenset(
     {"get_ring", "status", "why_not_gc", "read_replica", "list_conflicts", "count_conflicts", "list_access", "who_am_i"}

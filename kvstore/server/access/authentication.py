@@ -84,7 +84,9 @@ class Authenticator:
         self.freshness = Freshness(runtime)
         self.passwords = PasswordChecks()
         self._failures = RecentCounts()
-        self._second, self._lines, self._unlogged = 0, 0, 0
+        self._second = 0
+        self._lines = 0
+        self._unlogged = 0
 
     @property
     def access(self) -> Access | None:
@@ -99,7 +101,8 @@ class Authenticator:
 
         A cluster without users ignores credentials. Raises Unauthenticated, Overloaded or NotReady.
         """
-        access, method = self._present_access(), credentials.method
+        access = self._present_access()
+        method = credentials.method
         is_stranger = method == "certificate" and credentials.certificate_name not in access.users
         if not access.enabled and (not method or not access.users or is_stranger):
             return None
@@ -123,7 +126,8 @@ class Authenticator:
         if credentials.method == "certificate":
             user = access.users.get(credentials.certificate_name)
             return None if user is None else Login(credentials.certificate_name, user.serial)
-        name, password = credentials.user, credentials.password
+        name = credentials.user
+        password = credentials.password
         if not NAME.fullmatch(name) or not 0 < len(password) <= PASSWORD_BYTES_MAX:
             return None
         user = access.users.get(name)
@@ -135,13 +139,15 @@ class Authenticator:
         self._failures.add(host_of(address))
         self._runtime.metrics.login_failures.labels(credentials.method).inc()
         if self._second != (second := int(time.monotonic())):
-            self._second, self._lines = second, 0
+            self._second = second
+            self._lines = 0
         self._lines += 1
         if self._lines > LOG_LINES_PER_S:
             self._unlogged += 1
             return
         name = credentials.certificate_name if credentials.method == "certificate" else credentials.user
-        skipped, self._unlogged = f" not_logged={self._unlogged}" if self._unlogged else "", 0
+        skipped = f" not_logged={self._unlogged}" if self._unlogged else ""
+        self._unlogged = 0
         user = name if name in access.users else "-"
         log.warning("login failed: user=%s address=%s method=%s%s", user, address or "-", credentials.method, skipped)
 

@@ -22,7 +22,10 @@ class Caller:
     def __init__(
         self, login: Login | None, authenticator: Authenticator, wall_ms: Callable[[], Millis], denials: Counter
     ) -> None:
-        self.login, self._authenticator, self.wall_ms, self._denials = login, authenticator, wall_ms, denials
+        self.login = login
+        self._authenticator = authenticator
+        self.wall_ms = wall_ms
+        self._denials = denials
         self.name = login.user if login is not None else ""
         """Empty for a client without credentials."""
         self._access: Access | None = None
@@ -43,9 +46,14 @@ class Caller:
         return self._rights
 
     def _follow(self, access: Access | None) -> None:
-        login, before = self.login, (self._grants, self._rights)
-        self._access, self._rights, self._grants, self._expires_ms = access, NO_RIGHTS, None, 0
-        self.open_partitions, self.operations_per_s = set(), self.limits.operations_per_s
+        login = self.login
+        before = (self._grants, self._rights)
+        self._access = access
+        self._rights = NO_RIGHTS
+        self._grants = None
+        self._expires_ms = 0
+        self.open_partitions = set()
+        self.operations_per_s = self.limits.operations_per_s
         if access is not None and not access.enabled:
             self._rights = ALL_RIGHTS
         elif access is not None and login is not None and access.is_valid(login, self.wall_ms()):

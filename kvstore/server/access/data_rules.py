@@ -43,7 +43,8 @@ from kvstore.server.access.stamps import check_reached
 if TYPE_CHECKING:
     from kvstore.server.runtime import NodeRuntime
 
-READ, WRITE = Right.READ, Right.WRITE
+READ = Right.READ
+WRITE = Right.WRITE
 COMMAND_READS: Final[dict[int, bool]] = {
     Kind.PUT: False,
     Kind.PUT_UNTIL: False,
@@ -63,7 +64,10 @@ class DataRules:
     __slots__ = ("_caller", "_groups", "_rights", "_runtime")
 
     def __init__(self, caller: Caller, runtime: "NodeRuntime") -> None:
-        self._caller, self._runtime, self._groups, self._rights = caller, runtime, runtime.node.replicas, caller.rights
+        self._caller = caller
+        self._runtime = runtime
+        self._groups = runtime.node.replicas
+        self._rights = caller.rights
 
     def check(self, request: DataRequest) -> None:
         if self._rights is ALL_RIGHTS:
@@ -75,7 +79,8 @@ class DataRules:
     def _keyspace_of(self, partition: int) -> str:
         """Return the keyspace of a partition. The error does not name a keyspace that the caller has no rights in."""
         name = self._groups.place_of(GroupId(partition)).keyspace.name
-        readable, writable = self._rights.ranges(READ, name), self._rights.ranges(WRITE, name)
+        readable = self._rights.ranges(READ, name)
+        writable = self._rights.ranges(WRITE, name)
         if readable == writable == _ALL_KEYS:
             self._caller.open_partitions.add(partition)
         elif not (readable or writable or name == WATCH_GROUPS):
@@ -121,7 +126,8 @@ class DataRules:
         self._stamp(request.as_of)
 
     def page(self, keyspace: str, request: PageRequest) -> None:
-        start, end = request.start, request.end
+        start = request.start
+        end = request.end
         if not (self._is_own_group(keyspace, start) and end == b"/".join(start.split(b"/")[:2]) + b"0"):
             self._caller.require_range(READ, keyspace, start, end)
         self._stamp(request.as_of)

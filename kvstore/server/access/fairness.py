@@ -54,14 +54,16 @@ class Scheduler:
         """Record that a share is in use, and return its part of a quantum and of a window."""
         now = monotonic()
         if share is not self._last:
-            self._last, self._contended_until = share, self._last_at + ALONE_AFTER_S
+            self._last = share
+            self._contended_until = self._last_at + ALONE_AFTER_S
         self._last_at = now
         return ALONE_FACTOR if now > self._contended_until else 1 / (self.busy[share.owner] or 1)
 
     @property
     def has_spare_queue(self) -> bool:
         """Whether the queue of the node is less than half full."""
-        requests, limits = self.runtime.node.open_requests, self.runtime.config.limits
+        requests = self.runtime.node.open_requests
+        limits = self.runtime.config.limits
         return (
             2 * requests.requests_open < limits.queue_requests_max and 2 * requests.bytes_open < limits.queue_bytes_max
         )
@@ -71,7 +73,9 @@ class Share:
     """The share of one connection. `owner` is its user or its host."""
 
     def __init__(self, scheduler: Scheduler, owner: str) -> None:
-        self._scheduler, self._runtime, self.owner = scheduler, scheduler.runtime, owner
+        self._scheduler = scheduler
+        self._runtime = scheduler.runtime
+        self.owner = owner
         self._steps = self._runtime.metrics.steps
         self._step = -1
         self._credit = self._window = 0.0
@@ -88,7 +92,9 @@ class Share:
         """Return whether the connection may submit a call now, and charge it if so."""
         if self._step != self._steps.value:
             factor = self._scheduler.factor_for(self)
-            self._step, self._credit, self._window = self._steps.value, QUANTUM * factor, WINDOW * factor
+            self._step = self._steps.value
+            self._credit = QUANTUM * factor
+            self._window = WINDOW * factor
         if self._credit <= 0 or self._open - self._stalled >= self._window:
             return False
         self._credit -= CALL_UNITS
@@ -166,7 +172,9 @@ class Share:
             self._runtime.loop.call_soon(self._wake)
 
     def _wake(self) -> None:
-        waiting, self._waiting, self._is_wake_due = self._waiting, [], False
+        waiting = self._waiting
+        self._waiting = []
+        self._is_wake_due = False
         for resume in () if self._runtime.ended.done() else waiting:
             resume()
 

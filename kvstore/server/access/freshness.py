@@ -74,7 +74,8 @@ class Freshness:
             self._valid_until = max(self._valid_until, valid_until)
 
     def _compare_with_peers(self) -> None:
-        node, epochs = self._runtime.node, self._peer_epochs
+        node = self._runtime.node
+        epochs = self._peer_epochs
         reachable = [peer for peer in node.liveness.peers if not node.liveness.is_down(peer)]
         if epochs.keys() >= set(reachable) and 0 < max(epochs.values(), default=0) <= node.replicas.metadata.epoch:
             self._has_caught_up = True

@@ -27,7 +27,8 @@ class Guard:
     """Submits the requests of all clients of a node."""
 
     def __init__(self, runtime: "NodeRuntime", rates: Rates) -> None:
-        self._runtime, self._rates = runtime, rates
+        self._runtime = runtime
+        self._rates = rates
         self._waiting: dict[int, tuple[Caller, DataRequest, Reply]] = {}
         self._numbers = count()
 
@@ -41,7 +42,8 @@ class Guard:
             self._rates.take(caller.name, rate, operations_of(request))
         if type(request) is not WriteRequest:
             number = next(self._numbers)
-            self._waiting[number], reply = (caller, request, reply), partial(self._reply, number)
+            self._waiting[number] = (caller, request, reply)
+            reply = partial(self._reply, number)
         return self._runtime.submit_request(with_ids_of(caller.name, request), deadline_ms, reply)
 
     async def request(self, caller: Caller, share: Share, request: DataRequest, deadline_ms: int) -> Answer:
@@ -64,7 +66,8 @@ class Guard:
     def _reply(self, number: int, answer: Answer) -> None:
         waiting = self._waiting.pop(number, None)
         if waiting is not None:
-            waiting[2](answer)
+            _, _, reply = waiting
+            reply(answer)
 
     def check_waiting(self) -> None:
         """Fail the waiting reads that their callers may no longer make."""

@@ -29,7 +29,8 @@ class Refusals:
     def __init__(self, registry: prometheus.CollectorRegistry) -> None:
         text = "Requests and connections refused for lack of a right, or at a limit."
         counter = prometheus.Counter("kvstore_refusals", text, ["reason"], registry=registry)
-        self.permission, self.rate = counter.labels("permission"), counter.labels("rate")
+        self.permission = counter.labels("permission")
+        self.rate = counter.labels("rate")
         self.user_connections = counter.labels("user_connections")
         self.host_connections = counter.labels("host_connections")
         self.node_connections = counter.labels("node_connections")
@@ -90,7 +91,9 @@ class Strangers:
     """The sockets of each host that have not logged in, by their protocol and the address of the client."""
 
     def __init__(self, limit: int, anonymous: Caller, refusals: Refusals) -> None:
-        self._limit, self._anonymous, self._refusals = limit, anonymous, refusals
+        self._limit = limit
+        self._anonymous = anonymous
+        self._refusals = refusals
         self.by_host: dict[str, dict[tuple[str, str], tuple[float, Callable[[], None]]]] = {}
         """When each was opened, and the function that closes it; the oldest first."""
 
@@ -119,7 +122,9 @@ class Connections:
     def __init__(
         self, limits: LimitsConfig, anonymous: Caller, refusals: Refusals, registry: prometheus.CollectorRegistry
     ) -> None:
-        self._connections_max, self._anonymous, self._refusals = limits.connections_max, anonymous, refusals
+        self._connections_max = limits.connections_max
+        self._anonymous = anonymous
+        self._refusals = refusals
         self._host_connections_max = limits.host_connections_max
         self.strangers = Strangers(limits.host_strangers_max, anonymous, refusals)
         self.without_login: dict[Connection, float] = {}
@@ -193,7 +198,10 @@ class Connection:
     def __init__(
         self, connections: Connections, protocol: str, address: str, user: str, abort: Callable[[], None] | None
     ) -> None:
-        self._connections, self._protocol, self._address, self._abort = connections, protocol, address, abort
+        self._connections = connections
+        self._protocol = protocol
+        self._address = address
+        self._abort = abort
         self._set_user(user)
 
     def _set_user(self, user: str) -> None:

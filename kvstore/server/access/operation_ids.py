@@ -26,7 +26,8 @@ from kvstore.replication.multileader.change_sets import decode_commit, encode_co
 
 _PLAIN_HEADS: Final = frozenset(bytes([0x90 + size, tag, 0xCF]) for size in range(2, 16) for tag in (0, 1))
 """MessagePack: a short array, the tag of CommandBatch or PutBatch, and the marker of a client id of 8 bytes."""
-_CLIENT_START, _CLIENT_END = 3, 11
+_CLIENT_START = 3
+_CLIENT_END = 11
 
 Batch = TypeVar("Batch", bound=AnyBatch)
 

@@ -80,7 +80,8 @@ class PasswordChecks:
         self._valid_at: _Recent[tuple[bytes, str], bool] = _Recent()
         self._wrong: _Recent[bytes, bool] = _Recent()
         self._running: dict[tuple[bytes, str], asyncio.Future[Any]] = {}
-        self._host_misses, self._name_misses = RecentCounts(), RecentCounts()
+        self._host_misses = RecentCounts()
+        self._name_misses = RecentCounts()
         self._waiting: list[_Job] = []
         self._worker: asyncio.Task[None] | None = None
 

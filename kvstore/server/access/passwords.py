@@ -36,7 +36,8 @@ def check_new_password(password: str) -> None:
 
 def hash_password(password: str, n: int = 0) -> PasswordHash:
     """Hash a password with a new salt. `n` replaces SCRYPT_N."""
-    salt, cost = secrets.token_bytes(16), (n or SCRYPT_N, SCRYPT_R, SCRYPT_P)
+    salt = secrets.token_bytes(16)
+    cost = (n or SCRYPT_N, SCRYPT_R, SCRYPT_P)
     return PasswordHash(salt, _scrypt(password, salt, *cost), *cost)
 
 

@@ -27,7 +27,8 @@ WARN_AFTER_ATTEMPTS: Final = 50
 
 def start_setting_root(runtime: "NodeRuntime") -> asyncio.Task[None] | None:
     """Read the files, and set the password in the background if one asks for it. Raises ConfigError."""
-    first, reset = runtime.config.auth.root_password_file, Path(runtime.config.node.data) / RESET_FILE
+    first = runtime.config.auth.root_password_file
+    reset = Path(runtime.config.node.data) / RESET_FILE
     wanted: list[tuple[str, Path | None]] = []
     if first and not runtime.node.replicas.metadata.access.was_enabled:
         wanted.append((_read_password(Path(first), "auth.root_password_file: "), None))

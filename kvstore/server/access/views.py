@@ -84,7 +84,8 @@ def problems_for(caller: Caller, problems: list[str]) -> list[str]:
 
 class _VisibleMetrics(Collector):
     def __init__(self, caller: Caller, registry: CollectorRegistry) -> None:
-        self._caller, self._registry = caller, registry
+        self._caller = caller
+        self._registry = registry
 
     def collect(self) -> Iterator[Metric]:
         for family in self._registry.collect():

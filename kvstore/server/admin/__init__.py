@@ -1,1 +1,11 @@
-"""Administration requests, independent of the transport that brings them."""
+"""Administration requests, independent of the transport that brings them.
+
+api.py             all requests, and their adapters for gRPC and for clients in the same process
+users.py           users, roles and tokens
+alter_keyspace.py  changes the settings of a keyspace in steps
+drop_keyspace.py   waits for open transactions before a keyspace is dropped
+plan_actions.py    translates requested changes of the members
+maintenance.py     requests that query several nodes and combine their answers
+backup.py          passes the calls of backups and restores to their replicas
+recovery.py        the recovery from a disaster
+"""

@@ -31,7 +31,9 @@ class KeyspaceAlteration:
     def __init__(
         self, host: NodeHandle, ring: Ring, commit: Callable[[Request, int], Awaitable[Ring]], deadline_ms: int
     ) -> None:
-        self._host, self._ring, self._commit = host, ring, commit
+        self._host = host
+        self._ring = ring
+        self._commit = commit
         self._ends_at = now() + (deadline_ms - REPLY_RESERVE_MS) / 1000
 
     @property
@@ -47,7 +49,8 @@ class KeyspaceAlteration:
         ChangeIncomplete.
         """
         keyspace = self._find(request)
-        before, after = keyspace.settings, _requested(keyspace.settings, request)
+        before = keyspace.settings
+        after = _requested(keyspace.settings, request)
         check_alteration(keyspace, after, self._members)
         if after.function not in ("", before.function):
             await self._check_function(after.function)
@@ -116,7 +119,8 @@ class KeyspaceAlteration:
     async def _repair(self, keyspace: Keyspace) -> None:
         """Copy the writes of the smaller write quorum to all replicas."""
         for number in range(len(keyspace.partitions)):
-            request, reason = pb.RepairRequest(keyspace=keyspace.name, partition=number), ""
+            request = pb.RepairRequest(keyspace=keyspace.name, partition=number)
+            reason = ""
             for attempt in range(REPAIR_PASSES_MAX):
                 await asyncio.sleep(REPAIR_PAUSE_S if attempt else 0)
                 pairs = (await repair(self._host, self._ring, request, self._left_ms)).pairs

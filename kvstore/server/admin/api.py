@@ -102,7 +102,8 @@ class AdminApi(AccessApi, BackupApi):
     """Implements the calls of proto/kvstore/v1/admin.proto: `WhyNotGc` is `why_not_gc`. Every method raises KvError."""
 
     def __init__(self, host: NodeHandle, caller: Caller | None = None) -> None:
-        self._host, self._caller = host, caller
+        self._host = host
+        self._caller = caller
 
     async def call(self, request: Message, deadline_ms: int) -> Any:
         """Execute the call that takes this request. A method that returns None has an empty reply."""
@@ -310,7 +311,8 @@ class AdminApi(AccessApi, BackupApi):
 
     def _has_leaders(self, ring: Ring, name: str) -> bool:
         """Return whether each partition of a keyspace that has a replica on this node has a leader."""
-        node, keyspace = self._host.node, ring.keyspaces.get(name)
+        node = self._host.node
+        keyspace = ring.keyspaces.get(name)
         partitions = () if keyspace is None else keyspace.partitions
         return all(node.replicas.raft_group(part.group) is None or node.leader_of(part.group) for part in partitions)
 
@@ -336,7 +338,8 @@ class AdminApi(AccessApi, BackupApi):
 
         A node that is down or does not follow in time gets the ring when it is back.
         """
-        epoch, left_ms = self._ring().epoch, min(PROPAGATION_MS_MAX, deadline_ms // 2)
+        epoch = self._ring().epoch
+        left_ms = min(PROPAGATION_MS_MAX, deadline_ms // 2)
         others = list(self._host.node.liveness.peers)
         await asyncio.gather(*(self._host.request(RingRequest(name, epoch), left_ms) for name in others))
 

@@ -58,7 +58,8 @@ class BackupApi:
     _host: NodeHandle
 
     async def backup_mark(self, request: pb.BackupMarkRequest, deadline_ms: int) -> pb.BackupReply:
-        group, node = GroupId(request.group), self._host.node
+        group = GroupId(request.group)
+        node = self._host.node
         check_level(node.ring)
         if group != METADATA_GROUP and node.replicas.place_of(group).keyspace.settings.mode == "leader":
             return await self._mark_at_leader(group, request.closes, deadline_ms)

@@ -359,7 +359,8 @@ def _parse_operation(text: str) -> OperationId:
 
 
 def _encode_value(keyspace: Keyspace, value: NodeLedgerEntry) -> pb.LostValue:
-    entry, lost = value.noted, value.noted.lost
+    entry = value.noted
+    lost = value.noted.lost
     return pb.LostValue(
         operation=str(lost.id),
         key=lost.key,

@@ -29,7 +29,9 @@ class Recovery:
     def __init__(
         self, host: NodeHandle, submit: Callable[[Request, int], Awaitable[bytes]], lost: list[str], deadline_ms: int
     ) -> None:
-        self._host, self._submit, self._lost = host, submit, tuple(map(NodeId, dict.fromkeys(lost)))
+        self._host = host
+        self._submit = submit
+        self._lost = tuple(map(NodeId, dict.fromkeys(lost)))
         self._ends_at = asyncio.get_running_loop().time() + 0.9 * deadline_ms / 1000
         self._inventories: dict[NodeId, Inventory] = {}
 
@@ -84,7 +86,8 @@ class Recovery:
         return _PLANS.decode(await self._submit(RecoverRequest(self._lost, self._inventories), REQUEST_MS_MAX))
 
     async def _force(self, recovery: GroupRecovery, change: int) -> None:
-        (node,), group = recovery.after, recovery.group
+        (node,) = recovery.after
+        group = recovery.group
         states = {name: each.replicas[group] for name, each in self._inventories.items() if group in each.replicas}
         term = max((state.term for state in states.values()), default=0)
         last = states[node].last if group == METADATA_GROUP else None

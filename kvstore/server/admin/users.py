@@ -76,7 +76,8 @@ class AccessChange:
     """One call of `ChangeAccess`."""
 
     def __init__(self, runtime: "NodeRuntime", caller: Caller) -> None:
-        self._runtime, self._caller = runtime, caller
+        self._runtime = runtime
+        self._caller = caller
 
     async def run(
         self,

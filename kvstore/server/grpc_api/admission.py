@@ -87,7 +87,8 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
     """Interceptor in front of every service of a server."""
 
     def __init__(self, runtime: NodeRuntime) -> None:
-        self._gate, self._tls = runtime.gate, runtime.tls
+        self._gate = runtime.gate
+        self._tls = runtime.tls
         self._channels: dict[object, _Channel] = {}
 
     async def intercept_service(
@@ -100,7 +101,8 @@ class AdmissionInterceptor(grpc.aio.ServerInterceptor):
         if handler is None or needs is Needs.NOTHING:
             return handler  # type: ignore[no-any-return]
         kind = next(kind for kind in _HANDLER_KINDS if getattr(handler, kind) is not None)
-        serve, admit = getattr(handler, kind), partial(self._admit, needs, handler.request_streaming)
+        serve = getattr(handler, kind)
+        admit = partial(self._admit, needs, handler.request_streaming)
 
         async def serve_call(request: Any, context: Context) -> Any:
             async with admit(context):

@@ -32,7 +32,8 @@ class HealthService:
     """Health of one node. `services` are the names of all its services."""
 
     def __init__(self, runtime: "NodeRuntime", services: Collection[str]) -> None:
-        self._runtime, self._services = runtime, services
+        self._runtime = runtime
+        self._services = services
         self._cache: dict[str, tuple[float, int]] = {}
         """The last status of each service and its time, as many clients watch the same service."""
 

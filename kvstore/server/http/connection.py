@@ -194,7 +194,12 @@ class HttpConnection(web.RequestHandler):
         self._slot.assign(caller)
 
     async def _send(self, request: web.BaseRequest, answer: Response, bodies: Bodies) -> web.StreamResponse:
-        response = web.StreamResponse(status=answer.status, headers=_headers_of(answer))
+        if isinstance(answer.body, bytes) and len(answer.body) <= PIECE_BYTES:  # one packet for head and body
+            response: web.StreamResponse = web.Response(
+                body=answer.body, status=answer.status, headers=_headers_of(answer)
+            )
+        else:
+            response = web.StreamResponse(status=answer.status, headers=_headers_of(answer))
         if isinstance(self._slot, Overloaded) or not request.content.is_eof():
             response.force_close()
         try:

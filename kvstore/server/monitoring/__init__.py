@@ -1,1 +1,7 @@
-"""The logs and metrics of a node."""
+"""The logs and metrics of a node.
+
+logs.py              log file and format
+event_log.py         logs each change of the cluster once
+metrics.py           Prometheus metrics
+keyspace_metrics.py  those with the names of keyspaces
+"""

@@ -1,4 +1,4 @@
-"""The connections of an offline leader, an embedded database, to its home cluster (`offline_sync.py`).
+"""The connections of an offline leader, an embedded database, to its home cluster (`sync_service.py`).
 
 The database keeps dialling every node that holds replicas, and local writes never wait for a connection: they are sent
 when there is one. A cluster that refuses the database permanently is not dialled again until the database is reopened.
@@ -43,7 +43,7 @@ from kvstore.placement.nodes import JOIN_FROM_EMPTY_FOLDER, HomeCluster
 from kvstore.replication.multileader.divergence import count_unsendable_writes
 from kvstore.replication.multileader.replica import MultileaderReplica
 from kvstore.server.metadata_changes import commit_change
-from kvstore.server.offline.offline_sync import OPTIONS, SyncStream
+from kvstore.server.offline.sync_streams import OPTIONS, SyncStream
 from kvstore.server.peers.joining import error_of
 from kvstore.tls.certificates import Certificates, TlsFiles
 from kvstore.tls.channels import find_tls_error, open_channel
@@ -58,7 +58,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kvstore.server.sync")
 
-REDIAL_S_MIN, REDIAL_S_MAX = 0.2, 30.0
+REDIAL_S_MIN = 0.2
+REDIAL_S_MAX = 30.0
 WELCOME_S_MAX = 10.0
 CHANGE_MS_MAX = 10_000
 SYNC_POLL_S = 0.02
@@ -420,7 +421,8 @@ class HomeClusterClient:
     async def go_offline(self) -> None:
         """End all streams, and do not dial until `go_online`."""
         self._is_offline = True
-        tasks, self._tasks = list(self._tasks.values()), {}
+        tasks = list(self._tasks.values())
+        self._tasks = {}
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

@@ -22,7 +22,7 @@ from kvstore.node.effects import MemberListArrived
 from kvstore.node.requests.cluster_requests import JoinRequest
 from kvstore.placement.member_list import MemberList
 from kvstore.server.grpc_api.errors import METADATA_KEY
-from kvstore.server.offline.offline_sync import OPTIONS
+from kvstore.server.offline.sync_streams import OPTIONS
 from kvstore.tls.channels import find_tls_error, open_channel
 from kvstore.tls.credentials import own_credentials
 from kvstore.v1 import admin_pb2, admin_pb2_grpc, kv_pb2

@@ -1,1 +1,7 @@
-"""The process of a node: its clocks, its memory, and its share of the machine."""
+"""The process of a node: its clocks, its memory, and its share of the machine.
+
+clock.py           wall clock and monotonic clock
+garbage.py         garbage collection, and the return of freed memory
+cpu_load.py        used and idle cores
+shared_machine.py  several nodes on one server
+"""

@@ -53,7 +53,8 @@ class CpuMeter:
 
     def measure(self) -> CpuMeasured | None:
         """Return the means since the previous call; None at the first one, and if the system does not show them."""
-        before, self._last = self._last, None
+        before = self._last
+        self._last = None
         try:
             limit, container_used = _container()
             self._last = now = _Seconds(time.monotonic(), time.process_time(), _idle_seconds(), container_used)

@@ -37,14 +37,16 @@ async def free_removed_replicas(replicas: Replicas) -> None:
     The parts of a replica refer to each other and to the end of its log, and they are too old for all but the rare full
     collections.
     """
-    freed, seconds = 0, 0.0
+    freed = 0
+    seconds = 0.0
     while True:
         removed = replicas.removed_count  # before the wait, in which the disk writes that refer to them end
         await asyncio.sleep(max(INTERVAL_S, seconds / SHARE_MAX))
         if removed > freed and sys.getallocatedblocks() <= BLOCKS_MAX:
             began = time.thread_time()
             gc.collect()
-            freed, seconds = removed, time.thread_time() - began
+            freed = removed
+            seconds = time.thread_time() - began
 
 
 async def return_freed_memory() -> None:

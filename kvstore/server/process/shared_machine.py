@@ -22,7 +22,8 @@ from kvstore.server import NODE_SIGNALS, REMOVED
 
 def configs_on_machine(config: NodeConfig, count: int) -> list[NodeConfig]:
     """Return the configurations of `count` nodes. Raises ConfigError."""
-    own, listen = config.cluster.member(config.node.id), config.listen
+    own = config.cluster.member(config.node.id)
+    listen = config.listen
     assert own is not None and listen is not None, "a file describes a node with addresses"
     if not 1 <= count <= MEMBERS_MAX:
         raise ConfigError(f"--nodes: expected a number from 1 to {MEMBERS_MAX}, got {count}")

@@ -1,7 +1,7 @@
 """Streams and waiting reads end when their right is taken away, also at another node than the one that was asked."""
 
 import asyncio
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import grpc
 import pytest
@@ -10,11 +10,9 @@ from kvstore.core.access.actions import AddToken, AlterRole, AlterUser, DeleteUs
 from kvstore.core.access.state import Token
 from kvstore.core.access.tokens import RANDOM_BYTES, format_token, token_id
 from kvstore.core.errors import PermissionDenied, Unauthenticated
-from kvstore.server.access.fairness import Share
+from kvstore.gateway.grpc_services import reads, records
+from kvstore.gateway.grpc_services.call import Call
 from kvstore.server.access.passwords import hash_password, hash_token
-from kvstore.server.grpc_api import admission, record_encoding
-from kvstore.server.grpc_api.kv_service import KvService
-from kvstore.server.grpc_api.watch import WAIT_MS as POLL_MS
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.server.locked_cluster import (
     SECRET,
@@ -41,7 +39,7 @@ async def watching(user, keyspace="leader"):
 
     def long_polls():
         waiting = runtime.gate.guard._waiting.values()
-        return sum(caller.name == user.name and getattr(poll, "wait_ms", 0) == POLL_MS for caller, poll, _ in waiting)
+        return sum(caller.name == user.name and getattr(poll, "wait_ms", 0) > 0 for caller, poll, _ in waiting)
 
     await until(lambda: long_polls() >= len(runtime.node.ring.keyspace(keyspace).partitions), "the watch does not wait")
     return watch
@@ -63,7 +61,7 @@ async def test_a_revoked_right_ends_watches_and_polls_and_leaves_the_others(clus
     watch = await watching(user)
     async with (await user.client()).keyspace("leader").watch(prefix="mine:") as events:
         await change(cluster, AlterRole(user.name, revoke=lost))
-        async with asyncio.timeout(10):  # polls of these watches wait for 30 s
+        async with asyncio.timeout(10):  # polls of these watches wait for a minute
             with pytest.raises(PermissionDenied):
                 await anext(events)
             async with denied():
@@ -83,14 +81,15 @@ async def test_a_right_on_a_whole_keyspace_is_not_remembered(cluster):
 async def test_a_scan_does_not_send_the_rest_of_a_page_to_a_slow_reader(cluster, monkeypatch):
     user = await add_user(cluster, *may("r", "multileader"))
     await cluster.root.keyspace("multileader").put_many({"scan:1": b"", "scan:2": b""})
-    monkeypatch.setattr(record_encoding, "PART_BYTES", 1)
-    admission._CALL.set(admission.AdmittedCall(await user.caller(), "", Share(cluster.one.gate.scheduler, ""), False))
-    context = Mock(time_remaining=lambda: None, abort=AsyncMock())
-    replies = KvService(cluster.one, None).Scan(pb.ScanRequest(keyspace="multileader"), context)
+    monkeypatch.setattr(records, "PART_BYTES", 1)
+    caller = await user.caller()
+    clients = cluster.listeners["n1"].frontend.clients
+    call = Call(caller, await clients.of(caller), clients, Mock(time_remaining=lambda: None), cluster.one)
+    replies = reads.scan(call, pb.ScanRequest(keyspace="multileader"))
     await anext(replies)
     await change(cluster, AlterRole(user.name, revoke=may("r", "multileader")))
-    assert not [reply async for reply in replies]
-    assert context.abort.call_args.args[0] is grpc.StatusCode.PERMISSION_DENIED
+    with pytest.raises(PermissionDenied):
+        await anext(replies)
 
 
 @pytest.mark.parametrize(

@@ -26,7 +26,7 @@ from kvstore.core.errors import (
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
 from kvstore.local.topology import Topology
-from kvstore.server.offline import offline_sync
+from kvstore.server.offline import sync_service
 from kvstore.server.process.clock import Clock
 
 pytestmark = pytest.mark.cluster
@@ -193,7 +193,7 @@ def test_a_transient_error_does_not_end_the_sync(
     folder = tmp_path / "laptop"
     with kvstore.open(folder, join=cluster.url, keyspace="notes") as laptop:
         laptop.sync(timeout=TIMEOUT_S)
-    decide, go_on = offline_sync.commit_change, offline_sync.SyncStream.run
+    decide, go_on = sync_service.commit_change, sync_service.SyncStream.run
     troubles: list[Exception] = [DeadlineExceeded("no answer before the deadline"), InvalidStateError("it is over")]
 
     async def decides_later(*requested: Any) -> None:
@@ -206,8 +206,8 @@ def test_a_transient_error_does_not_end_the_sync(
             raise troubles.pop(0)
         await go_on(*requested)
 
-    monkeypatch.setattr(offline_sync, "commit_change", decides_later)
-    monkeypatch.setattr(offline_sync.SyncStream, "run", goes_on_later)
+    monkeypatch.setattr(sync_service, "commit_change", decides_later)
+    monkeypatch.setattr(sync_service.SyncStream, "run", goes_on_later)
     with kvstore.open(folder, keyspace="notes") as laptop:
         laptop.put("mine", b"after all")
         laptop.sync(timeout=TIMEOUT_S)

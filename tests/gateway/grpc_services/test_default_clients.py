@@ -10,10 +10,10 @@ import grpc
 import pytest
 
 from kvstore import AsyncClient, errors
+from kvstore.client.rpc.scan import ScanCursor
+from kvstore.gateway.grpc_services import watch as watch_module
 from kvstore.node.feeds import watchers
-from kvstore.server.grpc_api import cross_partition
 from kvstore.server.grpc_api import errors as errors_module
-from kvstore.server.grpc_api import watch as watch_module
 from kvstore.v1 import admin_pb2, kv_pb2_grpc
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster
@@ -93,8 +93,8 @@ async def test_a_client_that_does_not_read_takes_little_memory_of_the_node(
 
         return call
 
-    monkeypatch.setattr(watch_module.WatchCall, "_reply", counted("watch", watch_module.WatchCall._reply))
-    monkeypatch.setattr(cross_partition.Scan, "_fetch_page", counted("scan", cross_partition.Scan._fetch_page))
+    monkeypatch.setattr(watch_module, "_encode_event", counted("watch", watch_module._encode_event))
+    monkeypatch.setattr(ScanCursor, "_request_page", counted("scan", ScanCursor._request_page))
     await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="one", partitions=1))
     watch = kv.Watch(pb.WatchRequest(keyspace="one"))
     await watch.read()

@@ -142,8 +142,10 @@ async def test_a_watch_continues_while_nodes_stop_and_start(tmp_path: Path, mode
 
 
 async def test_partitions_are_polled_no_longer_than_the_call_lasts(cluster: InProcessCluster) -> None:
+    client = await cluster.listeners["n1"].frontend.clients.of(cluster.one.gate.anonymous)
+
     def is_asking() -> bool:
-        return any("WatchCall._request_feed" in repr(task.get_coro()) for task in asyncio.all_tasks())
+        return any(not future.done() for batch in client._runtime.dispatcher.pending for future in batch.futures)
 
     watcher = Watcher(cluster)
     await watcher.receive()

@@ -248,4 +248,4 @@ async def test_the_outcome_is_requested_from_all_replicas(tmp_path: Path) -> Non
         await until(lambda: not cluster.runtimes["n2"].node.liveness.is_up(NodeId("n1")), "n1 is still up")
         async with refused(errors.NoLeader, grpc.StatusCode.UNAVAILABLE) as error:
             await kv.Outcome(requested, timeout=5)
-        assert "no other replica has seen the write, but n1 may have" in str(error[0])
+        assert "but n1 may have" in str(error[0])

@@ -6,9 +6,9 @@ from pathlib import Path
 import grpc
 import pytest
 
+from kvstore.gateway.grpc_services import unread_replies
+from kvstore.gateway.grpc_services.unread_replies import UnreadReplies
 from kvstore.node.config import LimitsConfig
-from kvstore.server.grpc_api import unread_replies
-from kvstore.server.grpc_api.unread_replies import UnreadReplies
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import kv_pb2_grpc
 from tests.support.server.real_nodes import running_cluster, until

@@ -3,15 +3,16 @@
 import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import grpc
 import pytest
 
 from kvstore.core import errors
 from kvstore.core.versions import Version
+from kvstore.gateway.grpc_services import reads
 from kvstore.node.leader.rows import mvcc_store
 from kvstore.node.status.readiness import Readiness
-from kvstore.server.grpc_api import kv_service
 from kvstore.v1 import admin_pb2
 from kvstore.v1 import kv_pb2 as pb
 from tests.support.server.real_nodes import TIMEOUT_S, InProcessCluster, refused, running_cluster
@@ -223,6 +224,27 @@ async def test_of_many_writes_those_that_fail_are_named(cluster: InProcessCluste
     assert (await kv.Get(pb.GetRequest(key=good))).record.exists
 
 
+async def test_the_pairs_of_one_raft_group_take_one_commit(cluster):
+    await cluster.admin().CreateKeyspace(admin_pb2.CreateKeyspaceRequest(name="wide", partitions=64))
+    kv = cluster.kv()
+    mark = pb.PutRequest(keyspace="wide", key=b"mark")
+    before = (await kv.Put(mark)).receipt.index
+    pairs = [pb.Pair(key=b"%d" % number) for number in range(200)]
+    assert all((await kv.PutMany(pb.PutManyRequest(keyspace="wide", pairs=pairs))).versions)
+    assert (await kv.Put(mark)).receipt.index - before <= 4, "the pairs, the mark, and perhaps entries of the node"
+
+
+@pytest.mark.parametrize("count", [3, 50])
+async def test_a_repeated_key_is_written_in_order_beside_invalid_pairs(cluster, count):
+    pairs = [pb.Pair(key=b"again", value=b"%d" % number) for number in range(count)]
+    invalid = [pb.Pair(key=b""), pb.Pair(key=b"again", ttl_ms=1 << 62)]
+    written = await cluster.kv().PutMany(pb.PutManyRequest(pairs=invalid + pairs))
+    assert [failure.code for failure in written.failures] == ["EmptyKey", "InvalidRequest"]
+    assert len(set(written.versions[2:])) == count
+    record = (await cluster.kv().Get(pb.GetRequest(key=b"again"))).record
+    assert (record.value, record.version) == (pairs[-1].value, written.versions[-1])
+
+
 async def test_an_atomic_batch_is_whole_and_stays_in_one_partition(cluster: InProcessCluster) -> None:
     kv = cluster.kv()
     group = cluster.group_of(b"a")
@@ -318,12 +340,12 @@ async def test_unary_calls_are_measured_like_those_of_sessions(cluster: InProces
     kv = cluster.kv()
     await kv.Put(pb.PutRequest(key=b"key", value=b"v"))
     await kv.Get(pb.GetRequest(key=b"key"))
-    async with refused(errors.EmptyKey, INVALID):
-        await kv.Get(pb.GetRequest(key=b""))
+    async with refused(errors.InvalidRequest, INVALID):
+        await kv.Get(pb.GetRequest(key=b"key", level=99))
     text = cluster.one.metrics.text().decode()
     assert 'kvstore_request_seconds_count{operation="write"} 1.0' in text
     assert 'kvstore_request_seconds_count{operation="read"} 2.0' in text
-    assert 'kvstore_errors_total{code="EmptyKey",operation="read"} 1.0' in text
+    assert 'kvstore_errors_total{code="InvalidRequest",operation="read"} 1.0' in text
     assert 'kvstore_operations_total{operation="write"} 1.0' in text
 
 
@@ -360,10 +382,22 @@ async def test_an_empty_field_is_not_taken_for_an_absent_one(cluster: InProcessC
 async def test_get_many_stops_reading_when_the_reply_cannot_be_sent(
     cluster: InProcessCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(kv_service, "RESPONSE_BYTES_MAX", 2_500)
+    monkeypatch.setattr(reads, "RESPONSE_BYTES_MAX", 2_500)
     kv, keys = cluster.kv(), [b"key%d" % number for number in range(40)]
     await kv.PutMany(pb.PutManyRequest(pairs=[{"key": key, "value": bytes(1_000)} for key in keys]))
     assert len((await kv.GetMany(pb.GetManyRequest(keys=keys[:2]))).records) == 2
     async with refused(errors.RequestTooLarge, INVALID):
         await kv.GetMany(pb.GetManyRequest(keys=keys))
     assert cluster.one.node.operations["read"] < len(keys) // 2
+
+
+@pytest.mark.parametrize(
+    ("error", "status"),
+    [(errors.Overloaded, grpc.StatusCode.RESOURCE_EXHAUSTED), (errors.QuorumUnreachable, grpc.StatusCode.UNAVAILABLE)],
+)
+async def test_overload_and_a_missing_quorum_are_reported_without_retries(cluster, monkeypatch, error, status):
+    submit = Mock(side_effect=error())
+    monkeypatch.setattr(cluster.one.gate.guard, "submit", submit)
+    async with refused(error, status):
+        await cluster.kv().Get(pb.GetRequest(key=b"key"))
+    assert submit.call_count == 1

@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from kvstore.core.errors import InvalidRequest, KvError, NoLeader, NotLeader, NotReady, OutcomeUnknown, Overloaded
+from kvstore.gateway.grpc_services import retry as module
+from kvstore.gateway.grpc_services.retry import retry
 from kvstore.node.requests.messages import AdminResult, Answer, Failure
-from kvstore.server.grpc_api import retry as module
-from kvstore.server.grpc_api.retry import retry
 
 
 @pytest.fixture(autouse=True)

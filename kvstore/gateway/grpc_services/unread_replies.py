@@ -49,8 +49,10 @@ class UnreadReplies:
 
         Raises Overloaded when the client of a closed stream reads on.
         """
-        loop, peer = asyncio.get_running_loop(), context.peer()
-        counted, closing = 0, list[asyncio.Future[None]]()
+        loop = asyncio.get_running_loop()
+        peer = context.peer()
+        counted = 0
+        closing = list[asyncio.Future[None]]()
 
         def on_stall(reply: M) -> None:
             nonlocal counted

@@ -1,24 +1,20 @@
-"""Retries for unary calls: requests while leaders change, and queries for outcomes.
+"""Retries of a write while leaders change.
 
 This project's client knows all nodes and follows leaders by itself. A client in another language, or grpcurl, has one
 node and one call, so the node retries for it until the call's deadline (`retry`). This is safe because every write has
 an operation id, the caller's or one created here, by which the store detects repetitions.
-
-`first_known` finds the outcome of a write. In a leaderless partition all replicas are queried, as only those that the
-write reached know it.
 """
 
 import asyncio
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import msgspec
 
-from kvstore.core.commands import Result
-from kvstore.core.errors import KvError, NoLeader, NotConnected, NotLeader, NotReady, OutcomeUnknown, reason_of
-from kvstore.core.ids import GroupId, Millis
-from kvstore.node.requests.messages import Answer, Failure, OutcomeFound, OutcomeRequest, WriteRequest
+from kvstore.core.errors import NoLeader, NotConnected, NotLeader, NotReady, OutcomeUnknown, reason_of
+from kvstore.core.ids import Millis
+from kvstore.node.requests.messages import Answer, Failure, WriteRequest
 from kvstore.server.process.clock import seconds
 
 BACKOFF_S_MIN: Final = 0.02
@@ -27,6 +23,11 @@ REPLY_SHARE: Final = 0.05
 """Retries end this part of the time early: a failure must reach the caller before gRPC reports the deadline."""
 TRANSIENT_ERRORS: Final = frozenset(kind.code for kind in (NoLeader, NotConnected, NotLeader, NotReady, OutcomeUnknown))
 """Failures that end when a leader is elected. An overloaded or full node is reported to the caller at once."""
+
+
+def reply_reserve_s(timeout_s: float) -> float:
+    """Return the seconds before a deadline at which retries end."""
+    return min(max(BACKOFF_S_MIN, timeout_s * REPLY_SHARE), BACKOFF_S_MAX)
 
 
 async def retry(
@@ -39,8 +40,9 @@ async def retry(
     repeated.
     """
     end = seconds() + deadline_ms / 1000
-    reply_s = min(max(BACKOFF_S_MIN, deadline_ms / 1000 * REPLY_SHARE), BACKOFF_S_MAX)
-    bound_s, maybe_applied = BACKOFF_S_MIN, False
+    reply_s = reply_reserve_s(deadline_ms / 1000)
+    bound_s = BACKOFF_S_MIN
+    maybe_applied = False
     while True:
         answer = await send(int((end - seconds()) * 1000))
         if not isinstance(answer, Failure):
@@ -92,48 +94,3 @@ class WriteAttempts:
         answer = await self._submit(request, left_ms)
         self._maybe_applied |= isinstance(answer, Failure) and not answer.definite
         return answer
-
-
-# ── outcomes of writes ────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-_OUTCOME: msgspec.msgpack.Decoder[Result | None] = msgspec.msgpack.Decoder(Result | None)
-
-
-async def first_known(
-    requests: Sequence[OutcomeRequest], send: Callable[[OutcomeRequest], Awaitable[Answer]]
-) -> tuple[GroupId, Result] | None:
-    """Send all requests at once. Return the first known outcome, or None if all have answered and none knows it.
-
-    If none of the answers has the outcome and a request failed, raise its error: that replica may know it.
-    """
-
-    async def query(request: OutcomeRequest) -> tuple[OutcomeRequest, Answer]:
-        return request, await send(request)
-
-    tasks = [asyncio.ensure_future(query(request)) for request in requests]
-    failure: KvError | None = None
-    try:
-        for first in asyncio.as_completed(tasks):
-            request, answer = await first
-            if isinstance(answer, OutcomeFound):
-                outcome = _OUTCOME.decode(answer.outcome)
-                if outcome is not None:
-                    return request.group, outcome
-            else:
-                failure = failure or _error_of(request, answer)
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-    if failure is not None:
-        raise failure
-    return None
-
-
-def _error_of(request: OutcomeRequest, answer: Answer) -> KvError:
-    assert isinstance(answer, Failure), f"{answer} is no outcome"
-    error = answer.error()
-    if not request.node:
-        return error
-    return type(error)(f"no other replica has seen the write, but {request.node} may have: {error}", **error.facts)

@@ -1,0 +1,85 @@
+"""The call PutMany. The client sends the pairs of one Raft group together, and those of several groups concurrently."""
+
+from kvstore.client.options import WriteMode, ttl_ms_of
+from kvstore.client.rpc.bulk import BulkWrite, Ended
+from kvstore.core.commands import Kind, alternative_to_atomic, check_key
+from kvstore.core.errors import InvalidRequest, KvError, ValueTooLarge
+from kvstore.core.rights import Right
+from kvstore.core.typed_values import escape_marked
+from kvstore.gateway.grpc_services.call import Call
+from kvstore.gateway.grpc_services.records import split_messages
+from kvstore.gateway.grpc_services.space import CallSpace
+from kvstore.gateway.grpc_services.versions import KeyspaceVersions
+from kvstore.node.requests.messages import Failure
+from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.client_messages import encode_failure
+
+
+async def put_many(call: Call, request: pb.PutManyRequest) -> pb.PutManyReply:
+    versions = call.versions_of(request.keyspace)
+    settings = versions.keyspace.settings
+    writes = []
+    for pair in request.pairs:
+        call.caller.require(Right.WRITE, settings.name, pair.key)  # before any pair is written
+        context = versions.write_condition(pair.key, context=pair.context).context
+        writes.append(BulkWrite(Kind.PUT, pair.key, escape_marked(pair.value), context=context, ttl_ms=pair.ttl_ms))
+    if request.atomic:
+        _check_one_partition(versions, writes)
+    space = CallSpace(call, settings.name, writes=_mode_of(request, settings.replicas))
+    refusals = [_refusal_of(write, settings.value_bytes_max) for write in writes]
+    if request.atomic and any(refusals):
+        return _reply(writes, [next(filter(None, refusals))] * len(writes))
+    valid = [write for write, refusal in zip(writes, refusals, strict=True) if refusal is None]
+    results = iter(await _write(space, valid, request.atomic))
+    return _reply(writes, [refusal or next(results) for refusal in refusals])
+
+
+def _check_one_partition(versions: KeyspaceVersions, writes: list[BulkWrite]) -> None:
+    count = len({versions.group_of(write.key) for write in writes})
+    if count > 1:
+        remedy = alternative_to_atomic(versions.keyspace.settings.mode)
+        raise InvalidRequest(f"an atomic batch stays in one partition; these keys are in {count}; {remedy}")
+
+
+def _mode_of(request: pb.PutManyRequest, replicas: int) -> WriteMode:
+    """The client keeps a queue for each mode, so there must be few. The node refuses a quorum that is too large."""
+    if request.acks not in pb.Acks.values() or request.sloppy not in pb.Sloppy.values():
+        raise InvalidRequest("acks or sloppy has a value that kv.proto does not define; nothing was written")
+    return WriteMode(request.acks, min(request.write_quorum, replicas + 1), request.sloppy)
+
+
+def _refusal_of(write: BulkWrite, value_bytes_max: int) -> KvError | None:
+    """Return why a write is invalid. The node would refuse all the writes that are sent with it."""
+    try:
+        check_key(write.key)
+        ttl_ms_of(write.ttl_ms / 1_000 or None)
+    except KvError as error:
+        return error.with_traceback(None)
+    if len(write.value) > value_bytes_max:
+        return ValueTooLarge(key=write.key, size=len(write.value), limit=value_bytes_max)
+    return None
+
+
+async def _write(space: CallSpace, writes: list[BulkWrite], atomic: bool) -> list[Ended]:
+    if not writes:
+        return []
+    try:
+        return await space.write_all(writes, atomic=atomic)
+    except KvError as error:
+        return [error.with_traceback(None)] * len(writes)
+
+
+def _reply(writes: list[BulkWrite], results: list[Ended]) -> pb.PutManyReply:
+    versions = ["" if isinstance(result, KvError) else str(result) for result in results]
+    failures = (
+        _failure(result, write.key)
+        for write, result in zip(writes, results, strict=True)
+        if isinstance(result, KvError)
+    )
+    return pb.PutManyReply(versions=versions, failures=next(split_messages(failures), []))
+
+
+def _failure(error: KvError, key: bytes) -> pb.Failure:
+    copy = Failure.of(error).error()
+    copy.facts["key"] = key
+    return encode_failure(Failure.of(copy))

@@ -1,0 +1,110 @@
+"""The calls of the service Kv that read: Get, GetMany, Scan, History and Outcome."""
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Final
+
+from kvstore.client.options import ReadMode
+from kvstore.client.records import Verdict
+from kvstore.client.rpc.scan import Range
+from kvstore.core.errors import InvalidRequest, RequestTooLarge
+from kvstore.core.ids import ClientId, OperationId
+from kvstore.core.rights import Right
+from kvstore.gateway.grpc_services.call import Call
+from kvstore.gateway.grpc_services.records import encode_read_receipt, encode_record, split_messages
+from kvstore.gateway.grpc_services.space import CallSpace
+from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.session_frames import RESPONSE_BYTES_MAX
+
+RECORD_HEAD_BYTES: Final = 6
+"""Maximum size of a record's tag and length in a message."""
+_OUTCOMES: Final = {
+    Verdict.WRITTEN: pb.OutcomeReply.OUTCOME_WRITTEN,
+    Verdict.REFUSED: pb.OutcomeReply.OUTCOME_REFUSED,
+    Verdict.NOT_SEEN: pb.OutcomeReply.OUTCOME_NOT_SEEN,
+}
+
+
+def _space_of(call: Call, request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> CallSpace:
+    versions = call.versions_of(request.keyspace)
+    as_of = versions.snapshot_stamp(request)
+    level = request.level
+    if as_of:
+        level = pb.READ_LEVEL_SNAPSHOT
+    elif not level and not versions.is_causal:
+        level = pb.READ_LEVEL_LINEARIZABLE
+    staleness_ms = 0
+    if not isinstance(request, pb.ScanRequest) and request.HasField("max_staleness_ms"):
+        staleness_ms = max(1, request.max_staleness_ms)
+    return CallSpace(call, request.keyspace, reads=ReadMode(level, staleness_ms, request.read_quorum, as_of=as_of))
+
+
+async def get(call: Call, request: pb.GetRequest) -> pb.GetReply:
+    record = await _space_of(call, request).read(request.key)
+    return pb.GetReply(record=encode_record(record), receipt=encode_read_receipt(record.receipt))
+
+
+async def get_many(call: Call, request: pb.GetManyRequest) -> pb.GetManyReply:
+    """Read the keys in slices, so that the node never holds much more than it can send."""
+    space = _space_of(call, request)
+    value_bytes_max = call.versions_of(request.keyspace).keyspace.settings.value_bytes_max
+    slice_keys = max(1, 2 * RESPONSE_BYTES_MAX // value_bytes_max)
+    reply = pb.GetManyReply()
+    size = 0
+    for start in range(0, len(request.keys), slice_keys):
+        keys = request.keys[start : start + slice_keys]
+        records = await space.read_many(keys, timeout=call.client_timeout_s)
+        for key in keys:
+            record = encode_record(records[key])
+            size += record.ByteSize() + RECORD_HEAD_BYTES
+            _check_reply_size(request, size)
+            reply.records.append(record)
+    return reply
+
+
+def _check_reply_size(request: pb.GetManyRequest, size: int) -> None:
+    if size > RESPONSE_BYTES_MAX:
+        raise RequestTooLarge(
+            f"these {len(request.keys)} records have more than {RESPONSE_BYTES_MAX} bytes together, the most that a "
+            "node sends: ask for fewer keys in a call"
+        )
+    if 0 < request.reply_bytes_max < size and len(request.keys) > 1:
+        raise RequestTooLarge(
+            f"these {len(request.keys)} records have more than reply_bytes_max, {request.reply_bytes_max} bytes, "
+            "together: ask for fewer keys in a call, or let the client receive more"
+        )
+
+
+async def scan(call: Call, request: pb.ScanRequest) -> AsyncGenerator[pb.ScanReply]:
+    keyspace = call.versions_of(request.keyspace).keyspace.name
+    keys = Range(request.start, request.end, request.limit, request.keys_only)
+    async with aclosing(_space_of(call, request).scan_pages(keys)) as pages:
+        async for page in pages:
+            records = map(encode_record, page)
+            if request.keys_only:
+                records = map(_without_values, records)
+            for part in split_messages(records):
+                call.caller.require_range(Right.READ, keyspace, request.start, request.end)  # it may have been revoked
+                yield pb.ScanReply(records=part)
+
+
+def _without_values(record: pb.Record) -> pb.Record:
+    record.ClearField("value")
+    record.ClearField("siblings")
+    return record
+
+
+async def history(call: Call, request: pb.HistoryRequest) -> AsyncGenerator[pb.HistoryReply]:
+    kept = max(1, call.versions_of(request.keyspace).keyspace.settings.history_versions)
+    async for page in CallSpace(call, request.keyspace).history_pages(request.key, min(kept, request.limit or kept)):
+        for part in split_messages(map(encode_record, page)):
+            yield pb.HistoryReply(records=part)
+
+
+async def outcome(call: Call, request: pb.OutcomeRequest) -> pb.OutcomeReply:
+    keyspace = call.versions_of(request.keyspace).keyspace.name
+    if not request.operation.client:
+        raise InvalidRequest("operation is required: set `client` and `sequence` to those of the write")
+    operation = OperationId(ClientId(request.operation.client), request.operation.sequence)
+    found = await CallSpace(call, keyspace).outcome(operation, key=request.key or None)
+    return pb.OutcomeReply(outcome=_OUTCOMES[found.verdict], version=str(found.version or ""))

@@ -1,0 +1,154 @@
+"""The calls of the service Kv that write one key: Put, Delete, Update, Increment and Expire."""
+
+from contextlib import suppress
+
+from kvstore.client.keys import WriteCondition
+from kvstore.core import edits
+from kvstore.core.causality import context_before, covers, encode_context
+from kvstore.core.commands import Command, Kind, batch_of, encode
+from kvstore.core.crdt import updates
+from kvstore.core.crdt.updates import Scalar, Update, Verb
+from kvstore.core.errors import InvalidRequest, KvError, RequestTooLarge
+from kvstore.core.ids import ClientId, OperationId
+from kvstore.core.typed_values import escape_marked
+from kvstore.gateway.grpc_services.call import Call
+from kvstore.gateway.grpc_services.records import encode_read_receipt
+from kvstore.gateway.grpc_services.space import CallSpace
+from kvstore.gateway.grpc_services.versions import KeyspaceVersions
+from kvstore.gateway.grpc_services.writer import Writer
+from kvstore.node.requests.messages import WriteRequest
+from kvstore.v1 import kv_pb2 as pb
+
+_Removal = pb.DeleteRequest | pb.UpdateRequest
+_Write = pb.PutRequest | _Removal
+
+
+class SingleWrites:
+    """Turns each call into one command."""
+
+    def __init__(self, writer: Writer) -> None:
+        self._writer = writer
+
+    async def put(self, call: Call, request: pb.PutRequest) -> pb.WriteReply:
+        terms = call.versions_of(request.keyspace).write_condition(
+            request.key, if_absent=request.if_absent, if_version=_if_version(request), context=request.context
+        )
+        terms = terms._replace(ttl_ms=request.ttl_ms)
+        return await self._write(call, request, Kind.PUT, escape_marked(request.value), terms)
+
+    async def delete(self, call: Call, request: pb.DeleteRequest) -> pb.WriteReply:
+        versions = call.versions_of(request.keyspace)
+        terms = versions.write_condition(request.key, if_version=_if_version(request), context=request.context)
+        if versions.is_causal and not (request.context or request.HasField("if_version")):
+            current = await _current_context(call, request)
+            if isinstance(current, pb.WriteReply):
+                return current
+            terms = WriteCondition(context=current)
+        return await self._write(call, request, Kind.DELETE, b"", terms)
+
+    async def update(self, call: Call, request: pb.UpdateRequest) -> pb.WriteReply:
+        versions = call.versions_of(request.keyspace)
+        update = _decode_update(request)
+        terms = versions.write_condition(request.key, context=request.context)
+        if versions.is_causal and update.verb == Verb.REMOVE and not request.context:
+            current = await _current_context(call, request)
+            if isinstance(current, pb.WriteReply):
+                return current
+            terms = WriteCondition(context=current)
+        once = versions.is_causal and not update.is_repeatable
+        return await self._write(call, request, Kind.UPDATE, updates.encode(update), terms, once=once)
+
+    async def _write(
+        self, call: Call, request: _Write, kind: Kind, value: bytes, terms: WriteCondition, *, once: bool = False
+    ) -> pb.WriteReply:
+        versions = call.versions_of(request.keyspace)
+        client, sequence = self._writer.operation_id(request.operation)
+        command = Command(
+            sequence, int(kind), request.key, value, terms.condition, terms.stamp, terms.context, ttl_ms=terms.ttl_ms
+        )
+        batch = encode(batch_of(client, 0, [command]))
+        write = WriteRequest(versions.group_of(request.key), batch, request.acks, request.write_quorum, request.sloppy)
+        repeatable = request.operation.client != 0 or _spares_later_writes(versions, request)
+        result, receipt = await self._writer.write(call, write, repeatable=repeatable, once=once)
+        version = versions.written(request.key, result)
+        return pb.WriteReply(version=version, found=bool(version), receipt=receipt)
+
+    async def increment(self, call: Call, request: pb.IncrementRequest) -> pb.EditReply:
+        return await self._edit(call, request, edits.Increment(request.amount), request.ttl_ms)
+
+    async def expire(self, call: Call, request: pb.ExpireRequest) -> pb.EditReply:
+        return await self._edit(call, request, edits.Expire(request.ttl_ms, request.expires_ms))
+
+    async def _edit(
+        self, call: Call, request: pb.IncrementRequest | pb.ExpireRequest, edit: edits.Edit, ttl_ms: int = 0
+    ) -> pb.EditReply:
+        group = call.versions_of(request.keyspace).group_of(request.key)
+        client, sequence = self._writer.operation_id(request.operation)
+        command = Command(sequence, Kind.EDIT, request.key, edits.encode(edit), ttl_ms=ttl_ms)
+        write = WriteRequest(group, encode(batch_of(client, 0, [command])))
+        result, receipt = await self._writer.write(call, write, repeatable=request.operation.client != 0)
+        edited = edits.decode_reply(result.context, request.key)
+        return pb.EditReply(changed=edited.changed, sum=edited.number, receipt=receipt)
+
+
+async def _current_context(call: Call, request: _Removal) -> bytes | pb.WriteReply:
+    """Return the context of the versions that a delete would remove, or the reply if there are none.
+
+    Return b"", which stands for any version, if the record is too large to be read.
+    """
+    try:
+        known, receipt = await CallSpace(call, request.keyspace).read_versions(request.key)
+    except RequestTooLarge:
+        return b""
+    if known.is_deleted:
+        return pb.WriteReply(receipt=encode_read_receipt(receipt))
+    stamp = await _stamp_of_earlier_attempt(call, request)
+    if stamp is None:
+        return encode_context(known.context)
+    older = context_before(known, stamp)
+    if any(each.value is not None and covers(older, each.dot) for each in known.siblings):
+        return encode_context(older)
+    version = call.versions_of(request.keyspace).version(request.key, stamp, encode_context(older))
+    return pb.WriteReply(version=version, found=True, receipt=encode_read_receipt(receipt))
+
+
+async def _stamp_of_earlier_attempt(call: Call, request: _Removal) -> int | None:
+    """Return the stamp with which a replica has executed this delete; None if none that answers in time has.
+
+    The caller may have sent it to another node, too. Then what this node has just read may be newer than the delete.
+    The parts of a CRDT have no stamps that would show it.
+    """
+    if not request.operation.client or call.versions_of(request.keyspace).keyspace.settings.merges:
+        return None
+    operation = OperationId(ClientId(request.operation.client), request.operation.sequence)
+    with suppress(KvError):
+        return await CallSpace(call, request.keyspace).stamp_of(operation, request.key, call.timeout_s / 4)
+    return None
+
+
+def _spares_later_writes(versions: KeyspaceVersions, request: _Write) -> bool:
+    """Return whether a repetition of the call leaves a write of another client in between as a sibling."""
+    if not versions.is_causal or versions.keyspace.settings.conflicts == "lww":
+        return False
+    return isinstance(request, pb.PutRequest) or (isinstance(request, pb.DeleteRequest) and bool(request.context))
+
+
+def _if_version(request: pb.PutRequest | pb.DeleteRequest) -> str | None:
+    """Return None if the field is absent. An empty version is a condition: the key must not exist."""
+    return request.if_version if request.HasField("if_version") else None
+
+
+def _decode_update(request: pb.UpdateRequest) -> Update:
+    """Decode and check an update. Raises InvalidRequest or ValueTooLarge."""
+    arguments = tuple(_decode_scalar(argument) for argument in request.arguments)
+    update = Update(int(request.type), int(request.verb), arguments, tuple(request.path))
+    updates.check(update)
+    return update
+
+
+def _decode_scalar(argument: pb.Scalar) -> Scalar:
+    kind = argument.WhichOneof("kind")
+    if kind is None:
+        raise InvalidRequest("an argument of the update has no value")
+    value: Scalar = getattr(argument, kind)
+    return value

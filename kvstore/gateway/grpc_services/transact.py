@@ -1,0 +1,123 @@
+"""The call Transact.
+
+A transaction is like etcd's Txn: if all compared versions match, everything is written, else nothing. This project's
+client uses separate calls to read and commit (`kvstore/client`). A client with unary calls has read the keys before,
+with any call that returns versions, and compares with these. The messages to the partitions are the same.
+"""
+
+import asyncio
+import random
+from dataclasses import dataclass
+from typing import Final
+
+from kvstore.core.commands import Command, Kind, Result, Status, encode
+from kvstore.core.errors import InvalidRequest, KvError, TransactionConflict, TransactionTooLarge
+from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.ids import GroupId
+from kvstore.core.text_format import quoted
+from kvstore.core.transaction_messages import OPERATIONS_MAX, Check, CommitRequest, PrepareRequest
+from kvstore.core.typed_values import escape_marked
+from kvstore.core.versions import Version
+from kvstore.gateway.grpc_services.call import Call
+from kvstore.gateway.grpc_services.reads import get
+from kvstore.gateway.grpc_services.writer import Writer
+from kvstore.node.requests.messages import WriteRequest
+from kvstore.v1 import kv_pb2 as pb
+
+ATTEMPTS_MAX: Final = 8
+BACKOFF_S_MIN: Final = 0.01
+"""Initial bound of the random delay between two attempts, in seconds. It doubles with each attempt."""
+
+
+async def transact(writer: Writer, call: Call, request: pb.TransactRequest) -> pb.TransactReply:
+    """Run a transaction. It is retried on conflicts, unless the caller named the operation, whose answer is final.
+
+    Raises TransactionConflict, TransactionTooLarge, and what writes raise.
+    """
+    transaction = _Transaction(writer, call, request)
+    for tries in range(1, ATTEMPTS_MAX):
+        try:
+            return await transaction.attempt()
+        except TransactionConflict:
+            if request.operation.client:
+                raise
+        await asyncio.sleep(random.uniform(0, BACKOFF_S_MIN * 2**tries))
+    return await transaction.attempt()
+
+
+@dataclass(frozen=True, slots=True)
+class _Transaction:
+    """The attempts of one call."""
+
+    writer: Writer
+    call: Call
+    request: pb.TransactRequest
+
+    async def attempt(self) -> pb.TransactReply:
+        client, sequence = self.writer.operation_id(self.request.operation)
+        shares = self._shares(client, sequence)
+        anchor, first = shares[0]
+        message: PrepareRequest | CommitRequest = first
+        if len(shares) > 1:
+            message = CommitRequest(client, 0, sequence, [(group, encode(share)) for group, share in shares])
+        write = WriteRequest(anchor, encode(message))
+        result, receipt = await self.writer.write(self.call, write, repeatable=self.request.operation.client != 0)
+        if result.status != Status.WRITTEN:
+            return pb.TransactReply(otherwise=await self._find_mismatch(result, first), receipt=receipt)
+        version = Version(self.call.versions_of(self._operations()[0].keyspace).timeline, anchor, Stamp(result.stamp))
+        return pb.TransactReply(committed=True, version=str(version), committed_ms=version.wall, receipt=receipt)
+
+    def _shares(self, client: int, sequence: int) -> list[tuple[GroupId, PrepareRequest]]:
+        """Split the transaction by partition. The partition of the first write comes first and decides the outcome.
+
+        Raises InvalidRequest, TransactionTooLarge, UnknownKeyspace, WrongTimeline.
+        """
+        request = self.request
+        size = len(request.compares) + len(request.puts) + len(request.deletes)
+        if not size:
+            raise InvalidRequest("the transaction is empty: it needs at least one compare, put or delete")
+        if size > OPERATIONS_MAX:
+            raise TransactionTooLarge(f"{size} compares and writes: at most {OPERATIONS_MAX} are allowed")
+        keyspaces = {each.keyspace: self.call.versions_of(each.keyspace) for each in self._operations()}
+        shares: dict[GroupId, PrepareRequest] = {}
+
+        def share_of(keyspace: str, key: bytes) -> PrepareRequest:
+            return shares.setdefault(
+                keyspaces[keyspace].group_of(key), PrepareRequest(client, 0, sequence, 0, [], [], [])
+            )
+
+        for put in request.puts:
+            command = Command(0, int(Kind.PUT), put.key, escape_marked(put.value), ttl_ms=put.ttl_ms)
+            share_of(put.keyspace, put.key).commands.append(command)
+        for delete in request.deletes:
+            share_of(delete.keyspace, delete.key).commands.append(Command(0, int(Kind.DELETE), delete.key))
+        for compare in request.compares:
+            stamp = keyspaces[compare.keyspace].write_condition(compare.key, if_version=compare.version).stamp
+            share_of(compare.keyspace, compare.key).checks.append(Check(compare.key, stamp))
+        return list(shares.items())
+
+    def _operations(self) -> list[pb.Compare | pb.TransactPut | pb.TransactDelete]:
+        return [*self.request.puts, *self.request.deletes, *self.request.compares]
+
+    async def _find_mismatch(self, result: Result, first: PrepareRequest) -> pb.Otherwise:
+        """Return the key whose version differs. Raises TransactionConflict if it matches now: another client was
+        writing it.
+        """
+        key = result.context or (first.key_at(result.stamp) if result.status == Status.CONFLICT else b"")
+        try:
+            for compare in self.request.compares:
+                if compare.key == key:
+                    found = await get(self.call, pb.GetRequest(keyspace=compare.keyspace, key=key))
+                    if found.record.version != compare.version:
+                        return pb.Otherwise(keyspace=compare.keyspace, record=found.record)
+        except KvError as error:
+            raise _conflict(key) from error
+        raise _conflict(key)
+
+
+def _conflict(key: bytes) -> TransactionConflict:
+    subject = f"{quoted(key)} was" if key else "its keys were"
+    return TransactionConflict(
+        f"{subject} being written by another client; nothing was written: run it again, with a new operation id",
+        key=key,
+    )

@@ -1,0 +1,112 @@
+"""Version tokens in the requests and replies of the service Kv: conditions, snapshot times and results."""
+
+from dataclasses import dataclass
+
+from kvstore.client.keys import WriteCondition
+from kvstore.core.commands import Condition, Result, Status
+from kvstore.core.crdt.state import Refusal, error_of
+from kvstore.core.errors import InvalidRequest, KvError, PreconditionFailed, SiblingsExceeded, WrongMode
+from kvstore.core.hybrid_clock import Stamp, last_stamp_at
+from kvstore.core.ids import GroupId, Millis, TimelineId
+from kvstore.core.text_format import quoted
+from kvstore.core.versions import NOTHING_SEEN, CausalVersion, Version
+from kvstore.placement.hashing import key_hash
+from kvstore.placement.keyspaces import Keyspace
+from kvstore.v1 import kv_pb2 as pb
+
+
+@dataclass(frozen=True, slots=True)
+class KeyspaceVersions:
+    """Reads and writes the tokens of one keyspace, with its current partitions."""
+
+    keyspace: Keyspace
+    timeline: TimelineId
+
+    @property
+    def is_causal(self) -> bool:
+        """Whether any replica takes writes: in modes leaderless and multileader."""
+        return self.keyspace.settings.mode != "leader"
+
+    def group_of(self, key: bytes) -> GroupId:
+        return self.keyspace.partitions[self.keyspace.partition_of(key)].group
+
+    def snapshot_stamp(self, request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> int:
+        """Return the stamp of a snapshot read, or 0 for the latest values. Raises InvalidRequest or WrongTimeline."""
+        match request.WhichOneof("as_of"):
+            case "as_of_version":
+                version = Version.parse(request.as_of_version)
+                version.check(self.timeline)
+                if not version.stamp:
+                    raise InvalidRequest("as_of_version: the version of a key that was never written has no time")
+                return version.stamp
+            case "as_of_ms":
+                return last_stamp_at(Millis(request.as_of_ms))
+        if request.level == pb.READ_LEVEL_SNAPSHOT:
+            raise InvalidRequest("READ_LEVEL_SNAPSHOT requires as_of_version or as_of_ms")
+        return 0
+
+    def version(self, key: bytes, stamp: int, context: bytes = NOTHING_SEEN) -> str:
+        """Return the token of a version of a key."""
+        group = self.group_of(key)
+        if not self.is_causal:
+            return str(Version(self.timeline, group, Stamp(stamp)))
+        return str(CausalVersion(self.timeline, group, Stamp(stamp), key_hash(key), context))
+
+    def written(self, key: bytes, result: Result) -> str:
+        """Return the token of the version that a command wrote, or "" if there was nothing to delete. Raises the
+        error of a refused one.
+        """
+        match result.status:
+            case Status.WRITTEN:
+                return self.version(key, result.stamp, result.context or NOTHING_SEEN)
+            case Status.NOT_FOUND:
+                return ""
+            case Status.TOO_MANY_SIBLINGS:
+                raise SiblingsExceeded(
+                    f"{quoted(key)} has {result.stamp} unresolved siblings, too many or too large for one more; "
+                    "nothing was written",
+                    key=key,
+                )
+            case Status.NOT_EXECUTED:
+                raise InvalidRequest("not executed, because another operation of its batch was refused", key=key)
+        refused = error_of(Refusal(result.status, result.stamp), key)
+        if refused is not None:
+            raise refused
+        raise _precondition_failed(key, self.version(key, result.stamp) if result.stamp else None)
+
+    def write_condition(
+        self, key: bytes, *, if_absent: bool = False, if_version: str | None = None, context: str = ""
+    ) -> WriteCondition:
+        """Return the condition of a write. `if_version` "" requires that the key does not exist; None is no condition.
+
+        Raises InvalidRequest, WrongTimeline or WrongMode.
+        """
+        if_absent = if_absent or if_version == ""
+        if if_absent + bool(if_version) + bool(context) > 1:
+            raise InvalidRequest("if_absent, if_version and context exclude each other")
+        if context:
+            return WriteCondition(context=self._decode_context(key, context))
+        if if_absent:
+            return WriteCondition(Condition.ABSENT.value)
+        if not if_version:
+            return WriteCondition()
+        version = Version.parse(if_version)
+        version.check(self.timeline)
+        version.check_group(self.group_of(key), key)
+        return WriteCondition(Condition.STAMP.value, version.stamp)
+
+    def _decode_context(self, key: bytes, token: str) -> bytes:
+        if not self.is_causal:
+            raise WrongMode(f"keyspace {self.keyspace.name!r} has a leader: use if_version, not context")
+        version = Version.parse(token)
+        if not isinstance(version, CausalVersion):
+            raise InvalidRequest(f"{token} is a version of a keyspace with a leader; read the key again")
+        version.check(self.timeline)
+        version.check_key(key_hash(key), key)
+        version.check_group(self.group_of(key), key)
+        return version.context
+
+
+def _precondition_failed(key: bytes, version: str | None) -> KvError:
+    state = f"its version is {version}" if version else "it does not exist"
+    return PreconditionFailed(f"the condition does not hold: {state}; nothing was written", key=key, version=version)

@@ -1,0 +1,63 @@
+"""Submits the writes that may have an operation id of the caller. The node checks them as those of any session."""
+
+import secrets
+import time
+from collections.abc import Awaitable, Callable
+from functools import partial
+from itertools import count
+
+from kvstore.core.commands import Result, decode_results
+from kvstore.core.errors import InvalidRequest
+from kvstore.core.ids import ClientId, OperationId
+from kvstore.gateway.grpc_services.call import Call
+from kvstore.gateway.grpc_services.retry import WriteAttempts, retry
+from kvstore.node.requests.messages import Answer, Failure, WriteRequest, Written
+from kvstore.server.grpc_api.admission import current_call
+from kvstore.server.grpc_api.errors import remaining_ms, write_error
+from kvstore.server.runtime import NodeRuntime
+from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.client_messages import encode_receipt
+
+
+class Writer:
+    """There is one for each node."""
+
+    def __init__(self, runtime: NodeRuntime) -> None:
+        self._runtime = runtime
+        self._client = ClientId(secrets.randbits(62) | 1)
+        self._sequences = count(1)
+
+    def operation_id(self, given: pb.OperationId) -> OperationId:
+        """Return the caller's id, or a new one if it sent none. Raises InvalidRequest for an incomplete id."""
+        if given.client:
+            return OperationId(ClientId(given.client), given.sequence)
+        if given.sequence:
+            raise InvalidRequest("operation.client is 0: draw a random number from 1 to 2**63 - 1, once per client")
+        return OperationId(self._client, next(self._sequences))
+
+    async def write(
+        self, call: Call, request: WriteRequest, *, repeatable: bool, once: bool = False
+    ) -> tuple[Result, pb.Receipt]:
+        """Submit one write, with retries while leaders change. Raises KvError or MaybeApplied.
+
+        `repeatable`: the caller may send the call again. `once`: not even the node may, if it may have been applied.
+        """
+        runtime = self._runtime
+        arrived = time.perf_counter()
+        send = self._sender_of(call, request)
+        answer = await retry(send, remaining_ms(call.context), lambda: runtime.node.open_requests.stopping, once=once)
+        runtime.metrics.request_seconds.labels("write").observe(time.perf_counter() - arrived)
+        if isinstance(answer, Failure):
+            runtime.metrics.errors.labels("write", answer.code).inc()
+            raise write_error(answer, repeatable=repeatable and not once)
+        assert isinstance(answer, Written), f"{answer} is no answer to a write"
+        return decode_results(answer.results)[0], encode_receipt(answer.receipt)
+
+    def _sender_of(self, call: Call, request: WriteRequest) -> Callable[[int], Awaitable[Answer]]:
+        """Return the function that makes one attempt, given the remaining milliseconds."""
+        submit = partial(self._runtime.gate.guard.request, call.caller, current_call().share)
+        ring = self._runtime.node.ring
+        place = None if ring is None else ring.place_of(request.group)
+        if place is not None and place.keyspace.settings.mode != "leader":
+            return WriteAttempts(request, submit, self._runtime.clock.monotonic).send
+        return partial(submit, request)

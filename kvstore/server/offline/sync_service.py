@@ -1,0 +1,155 @@
+"""The gRPC service Sync: admits offline leaders to a keyspace. Their side is in `home_cluster.py`."""
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import grpc
+
+from kvstore.core.errors import (
+    InvalidRequest,
+    KvError,
+    MalformedFrame,
+    NotReady,
+    UnknownKeyspace,
+    WrongCluster,
+    WrongTimeline,
+)
+from kvstore.core.hybrid_clock import Stamp
+from kvstore.core.ids import NodeId
+from kvstore.core.rights import Right
+from kvstore.node.requests.messages import AdmitRequest, Failure
+from kvstore.placement.nodes import HomeTable, OfflineLeader
+from kvstore.placement.ring import Ring
+from kvstore.server.access.caller import Caller
+from kvstore.server.access.sync_rules import admit_sync_messages, check_offline_leader
+from kvstore.server.access.views import unknown_keyspace_for
+from kvstore.server.admin.api import AdminApi
+from kvstore.server.metadata_changes import commit_change
+from kvstore.server.offline.sync_streams import SyncStream
+from kvstore.server.runtime import NodeRuntime
+from kvstore.v1 import sync_pb2 as pb
+from kvstore.v1 import sync_pb2_grpc
+from kvstore.wire.client_messages import encode_failure
+from kvstore.wire.multileader_messages import encode_table
+
+log = logging.getLogger("kvstore.server.sync")
+
+_ADMIT_MS_MAX = 5_000
+"""Milliseconds for the cluster to commit a session."""
+
+
+class SyncService(sync_pb2_grpc.SyncServicer):
+    """Implements proto/kvstore/v1/sync.proto."""
+
+    def __init__(self, runtime: NodeRuntime, caller_of_call: Callable[[], Caller]) -> None:
+        self._runtime = runtime
+        self._caller_of_call = caller_of_call
+
+    async def Lead(self, request_iterator: Any, context: grpc.aio.ServicerContext[Any, Any]) -> None:
+        try:
+            first = await context.read()
+            if first is grpc.aio.EOF or not first.HasField("hello"):
+                raise MalformedFrame("the first message of an offline leader must be a hello")
+            await self._admit(first.hello)
+            table = self._table(first.hello)
+            await context.write(pb.SyncMessage(welcome=True, table=encode_table(table)))
+            await self._exchange(first.hello, table, context)
+        except KvError as error:
+            log.warning("an offline leader is refused: %s", error)
+            await context.write(pb.SyncMessage(refused=encode_failure(Failure.of(error))))
+
+    async def _admit(self, hello: pb.SyncHello) -> None:
+        """Commit the session to the cluster metadata and wait until this node has applied it. Raises KvError."""
+        runtime = self._runtime
+        ring = self._ring()
+        check_offline_leader(self._caller_of_call(), hello.keyspace, hello.prefix)
+        if hello.cluster != ring.cluster:
+            raise WrongCluster(f"this is cluster {ring.cluster!r}; {hello.name} leads a keyspace of {hello.cluster!r}")
+        if hello.timeline != ring.timeline:
+            raise WrongTimeline(
+                f"the cluster is on timeline {ring.timeline:08x}, {hello.name} comes from {hello.timeline:08x}: it was "
+                "recreated or restored since. Join it from an empty folder, and write the missing data again"
+            )
+        _check_keyspace(ring, hello)
+        now = runtime.wall()
+        runtime.node.clock.check(now, Stamp(hello.stamp))
+        known = _known_leader(ring, hello)
+        if known is not None and known.prefix != hello.prefix:  # the rights were checked for that of the hello
+            raise InvalidRequest(f"the offline leader {hello.name} has joined with another prefix: choose another name")
+        if self._is_current(ring, hello):
+            return
+        leader = OfflineLeader(NodeId(hello.name), hello.session, hello.prefix, joined_ms=now, seen_ms=now)
+        try:
+            await commit_change(runtime, AdmitRequest(hello.keyspace, leader, tuple(hello.before)), _ADMIT_MS_MAX)
+        except UnknownKeyspace as error:
+            raise unknown_keyspace_for(self._caller_of_call(), error) from None
+        await AdminApi(runtime).wait_for_ring(lambda ring: self._is_current(ring, hello), _ADMIT_MS_MAX)
+
+    async def _exchange(
+        self, hello: pb.SyncHello, sent: HomeTable, context: grpc.aio.ServicerContext[Any, Any]
+    ) -> None:
+        """Exchange messages until the leader disconnects or its session is no longer the current one."""
+        caller = self._caller_of_call()
+        admit = partial(admit_sync_messages, caller, self._runtime)
+        stream = SyncStream(self._runtime, NodeId(hello.name), hello.keyspace, admit)
+
+        def check_session() -> None:
+            nonlocal sent
+            is_allowed = all(caller.allows(right, hello.keyspace, hello.prefix) for right in (Right.READ, Right.WRITE))
+            if not (is_allowed and self._is_current(self._ring(), hello)):
+                stream.end()  # it reconnects, and is then refused with a reason
+            elif not (table := self._table(hello)).has_same_content(sent):
+                sent = table
+                stream.send_table(table)
+
+        self._runtime.watch_ring(check_session)
+        self._runtime.gate.watch(check_session)
+        check_session()  # the ring may have changed since `_admit`
+        try:
+            await stream.run(context.read, context.write)
+        finally:
+            self._runtime.unwatch_ring(check_session)
+            self._runtime.gate.unwatch(check_session)
+
+    def _table(self, hello: pb.SyncHello) -> HomeTable:
+        ring = self._ring()
+        _check_keyspace(ring, hello)
+        keyspace = ring.keyspace(hello.keyspace)
+        return HomeTable.of(ring.epoch, ring.nodes.values(), keyspace.rows(), keyspace.id)
+
+    def _ring(self) -> Ring:
+        ring = self._runtime.client_ring
+        if ring is None:
+            raise NotReady("the node does not know the ring yet")
+        return ring
+
+    @staticmethod
+    def _is_current(ring: Ring, hello: pb.SyncHello) -> bool:
+        """Return whether the session is the last one that the cluster accepted for this leader, with this prefix."""
+        known = _known_leader(ring, hello)
+        return known is not None and (known.session, known.prefix) == (hello.session, hello.prefix)
+
+
+def _check_keyspace(ring: Ring, hello: pb.SyncHello) -> None:
+    """Refuse a leader of an earlier keyspace of the same name: its counters would count twice, and deleted keys would
+    return. Raises WrongTimeline, or NotReady if this node has the earlier one.
+    """
+    keyspace = ring.keyspaces.get(hello.keyspace)
+    if keyspace is None or hello.keyspace_id in (0, keyspace.id):
+        return
+    if hello.keyspace_id > keyspace.id:
+        raise NotReady(f"the node does not know the present keyspace {hello.keyspace!r} yet")
+    raise WrongTimeline(
+        f"the keyspace {hello.keyspace!r} was created anew or restored since this database joined it. Join it from an "
+        "empty folder, and write the missing data again"
+    )
+
+
+def _known_leader(ring: Ring, hello: pb.SyncHello) -> OfflineLeader | None:
+    keyspace = ring.keyspaces.get(hello.keyspace)
+    return next((each for each in keyspace.offline_leaders if each.name == hello.name), None) if keyspace else None
+
+
+# ── message streams ───────────────────────────────────────────────────────────────────────────────────────────────────
