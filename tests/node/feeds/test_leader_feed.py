@@ -32,6 +32,7 @@ class State:
         self.applied = LogPosition(Term(1), Index(1))
         self.last_change = self.applied.index
         self.client_table = self
+        self.rows = self
 
     def recorded(self, client: int, sequence: int) -> tuple[int, ...] | None:
         return self._answers.get(sequence) if client == CLIENT else None
