@@ -25,6 +25,7 @@ from kvstore.node.metadata.leader import MetadataLeader
 from kvstore.node.metadata.level_raise import LevelRaise
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
+from kvstore.node.replicas.space_reclaimer import SpaceReclaimer
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.step_output import StepOutput
@@ -141,12 +142,14 @@ class Housekeeping:
         self._ledger_hand_over = ledger_hand_over
         self._feeds = feeds
         self._backups = backups
+        self._reclaimer = SpaceReclaimer(replicas)
 
     def run(self, out: StepOutput) -> None:
         is_full = self._disk_space.is_full or self._disk_space.was_short
         # Only the clock of a peer can confirm that this one is right.
         is_verified = any(map(self._liveness.is_up, self._liveness.peers)) and not self._clock_guard.is_ahead
-        self._lifecycle.reclaim(out, full=is_full, is_clock_verified=is_verified)
+        self._reclaimer.run(out, full=is_full, is_clock_verified=is_verified)
+        self._lifecycle.on_heartbeat(out)
         self._disk_space.was_short = False
         self._clock_refusals.report_lost(out, self._replicas.partition)
         self._ledger.sweep(out)

@@ -19,6 +19,7 @@ from kvstore.node.causal.clock_refusals import ClockRefusals
 from kvstore.node.causal.conflict_ledger import ConflictLedger
 from kvstore.node.causal.ledger_hand_over import LedgerHandOver
 from kvstore.node.config import NodeConfig
+from kvstore.node.config.founders import check_founders
 from kvstore.node.disk_writes import DiskWrites
 from kvstore.node.effects import (
     ClientRequest,
@@ -55,7 +56,6 @@ from kvstore.node.peer_frames import PeerFrames
 from kvstore.node.pending_writes import PendingWrites
 from kvstore.node.replicas.alarms import Alarms
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.replicas.replica_factory import check_founders
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.requests.admin_router import AdminRouter
 from kvstore.node.requests.answers import Answers

@@ -25,10 +25,10 @@ from kvstore.core.merge_functions.functions import BUILT_IN, MergeFunction
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.local.topology import Topology
 from kvstore.node.config import NodeConfig
+from kvstore.node.config.founders import description_of
 from kvstore.node.config.schema import as_table, build, check_known
 from kvstore.node.members.identity import Identity
 from kvstore.node.node import Node as RunningNode
-from kvstore.node.replicas.replica_factory import description_of
 from kvstore.sim import cluster as simulator
 from kvstore.sim.catalog import ClusterState
 from kvstore.sim.cluster import Simulator

@@ -97,6 +97,8 @@ def violations_of(here: str, there: str) -> Iterator[str]:
     if there.startswith("."):
         yield f"{here} uses a relative import"
         return
+    if home == "kvstore.node" and is_in(there, ("kvstore.node.node",)):
+        yield f"{here} imports the whole node: give it the components that it uses"
     if package not in (None, home) and LAYER_OF[package] >= LAYER_OF[home]:
         yield f"{here} imports {there}, which is not in a lower layer"
     if is_in(there, (GENERATED,)) and LAYER_OF[home] <= LAYER_OF["kvstore.sim"] and not is_in(here, USES_PROTOBUF):

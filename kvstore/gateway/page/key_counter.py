@@ -20,7 +20,6 @@ from kvstore.core.errors import KvError
 from kvstore.core.ids import KeyspaceId
 from kvstore.core.rights import KeyRange
 from kvstore.node.storage.row_sizes import measure_rows
-from kvstore.node.storage.scrubber import data_of
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.server.runtime import NodeRuntime
 from kvstore.storage.keys import VALUE
@@ -133,7 +132,7 @@ class KeyCounter:
     async def _estimate(self, keyspace: Keyspace) -> KeyCount:
         """Extrapolate from the rows on this node's disk. They include tombstones, and lack the latest writes."""
         node, rows, size, estimate = self._runtime.node, 0, 0, NO_KEYS
-        found = (data_of(node.replicas, partition.group) for partition in keyspace.partitions)
+        found = (node.replicas.data_id_of(partition.group) for partition in keyspace.partitions)
         for measured, data in enumerate(
             islice((data for data in found if data is not None), SAMPLED_PARTITIONS_MAX), 1
         ):

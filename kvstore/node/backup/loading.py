@@ -23,7 +23,7 @@ from kvstore.core.hybrid_clock import stamp_at
 from kvstore.node.causal.client_records import ROWS, decode_rows
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.replicas.replica_factory import AnyPartition
+from kvstore.node.replicas.kinds import AnyPartition
 from kvstore.node.requests.validation import check_partition
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import Place

@@ -32,8 +32,8 @@ from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.members.identity import Identity
 from kvstore.node.multileader.partition import MultileaderPartition
 from kvstore.node.pending_writes import PendingWrites
+from kvstore.node.replicas.kinds import AnyPartition
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.replicas.replica_factory import AnyPartition
 from kvstore.node.requests.cluster_requests import (
     BackupLogRequest,
     BackupMarkRequest,

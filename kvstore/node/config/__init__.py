@@ -6,7 +6,7 @@ file, key and expected form:
 
     n1.toml: raft.election_timeout_ms_min: expected an integer from 50 to 60000, got "fast"
 
-The tables are defined in `sections.py`, and `schema.py` checks their values.
+The tables are defined in `sections.py`, and `schema.py` checks their values. `founders.py` reads the first members.
 """
 
 import tomllib

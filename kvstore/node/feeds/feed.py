@@ -14,7 +14,7 @@ from kvstore.core.causality import Context
 from kvstore.core.change_feed import ChangeBatch
 from kvstore.core.ids import Millis
 from kvstore.node.feeds.decoded_entries import DecodedEntries
-from kvstore.node.replicas.replica_factory import AnyPartition
+from kvstore.node.replicas.kinds import AnyPartition
 from kvstore.node.requests.messages import Receipt
 
 

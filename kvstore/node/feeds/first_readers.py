@@ -12,8 +12,8 @@ from typing import TypeGuard
 
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.serving.partition import LeaderPartition
+from kvstore.node.replicas.kinds import AnyPartition
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.replicas.replica_factory import AnyPartition
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.messages import FeedRequest
 from kvstore.node.requests.open_requests import OpenRequests

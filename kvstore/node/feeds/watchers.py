@@ -33,8 +33,8 @@ from kvstore.node.feeds.watched_partition import IDLE_MS, WatchedPartition
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.replicas.kinds import AnyPartition
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.replicas.replica_factory import AnyPartition
 from kvstore.node.requests.backlog import Backlog
 from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest
 from kvstore.node.status.readiness import reaches_majority

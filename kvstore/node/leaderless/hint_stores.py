@@ -44,6 +44,7 @@ class HintStores:
         rng: Random,
         settings_of: Callable[[Place], LeaderlessSettings],
         is_up: Callable[[NodeId], bool],
+        has_closed_replica: Callable[[GroupId], bool],
     ) -> None:
         self._me = me
         self._engine = engine
@@ -56,7 +57,7 @@ class HintStores:
         self._hosts: dict[GroupId, HintStoreHost] = {}
         self.unopened: dict[GroupId, GroupMetadata] = {}
         """Stores on disk whose partitions the node does not know yet: after a start its metadata may be older."""
-        self.has_closed_replica: Callable[[GroupId], bool] = lambda partition: False
+        self._has_closed_replica = has_closed_replica
         """Whether rows of a replica that is not open are on disk. A store of its partition would use the same log."""
 
     def __iter__(self) -> Iterator[HintStoreHost]:
@@ -151,7 +152,7 @@ class HintStores:
             return
         if not isinstance(message, Store) or not message.owner:
             return
-        where = ring.place_of(partition) if ring is not None and not self.has_closed_replica(partition) else None
+        where = ring.place_of(partition) if ring is not None and not self._has_closed_replica(partition) else None
         if ring is None or where is None or where.keyspace.settings.mode != "leaderless":
             self.budget.refused += len(message.records)
             why = (

@@ -25,9 +25,9 @@ from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.metadata.commands.recovery import Recover, recovered
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.pending_writes import PendingWrites
+from kvstore.node.replicas.kinds import CausalHost, Host
 from kvstore.node.replicas.member_changes import configuration_version
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.replicas.replica_factory import CausalHost, Host
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.requests.cluster_requests import ForceVoterRequest, RecoverRequest
 from kvstore.node.requests.messages import AdminResult

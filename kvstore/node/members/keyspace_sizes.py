@@ -15,7 +15,6 @@ from kvstore.core.ids import KeyspaceId, NodeId
 from kvstore.node.metadata.state import Metadata, is_changing
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.storage.row_sizes import SCAN_ROWS, continue_pass, measure_rows
-from kvstore.node.storage.scrubber import data_of
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import HISTORY, VALUE
@@ -93,7 +92,7 @@ class KeyspaceSizes:
 
     def _data_ids(self, keyspace: Keyspace) -> Iterator[int]:
         here = (each.group for each in keyspace.partitions if self._me in each.replicas)
-        return (data_id for partition in here if (data_id := data_of(self._replicas, partition)) is not None)
+        return (data_id for partition in here if (data_id := self._replicas.data_id_of(partition)) is not None)
 
     def _read(self, data_id: int) -> Iterator[tuple[int, int]]:
         for table in (VALUE, HISTORY):

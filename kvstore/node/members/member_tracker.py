@@ -22,6 +22,7 @@ from kvstore.core.ids import METADATA_GROUP, Incarnation, Millis, NodeId, Timeli
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.config import NodeConfig
+from kvstore.node.config.founders import description_of, founders_of
 from kvstore.node.effects import NODE_LEVEL, ClusterFormation, NodeHeartbeat
 from kvstore.node.members.address_book import AddressBook
 from kvstore.node.members.identity import LOST_INCARNATION, Identity
@@ -29,7 +30,6 @@ from kvstore.node.members.liveness import Liveness
 from kvstore.node.members.report_sender import ReportSender
 from kvstore.node.metadata.joining import with_location
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.replicas.replica_factory import description_of, founders_of
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.requests.cluster_requests import AddressReport, JoinRequest
 from kvstore.node.requests.forwards import Forwards

@@ -61,7 +61,7 @@ class MetadataState:
     """The state machine of group 0, with the same interface as a partition's. Raises Corruption or VersionSkew."""
 
     def __init__(self, engine: Engine, data_id: int) -> None:
-        self.data = data_id
+        self.data_id = data_id
         self.now = Metadata()
         """The metadata as of `applied`."""
         self.applied = LOG_START
@@ -139,13 +139,13 @@ class MetadataState:
         else:
             rows = self._put_keyspaces(batch)
             body = format_levels.mark(self.now.level, _ENCODER.encode(replace(self.now, keyspaces=NO_KEYSPACES)))
-        batch.put(meta_key(self.data), with_checksum(_POSITION.pack(*self.applied) + body))
+        batch.put(meta_key(self.data_id), with_checksum(_POSITION.pack(*self.applied) + body))
         self._is_damaged = False
         return rows + 1
 
     def _put_keyspaces(self, batch: DiskBatch) -> int:
         if self._is_damaged:
-            batch.delete_range(*table_range(VALUE, self.data))
+            batch.delete_range(*table_range(VALUE, self.data_id))
             self._in_rows = NO_KEYSPACES
         changes = self.now.keyspaces.changes_since(self._in_rows)
         self._in_rows = self.now.keyspaces
@@ -157,7 +157,7 @@ class MetadataState:
         return len(changes)
 
     def _key_of(self, keyspace: Keyspace) -> bytes:
-        return value_prefix(self.data) + keyspace.id.to_bytes(4, "big")
+        return value_prefix(self.data_id) + keyspace.id.to_bytes(4, "big")
 
     def end_slice(self) -> bool:
         """Handle that the slice is on disk. Return whether the flush is complete, which it always is."""

@@ -1,23 +1,21 @@
-"""All replicas of a node: finds them by their numbers, and passes them messages, time and news of peers.
+"""The registry of a node's open replicas: finds them by their ids, and passes them messages and news of peers.
 
-`replica_lifecycle.py` adds and removes them.
+Most components look replicas up here; only `ReplicaLifecycle` adds and removes them. A *host* is the object that runs
+one replica: a Raft group, or a partition of the leaderless or multileader mode. In leader mode a partition is a
+separate object, and the Raft group that replicates it is its *carrier*. Partitions and Raft groups share one range of
+ids (`GroupId`); group 0 holds the cluster's metadata, from which the *ring* says where each partition is.
 
-The writes that the replicas have collected become log entries together. They are held back while earlier entries are
-undecided, or on too few disks, for `GATHER_MS` or `GATHER_COMMANDS` at most. So all partitions that a node leads or
-coordinates propose at the same time, and share the frames, commits and wake-ups of three nodes. A single writer never
-waits.
-
-They also wait for the disk writes that were pending when the first of them arrived, since an entry could not be written
-any sooner. They do not wait for later ones: the entries of other nodes may keep the disk busy all the time.
+Whoever gives a replica work must *touch* it. At the end of a step, only the touched replicas propose their writes and
+get new timers, so idle ones cost nothing. A *hint store* keeps leaderless writes for replicas that are down, on a node
+that has no replica of their partition.
 """
 
-from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from random import Random
 
 from kvstore.core.errors import KvError, NotReady, UnknownKeyspace
 from kvstore.core.hybrid_clock import HybridClock
-from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Millis, NodeId
+from kvstore.core.ids import METADATA_GROUP, GroupId, Millis, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import PeerMessage
@@ -32,8 +30,10 @@ from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
-from kvstore.node.pending_writes import PendingBatch
-from kvstore.node.replicas.replica_factory import AnyPartition, CausalHost, Host, RaftHost, ReplicaFactory
+from kvstore.node.replicas.closed_replicas import ClosedReplicas
+from kvstore.node.replicas.kinds import AnyHost, AnyPartition, CausalHost, Host, RaftHost
+from kvstore.node.replicas.replica_factory import ReplicaFactory
+from kvstore.node.replicas.write_gathering import WriteGathering
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.commit_record import CommitRecord
@@ -50,62 +50,9 @@ from kvstore.replication.raft.messages import SnapshotChunk
 from kvstore.storage.engine import Engine, Operation
 from kvstore.storage.group_metadata import next_data_id
 
-AnyHost = Host | HintStoreHost
-
-GATHER_COMMANDS = 128
-GATHER_MS = 3
-"""Longest delay: above the commits of a few disks one after the other, and far below the latency between cities."""
-
-
-class WriteGathering:
-    """The replicas with collected writes, and those whose entries are undecided."""
-
-    def __init__(self) -> None:
-        self._gathering: dict[GroupId, AnyHost] = {}
-        self._proposed: deque[AnyHost] = deque()
-        self._proposed_at = Millis(0)
-        self._waits_for_batch = 0
-        """The number of the last batch that was pending when the first write was collected."""
-        self.commands = 0
-        """Commands that wait to become log entries."""
-        self.wake_at = NEVER
-        """When collected writes are proposed; NEVER if there are none, or if only the disk delays them."""
-
-    def finish(self, out: StepOutput, touched: dict[GroupId, AnyHost], pending: Sequence[PendingBatch]) -> None:
-        """Let the replicas with events in this step propose and answer. If collected writes are proposed now, their
-        replicas are added to `touched`.
-        """
-        now, proposed, gathering = out.now.monotonic, self._proposed, self._gathering
-        while proposed and not proposed[0].has_proposed:
-            proposed.popleft()
-        if pending and not (gathering and self._waits_for_batch):
-            self._waits_for_batch = pending[-1].number
-        disk_is_busy = pending and pending[0].number <= self._waits_for_batch
-        may_propose = not disk_is_busy and not (
-            proposed and self.commands < GATHER_COMMANDS and now - self._proposed_at < GATHER_MS
-        )
-        if may_propose:
-            self.commands = self._waits_for_batch = 0
-            if gathering:
-                touched.update(gathering)
-                gathering.clear()
-        for host in [*touched.values()]:
-            if host.finish(out, may_propose=may_propose):
-                proposed.append(host)
-                self._proposed_at = now
-            if host.has_collected_writes:
-                gathering[host.group] = host
-        is_delayed = gathering and self._proposed_at + GATHER_MS > now
-        self.wake_at = Millis(self._proposed_at + GATHER_MS) if is_delayed else NEVER
-
-    def remove(self, host: Host) -> None:
-        """Remove a replica that was closed."""
-        self._gathering.pop(host.group, None)
-        self._proposed = deque(each for each in self._proposed if each is not host)
-
 
 class Replicas:
-    """The node's replicas, by group."""
+    """The node's replicas by their ids, and the services that they share."""
 
     def __init__(
         self,
@@ -126,12 +73,20 @@ class Replicas:
         self.factory = ReplicaFactory(
             config, me, engine, clock, rng, self.snapshots, forward, liveness, functions, oldest_cursors
         )
+        self.closed = ClosedReplicas(engine, self.snapshots.states, self.factory)
         self.commit_record = CommitRecord(engine)
         self.removed_count = 0
         """The number of replicas that were removed since the start."""
         budget = HintBudget(config.leaderless.guest_hints_max, config.leaderless.guest_bytes_max)
         self.hint_stores = HintStores(
-            me, engine, budget, self.factory.throttle, rng, self.factory.leaderless_settings, liveness.is_up
+            me,
+            engine,
+            budget,
+            self.factory.throttle,
+            rng,
+            self.factory.leaderless_settings,
+            liveness.is_up,
+            self.closed.has,
         )
         self.hedging = self.factory.hedging
         """Latencies of other nodes, measured by reads of leaderless partitions."""
@@ -156,7 +111,8 @@ class Replicas:
 
     def add(self, host: Host, replica_set: ReplicaSet, where: Place | None = None) -> None:
         """Add a replica. `where` is its partition, if it has a single one."""
-        host.replica_set, host.voters = replica_set, replica_set.nodes
+        host.replica_set = replica_set
+        host.voters = replica_set.nodes
         self._hosts[host.group] = self.touched[host.group] = host
         if not isinstance(host, CausalHost):
             self._raft_groups[host.group] = host
@@ -250,7 +206,9 @@ class Replicas:
         return filter(self.is_settled, self._raft_groups.values())
 
     def is_settled(self, host: RaftHost) -> bool:
-        change, me = change_of(self.metadata.changes, host.group), host.raft.me
+        """Return whether no running move adds this replica to the node or removes it."""
+        change = change_of(self.metadata.changes, host.group)
+        me = host.raft.me
         return change is None or host.group == METADATA_GROUP or (me in change.before and me in change.after)
 
     def leaderless_partitions(self) -> Iterator[LeaderlessPartition]:
@@ -293,30 +251,36 @@ class Replicas:
     def log_host(self, group: GroupId) -> Host | None:
         """Return what replicates a partition, or the group with this number."""
         partition = self._leader_partitions.get(group)
-        return partition.carrier if partition is not None else self._hosts.get(group) or self._carrier_of(group)
+        if partition is not None:
+            return partition.carrier
+        return self._hosts.get(group) or self._carrier_of(group)
 
-    def leaderless_partition(self, group: GroupId) -> LeaderlessPartition | None:
+    def leaderless_partition(self, partition_id: GroupId) -> LeaderlessPartition | None:
         """Return the replica of a leaderless partition; None in other modes."""
-        host = self._hosts.get(group)
+        host = self._hosts.get(partition_id)
         return host if isinstance(host, LeaderlessPartition) else None
 
-    def multileader_partition(self, group: GroupId) -> MultileaderPartition | None:
+    def multileader_partition(self, partition_id: GroupId) -> MultileaderPartition | None:
         """Return the replica of a multileader partition; None in other modes."""
-        host = self._hosts.get(group)
+        host = self._hosts.get(partition_id)
         return host if isinstance(host, MultileaderPartition) else None
 
-    def causal_partition(self, group: GroupId) -> CausalHost | None:
+    def causal_partition(self, partition_id: GroupId) -> CausalHost | None:
         """Return the replica of a partition in which any replica accepts writes; None in leader mode."""
-        host = self._hosts.get(group)
+        host = self._hosts.get(partition_id)
         return host if isinstance(host, CausalHost) else None
 
     def set_repair_paused(self, is_paused: bool) -> None:
         """Fault injection: pause or resume hinted handoff and anti-entropy of all leaderless partitions."""
         self.factory.throttle.is_paused = is_paused
 
-    def partition(self, group: GroupId) -> AnyPartition | None:
+    def partition(self, partition_id: GroupId) -> AnyPartition | None:
         """Return the partition with this number, in any mode, if it has a replica on this node."""
-        return self._leader_partitions.get(group) or self.causal_partition(group) or self._first_use(group)
+        return (
+            self._leader_partitions.get(partition_id)
+            or self.causal_partition(partition_id)
+            or self._first_use(partition_id)
+        )
 
     def partitions_beside(self, first: LeaderPartition, numbers: Iterable[GroupId]) -> dict[GroupId, LeaderPartition]:
         """Return those of the partitions that have the keyspace and the group of `first`."""
@@ -332,17 +296,29 @@ class Replicas:
                 partitions[number] = each
         return partitions
 
-    def place_of(self, group: GroupId) -> Place:
-        """Return the partition of a group. Raises NotReady if it may be newer than the ring, UnknownKeyspace if it
-        was dropped.
+    def data_id_of(self, partition: GroupId) -> int | None:
+        """Return the data id of a partition's rows; None if it is not here, or while its state is being replaced."""
+        replica = self.log_host(partition)
+        if isinstance(replica, PartitionGroup):
+            return replica.data_of(partition)
+        if replica is None:
+            return None
+        return replica.group_metadata.data_id
+
+    def place_of(self, partition_id: GroupId) -> Place:
+        """Return a partition's keyspace and nodes.
+
+        Raises NotReady if it may be newer than the ring, and UnknownKeyspace if it was dropped.
         """
         if self.ring is None:
             raise NotReady("the node does not know the ring yet")
-        place = self.ring.keyspaces.place_of(group)
-        if place is None and group >= self.metadata.next_group:  # numbers are never used twice
-            raise NotReady(f"the node does not know group {group} yet")
+        place = self.ring.keyspaces.place_of(partition_id)
+        if place is None and partition_id >= self.metadata.next_group:  # numbers are never used twice
+            raise NotReady(f"the node does not know group {partition_id} yet")
         if place is None:
-            raise UnknownKeyspace(f"there is no partition with group {group}: the keyspace was dropped", group=group)
+            raise UnknownKeyspace(
+                f"there is no partition with group {partition_id}: the keyspace was dropped", group=partition_id
+            )
         return place
 
     def touch(self, group: GroupId) -> Host | None:
@@ -360,11 +336,11 @@ class Replicas:
         host = self.log_host(partition)
         return None if host is None else self.touch(host.group)
 
-    def touch_hint_store(self, group: GroupId) -> HintStoreHost | None:
+    def touch_hint_store(self, partition_id: GroupId) -> HintStoreHost | None:
         """Return the hint store for a group's replicas, in the same way."""
-        hint_store = self.hint_stores.get(group)
+        hint_store = self.hint_stores.get(partition_id)
         if hint_store is not None:
-            self.touched[group] = hint_store
+            self.touched[partition_id] = hint_store
         return hint_store
 
     def end_step(self) -> Collection[AnyHost]:
@@ -378,7 +354,7 @@ class Replicas:
         host = self._hosts.get(group)
         if host is not None:
             self.touched[group] = host
-            host.receive(out, sender, message)  # type: ignore[arg-type]  # node-level ones are named so
+            host.receive(out, sender, message)  # type: ignore[arg-type]  # the message is of its mode
             return
         if self.hint_stores.get(group) is None:
             self.hint_stores.on_first_message(out, group, sender, message, self.ring)

@@ -1,10 +1,19 @@
-"""Creates the replica of a group from its rows on disk."""
+"""Creates the object that runs a replica, from its rows on disk and the node's configuration.
 
-from collections.abc import Callable, Iterable
+`ReplicaLifecycle` decides which replicas to open. There is a method for each kind: the metadata group, a *shared group*
+(a Raft group that replicates many partitions), and a partition with replicas of its own. The factory also owns what all
+replicas of a node share, such as the throttles of their background traffic.
+
+`GroupMetadata` is the small row that describes one replica on this disk: where its data and log are, and whether it may
+vote. It is not the metadata of the cluster. A `Place` is a partition with its keyspace. A *feed archive* keeps the
+recent changes of a partition that has left a log, for its watches.
+"""
+
+from collections.abc import Callable
 from functools import partial
 from random import Random
 
-from kvstore.core.errors import ConfigError, Corruption
+from kvstore.core.errors import Corruption
 from kvstore.core.hybrid_clock import HybridClock
 from kvstore.core.ids import METADATA_GROUP, ClusterId, GroupId, Index, Instant, Millis, NodeId
 from kvstore.core.log_entries import INITIAL_HARD_STATE, LOG_START, Entry, HardState
@@ -12,6 +21,7 @@ from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.causal.causal_partition import PartitionServices
 from kvstore.node.config import NodeConfig
+from kvstore.node.config.founders import founders_of
 from kvstore.node.leader.group.partition_group import GroupContext, PartitionGroup
 from kvstore.node.leader.group.sealed_rows import SealedRows
 from kvstore.node.leader.group.shared_group import SharedGroup
@@ -22,6 +32,7 @@ from kvstore.node.leaderless.partition import LeaderlessPartition, TrafficLimits
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.replicas.kinds import DataHost
 from kvstore.node.replicas.log_compaction import LogLimits
 from kvstore.node.snapshots.store import SnapshotStore
 from kvstore.node.snapshots.throttle import MoveThrottle
@@ -29,7 +40,6 @@ from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.orderly_stops import OrderlyStops
 from kvstore.placement.hand_over import partition_settings
 from kvstore.placement.keyspace_table import Place
-from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.ring import Ring
 from kvstore.replication.leaderless.hedging import Hedging
 from kvstore.replication.leaderless.settings import BATCH_BYTES, ExchangeSettings, LeaderlessSettings, Throttle
@@ -42,14 +52,7 @@ from kvstore.storage.engine import DiskBatch, Engine
 from kvstore.storage.feed_archive import FeedArchive, NodeArchives
 from kvstore.storage.group_metadata import NO_DATA, GroupMetadata, load_partitions, put_metadata
 
-RaftHost = MetadataGroup | PartitionGroup
-CausalHost = LeaderlessPartition | MultileaderPartition
-"""Partitions in which any replica accepts writes. Their records of keys are `core.causality.Versions`."""
-DataHost = PartitionGroup | CausalHost
-Host = MetadataGroup | DataHost
-"""What is stored and replicated as one: a Raft group, or a partition of another mode."""
-AnyPartition = LeaderPartition | CausalHost
-"""What clients address."""
+_NEVER_QUIESCE_MS = 1 << 40
 
 
 class ReplicaFactory:
@@ -68,9 +71,15 @@ class ReplicaFactory:
         functions: MergeFunctionRegistry,
         oldest_cursors: Callable[[GroupId], dict[GroupId, int]],
     ) -> None:
-        self._liveness, self.functions = liveness, functions
-        self._config, self._me, self._engine, self._clock, self._rng = config, me, engine, clock, rng
-        self._snapshots, self._forward = snapshots, forward
+        self._liveness = liveness
+        self.functions = functions
+        self._config = config
+        self._me = me
+        self._engine = engine
+        self._clock = clock
+        self._rng = rng
+        self._snapshots = snapshots
+        self._forward = forward
         self._settings = raft_settings(config)
         self._exchanges = ExchangeSettings(
             interval_ms=Millis(config.leaderless.exchange_interval_ms),
@@ -175,7 +184,8 @@ class ReplicaFactory:
 
     def leaderless_settings(self, where: Place) -> LeaderlessSettings:
         """Return the settings for replicas and hint stores of a partition."""
-        config, settings = self._config.leaderless, where.keyspace.settings
+        config = self._config.leaderless
+        settings = where.keyspace.settings
         return LeaderlessSettings(
             settings.write_quorum,
             lww=settings.conflicts == "lww",
@@ -255,9 +265,12 @@ class ReplicaFactory:
             entries: list[Entry] = entry_log.load(self._engine, group, group_metadata.log_start.index)
             voter_status = group_metadata.voter_status
         except Corruption:
-            if voters == (self._me,) and not (group == METADATA_GROUP and self._liveness.peers):
+            has_other_copy = voters != (self._me,) or (group == METADATA_GROUP and self._liveness.peers)
+            if not has_other_copy:
                 raise
-            stored_hard_state, entries, voter_status = INITIAL_HARD_STATE, [], VoterStatus.RECOVERING
+            stored_hard_state = INITIAL_HARD_STATE
+            entries = []
+            voter_status = VoterStatus.RECOVERING
             group_metadata = group_metadata.with_voter_status(voter_status)
             put_metadata(batch, group, group_metadata)
             entry_log.reset(batch, group)
@@ -285,42 +298,13 @@ def raft_settings(config: NodeConfig) -> RaftSettings:
     """Build the settings of Raft replicas from the node's configuration."""
     raft = config.raft
     return RaftSettings(
-        heartbeat_ms=raft.heartbeat_ms,  # type: ignore[arg-type]
-        election_timeout_ms_min=raft.election_timeout_ms_min,  # type: ignore[arg-type]
-        election_timeout_ms_max=raft.election_timeout_ms_max,  # type: ignore[arg-type]
+        heartbeat_ms=Millis(raft.heartbeat_ms),
+        election_timeout_ms_min=Millis(raft.election_timeout_ms_min),
+        election_timeout_ms_max=Millis(raft.election_timeout_ms_max),
         clock_drift_percent=raft.clock_drift_percent,
         append_bytes_max=raft.append_bytes_max,
         inflight_appends_max=raft.inflight_appends_max,
         defer_ms=Millis(raft.defer_appends_ms),
         lease_reads=raft.lease_reads,
-        quiesce_after_ms=raft.quiesce_after_ms or 1 << 40,  # type: ignore[arg-type]
+        quiesce_after_ms=Millis(raft.quiesce_after_ms or _NEVER_QUIESCE_MS),
     )
-
-
-def check_founders(config: NodeConfig, founders: Iterable[str], *, must_be_all: bool = False) -> None:
-    """Check that the listed nodes are those that founded the cluster: they vote on its metadata, and another list would
-    have another majority.
-
-    Without `must_be_all` some founders may be unknown yet. Raises ConfigError.
-    """
-    known, listed = set(founders), {member.id for member in config.cluster.nodes} or {config.node.id}
-    if not known <= listed or (must_be_all and known != listed):
-        raise ConfigError(
-            f"cluster.nodes: expected the nodes that founded the cluster ({', '.join(sorted(known))}), "
-            f"got {', '.join(sorted(listed))}: nodes cannot be added or removed by editing the list"
-        )
-
-
-def founders_of(config: NodeConfig) -> tuple[NodeInfo, ...]:
-    """Return the first members for the metadata. An embedded node is the only one and has no addresses."""
-    if not config.cluster.nodes:
-        return (NodeInfo(NodeId(config.node.id), config.node.zone),)
-    return tuple(
-        NodeInfo(NodeId(member.id), member.zone, member.client, member.http, member.peer, machine=member.machine)
-        for member in config.cluster.nodes
-    )
-
-
-def description_of(config: NodeConfig) -> NodeInfo:
-    """Return this node as its configuration describes it."""
-    return next(node for node in founders_of(config) if node.id == config.node.id)

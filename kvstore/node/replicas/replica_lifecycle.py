@@ -1,11 +1,19 @@
-"""Opens the replicas of a node from its disk, follows the ring, and deletes the rows of those that are gone.
+"""Keeps the open replicas of a node equal to those that the cluster's metadata assigns to it.
 
-The row of a replica names the change that brought it. After a restart the metadata may be older than that change; then
-the replica stays closed until the node has caught up. Rows are deleted only when the metadata on disk has their
-removal, and a replica that returns is created after that.
+`open` runs once, when the node starts or joins. From then on the metadata group (group 0) calls `_follow_ring` with
+each change; the *ring* is the part of the metadata that says where partitions are. The node calls `finish` and
+`on_heartbeat` for what had to wait.
+
+A *host* is the object that runs a replica, and its *row* (`GroupMetadata`) describes it on disk. The row names the move
+that brought the replica (`joined`), which tells it from an earlier replica of the same group. After a restart the
+metadata may be older than that move; then the replica is *ahead*, and stays closed until the node has caught up. Rows
+are deleted only when the metadata on disk has their removal, and a replica that returns is created after that.
+
+A *shared group* is a Raft group for many partitions, their *carrier*. A group from format level 1 is *emptied* when its
+one partition has moved into a shared group. A *hint store* keeps leaderless writes for other nodes, in the log that a
+replica of the partition would use.
 """
 
-from collections import deque
 from collections.abc import Iterable
 
 from kvstore.core.errors import KvError, NoLeader, NotReady, UnknownKeyspace
@@ -13,15 +21,17 @@ from kvstore.core.ids import METADATA_GROUP, GroupId, Index, Instant, NodeId
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.voter_status import VoterStatus
 from kvstore.node.config import NodeConfig
+from kvstore.node.config.founders import check_founders
 from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.leader.level1.sealed_rows import Level1SealedRows
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.replicas.kept_replicas import KeptReplicas
+from kvstore.node.replicas.kinds import CausalHost, Host
 from kvstore.node.replicas.recovery_floor import load_floor, put_floor
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.replicas.replica_factory import CausalHost, Host, check_founders
 from kvstore.node.step_output import StepOutput
 from kvstore.placement.keyspace_table import NO_KEYSPACES
 from kvstore.placement.keyspaces import Keyspace, Partition
@@ -29,18 +39,8 @@ from kvstore.placement.replica_change import ReplicaSet
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import single_partitions
 from kvstore.placement.spreading import UsageCounter
-from kvstore.storage import entry_log
 from kvstore.storage.engine import DiskBatch, Engine
-from kvstore.storage.group_metadata import (
-    KEPT_BIT,
-    GroupMetadata,
-    delete_metadata,
-    load_all_metadata,
-    load_metadata,
-    load_partitions,
-    put_metadata,
-)
-from kvstore.storage.keys import hard_state_key
+from kvstore.storage.group_metadata import GroupMetadata, load_all_metadata, load_metadata, put_metadata
 
 DROPPED = "the keyspace was dropped"
 MOVED = "the partition has moved to another group"
@@ -51,26 +51,22 @@ class ReplicaLifecycle:
     """Adds to `replicas` what the metadata assigns to this node, and removes the rest."""
 
     def __init__(self, config: NodeConfig, me: NodeId, engine: Engine, replicas: Replicas, usage: UsageCounter) -> None:
-        self._config, self._me, self._engine, self._replicas, self._usage = config, me, engine, replicas, usage
-        self._snapshots, self._factory = replicas.snapshots, replicas.factory
-        self._dropped: deque[tuple[Index, GroupId, GroupMetadata]] = deque()
-        """Dropped groups, with the index in group 0's log that dropped them. Their rows are deleted when that is
-        flushed.
-        """
+        self._config = config
+        self._me = me
+        self._engine = engine
+        self._replicas = replicas
+        self._usage = usage
+        self._snapshots = replicas.snapshots
+        self._factory = replicas.factory
+        self._closed = replicas.closed
         self._sealed_rows = Level1SealedRows(engine, self._snapshots, self._partition_group, self._close_emptied)
         self._floor: Index | None = None
-        self._kept: dict[GroupId, GroupMetadata] = {}
-        """Data of replicas from an older disk, kept until they have recovered (`storage/rollback.py`)."""
+        """After the loss of a disk: replicas from before this index of group 0 may have been on it."""
+        self._kept = KeptReplicas(replicas)
         self._unopened: dict[GroupId, GroupMetadata] | None = None
         """The replicas on the disk, while the metadata that describes them is damaged."""
-        self._ahead: dict[GroupId, GroupMetadata] = {}
-        """Replicas on the disk whose groups, or the changes that brought them, the metadata does not have yet."""
-        self._deleted: set[GroupId] = set()
-        """Groups whose rows are deleted by a batch that may not be on disk yet, or whose hints are being returned."""
         self._inactive: set[GroupId] = set()
         """Replicas of the other modes that may have been on a lost disk, and wait until the metadata is current."""
-        replicas.hint_stores.has_closed_replica = self._has_closed_replica
-        self._reclaimed = 0
 
     # ── opening ──────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -81,20 +77,10 @@ class ReplicaLifecycle:
         peer, ConfigError if the cluster was founded with other nodes.
         """
         found = dict(load_all_metadata(self._engine))
-        self._replicas.hint_stores.unopened = {
-            group: found.pop(group)
-            for group, group_metadata in list(found.items())
-            if group_metadata.voter_status == VoterStatus.HINTS_ONLY
-        }
-        self._kept = {
-            group: found.pop(group)
-            for group, group_metadata in list(found.items())
-            if group_metadata.voter_status == VoterStatus.KEPT
-        }
-        for group in [
-            group for group, group_metadata in found.items() if group_metadata.voter_status == VoterStatus.EMPTIED
-        ]:
-            self._sealed_rows.emptied[group] = found.pop(group).data_id
+        self._replicas.hint_stores.unopened.update(_take(found, VoterStatus.HINTS_ONLY))
+        self._kept.add(_take(found, VoterStatus.KEPT))
+        for group, row in _take(found, VoterStatus.EMPTIED).items():
+            self._sealed_rows.emptied[group] = row.data_id
         self._floor = load_floor(self._engine)
         for group, group_metadata in found.items():
             if group_metadata.staging and not group_metadata.staging_cursor:  # this snapshot cannot continue
@@ -113,7 +99,7 @@ class ReplicaLifecycle:
                 check_founders(self._config, [node.id for node in host.metadata.nodes], must_be_all=True)
             self._open_found(batch, found, host.metadata, now)
         else:
-            self._ahead = {group: row for group, row in found.items() if group != METADATA_GROUP}
+            self._closed.ahead = {group: row for group, row in found.items() if group != METADATA_GROUP}
 
     def _open_found(
         self, batch: DiskBatch, found: dict[GroupId, GroupMetadata], metadata: Metadata, now: Instant
@@ -124,23 +110,23 @@ class ReplicaLifecycle:
         del found[METADATA_GROUP]
         for group, row in list(found.items()):
             if self._is_ahead(metadata, group, row):
-                self._ahead[group] = found.pop(group)
+                self._closed.ahead[group] = found.pop(group)
                 wanted.pop(group, None)
             elif group in wanted and self._is_current(row, wanted[group]):
                 continue
             elif self._was_emptied(metadata, group):
                 self._sealed_rows.add_emptied(batch, group, row, is_complete=True)
             else:
-                self._remove_rows(batch, group, row)
-                self._deleted.add(group)
+                self._closed.delete_rows(batch, group, row)
+                self._closed.deleted.add(group)
                 wanted.pop(group, None)
-        for group, replicas in wanted.items():
+        for group, replica_set in wanted.items():
             if group in self._replicas.hint_stores:
-                self._deleted.add(group)
+                self._closed.deleted.add(group)
                 continue
             if group not in found:  # the metadata came with a snapshot, before the group's own rows were written
-                found[group] = self._create_metadata(batch, group, replicas, None)
-            self._create(batch, group, found[group], replicas, now, ring)
+                found[group] = self._create_metadata(batch, group, replica_set, None)
+            self._create(batch, group, found[group], replica_set, now, ring)
         self._notify_groups(metadata)
         self._open_hint_stores(batch, ring, metadata.next_group)
 
@@ -152,21 +138,22 @@ class ReplicaLifecycle:
         """Return the shared groups on this node, and its own replicas of these keyspaces."""
         own = [each.group for keyspace in keyspaces for each in keyspace.partitions if not each.carrier]
         return {
-            group: replicas
+            group: replica_set
             for group in own + [shared.id for shared in ring.groups]
             if group not in self._sealed_rows.emptied
-            and (replicas := ring.replica_set(group)) is not None
-            and self._me in replicas.nodes
+            and (replica_set := ring.replica_set(group)) is not None
+            and self._me in replica_set.nodes
         }
 
-    def _is_current(self, row: GroupMetadata, replicas: ReplicaSet) -> bool:
+    def _is_current(self, row: GroupMetadata, replica_set: ReplicaSet) -> bool:
         """Return whether a row belongs to the replica that the metadata assigns to this node."""
-        return row.joined == replicas.joined_by(self._me)
+        return row.joined == replica_set.joined_by(self._me)
 
     def _create_metadata(
-        self, batch: DiskBatch, group: GroupId, replicas: ReplicaSet, notified_up_to: Index | None
+        self, batch: DiskBatch, group: GroupId, replica_set: ReplicaSet, notified_up_to: Index | None
     ) -> GroupMetadata:
-        joined = replicas.joined_by(self._me) or 0
+        """Write the row of a new replica. One that a move brings has to copy its data before it votes."""
+        joined = replica_set.joined_by(self._me) or 0
         voter_status = VoterStatus.RECOVERING if joined else self._initial_voter_status(notified_up_to)
         return self._factory.create_metadata(batch, group, voter_status, joined)
 
@@ -175,21 +162,22 @@ class ReplicaLifecycle:
         batch: DiskBatch,
         group: GroupId,
         group_metadata: GroupMetadata,
-        replicas: ReplicaSet,
+        replica_set: ReplicaSet,
         now: Instant,
         ring: Ring,
     ) -> None:
+        """Open a replica from its row, and add it to the registry."""
         where = ring.place_of(group)
         if where is None:
             shared = self._factory.create_shared_group(
-                batch, group, group_metadata, replicas.replicas, now, self._sealed_rows
+                batch, group, group_metadata, replica_set.replicas, now, self._sealed_rows
             )
-            self._replicas.add(shared, replicas)
+            self._replicas.add(shared, replica_set)
         else:
             host = self._factory.create_partition(batch, group, group_metadata, where, now, ring)
-            self._replicas.add(host, replicas, where)
+            self._replicas.add(host, replica_set, where)
             if isinstance(host, MultileaderPartition):
-                host.replica.has_kept_log = (group | KEPT_BIT) in self._kept
+                host.replica.has_kept_log = self._kept.has_copy_of(group)
             if isinstance(host, LeaderlessPartition) and not host.replica.configuration.is_current:
                 self._inactive.add(group)
             elif isinstance(host, MultileaderPartition) and not self.is_metadata_current():
@@ -210,7 +198,9 @@ class ReplicaLifecycle:
 
     def _notify_groups(self, metadata: Metadata) -> None:
         """Pass the metadata to the Raft groups. Those that may have to change their logs get a step."""
-        hand_over, view, replicas = metadata.hand_over, metadata.view(), self._replicas
+        hand_over = metadata.hand_over
+        view = metadata.view()
+        replicas = self._replicas
         replicas.hand_over = hand_over if hand_over is not None and self._me in hand_over.replicas else None
         for group in metadata.groups:
             if isinstance(shared := replicas.touch(group.id), SharedGroup):
@@ -226,7 +216,8 @@ class ReplicaLifecycle:
     def _follow_ring(self, out: StepOutput, notified_up_to: Index) -> None:
         """Open the partitions that came to this node, and drop those that were removed, by changes after that index."""
         metadata = self._replicas.metadata
-        found, self._unopened = self._unopened, None
+        found = self._unopened
+        self._unopened = None
         if metadata.epoch == 0:
             return
         if found is not None:
@@ -236,42 +227,15 @@ class ReplicaLifecycle:
         changes = metadata.keyspaces.changes_since(NO_KEYSPACES if older is None else older.keyspaces)
         self._replicas.ring = ring = metadata.ring()
         keyspaces: Iterable[Keyspace] = [after for _, after in changes if after]
-        has_same_sets = older and (older.changes, older.lineages, older.nodes) == (
-            ring.changes,
-            ring.lineages,
-            ring.nodes,
-        )
-        if self._ahead or not has_same_sets:
+        if self._closed.ahead or older is None or not _has_same_replica_sets(older, ring):
             self._follow_replica_sets(out, ring)
             keyspaces = ring.keyspaces.with_own_replicas
         if older is not None and older.groups is not ring.groups:
             self._close_removed_groups(out, older, ring)
-        closed = self._ahead.keys() | self._deleted | {group for _, group, _ in self._dropped}
-        for group, replicas in self._groups_here(ring, keyspaces).items():
-            if group in closed:
-                continue
-            if (known := self._replicas.host(group)) is None and self._has_hint_log(group):
-                self._deleted.add(group)
-            elif known is None:
-                group_metadata = load_metadata(self._engine, group)
-                if group_metadata is None or not self._is_current(group_metadata, replicas):
-                    group_metadata = self._create_metadata(out.batch, group, replicas, notified_up_to)
-                self._create(out.batch, group, group_metadata, replicas, out.now, ring)
-            elif isinstance(known, LeaderlessPartition):
-                self._replicas.touch(group)
-                known.follow_ring(out, ring)
-            elif isinstance(known, MultileaderPartition):
-                where = ring.place_of(group)
-                assert where is not None, "the ring names the partition"
-                known.update_offline_leaders(where)
+        self._open_or_update(out, ring, keyspaces, notified_up_to)
         for before, after in changes:
-            if before and after and (before.settings != after.settings or before.revision != after.revision):
-                self._replicas.follow_settings(after)
-            elif before is not None and after is None:
-                self._usage.discard(before.id)
-            for number, partition in enumerate(before.partitions if before else ()):
-                if after is None or after.partitions[number].carrier != partition.carrier:
-                    self._remove_partition(out, partition, NoLeader(MOVED) if after else UnknownKeyspace(DROPPED))
+            if before is not None:
+                self._follow_keyspace(out, before, after)
         self._notify_groups(metadata)
         self._open_hint_stores(out.batch, ring, metadata.next_group)
         self._replicas.untouch(self._replicas.hint_stores.remove_dropped(out.batch, ring))
@@ -279,26 +243,62 @@ class ReplicaLifecycle:
             self._replicas.hint_stores.follow_ring(store, ring)
             self._replicas.touch_hint_store(store.group)
 
+    def _open_or_update(
+        self, out: StepOutput, ring: Ring, keyspaces: Iterable[Keyspace], notified_up_to: Index
+    ) -> None:
+        """Open the missing shared groups and replicas of these keyspaces, and pass the ring to the open ones."""
+        closed = self._closed.ids()
+        for group, replica_set in self._groups_here(ring, keyspaces).items():
+            if group in closed:
+                continue
+            if (known := self._replicas.host(group)) is None and self._has_hint_log(group):
+                self._closed.deleted.add(group)
+            elif known is None:
+                group_metadata = load_metadata(self._engine, group)
+                if group_metadata is None or not self._is_current(group_metadata, replica_set):
+                    group_metadata = self._create_metadata(out.batch, group, replica_set, notified_up_to)
+                self._create(out.batch, group, group_metadata, replica_set, out.now, ring)
+            elif isinstance(known, LeaderlessPartition):
+                self._replicas.touch(group)
+                known.follow_ring(out, ring)
+            elif isinstance(known, MultileaderPartition):
+                where = ring.place_of(group)
+                assert where is not None, "the ring names the partition"
+                known.update_offline_leaders(where)
+
+    def _follow_keyspace(self, out: StepOutput, before: Keyspace, after: Keyspace | None) -> None:
+        """Handle that a keyspace was dropped, has new settings, or has partitions in other Raft groups."""
+        if after is None:
+            self._usage.discard(before.id)
+            for partition in before.partitions:
+                self._remove_partition(out, partition, UnknownKeyspace(DROPPED))
+            return
+        if before.settings != after.settings or before.revision != after.revision:
+            self._replicas.follow_settings(after)
+        for number, partition in enumerate(before.partitions):
+            if after.partitions[number].carrier != partition.carrier:
+                self._remove_partition(out, partition, NoLeader(MOVED))
+
     def _follow_replica_sets(self, out: StepOutput, ring: Ring) -> None:
         """Pass changes of their sets to the replicas, and close those that have moved to other nodes."""
         for host in list(self._replicas.all()):
-            replicas = ring.replica_set(host.group)
-            if replicas is None or replicas == host.replica_set:
+            replica_set = ring.replica_set(host.group)
+            if replica_set is None or replica_set == host.replica_set:
                 continue
-            if host.group == METADATA_GROUP or self._is_current(host.group_metadata, replicas):
+            if host.group == METADATA_GROUP or self._is_current(host.group_metadata, replica_set):
                 self._replicas.touch(host.group)
-                host.follow_replicas(out, replicas)
+                host.follow_replicas(out, replica_set)
             else:
                 self._close(out, host, NoLeader(REMOVED))
                 self._drop_rows(host.group, host.group_metadata)
         metadata = self._replicas.metadata
-        for group, row in list(self._ahead.items()):
+        for group, row in list(self._closed.ahead.items()):
             if self._is_ahead(metadata, group, row):
                 continue
-            del self._ahead[group]
+            del self._closed.ahead[group]
             if self._was_emptied(metadata, group) and ring.replica_set(group) is None:
                 self._sealed_rows.add_emptied(out.batch, group, row, is_complete=True)
-            elif (replicas := ring.replica_set(group)) is None or not self._is_current(row, replicas):
+            elif (replica_set := ring.replica_set(group)) is None or not self._is_current(row, replica_set):
                 self._drop_rows(group, row)
 
     @staticmethod
@@ -316,7 +316,7 @@ class ReplicaLifecycle:
         """Delete the rows of a closed replica when the present metadata is on disk."""
         state = self._replicas.metadata_group.state
         assert state is not None, "the ring was just read from it"
-        self._dropped.append((state.applied.index, group, row))
+        self._closed.add_dropped(group, row, removed_at=state.applied.index)
 
     def _remove_partition(self, out: StepOutput, partition: Partition, error: KvError) -> None:
         """Handle that a partition was dropped, or has left its group."""
@@ -337,17 +337,6 @@ class ReplicaLifecycle:
         recovering = self._replicas.metadata_group.group_metadata.voter_status == VoterStatus.RECOVERING
         may_be_old = self._floor is not None and (notified_up_to is None or notified_up_to < self._floor)
         return VoterStatus.RECOVERING if recovering or may_be_old else VoterStatus.VOTER
-
-    def _has_recovered(self, group: GroupId) -> bool:
-        """Return whether the replica of this group has recovered, or does not exist any more."""
-        host = self._replicas.host(group)
-        if host is not None:
-            return not host.group_metadata.is_recovering
-        return (
-            not self._replicas.metadata_group.group_metadata.is_recovering
-            and self._replicas.ring is not None
-            and self._replicas.ring.place_of(group) is None
-        )
 
     def have_all_recovered(self) -> bool:
         """Return whether this disk has every replica that the current metadata assigns to it, and none recovers."""
@@ -374,7 +363,8 @@ class ReplicaLifecycle:
 
     def _remove_emptied(self, out: StepOutput) -> None:
         """Delete emptied groups, once the metadata on disk shows that their hand-overs have ended."""
-        state, ring = self._replicas.metadata_group.state, self._replicas.ring
+        state = self._replicas.metadata_group.state
+        ring = self._replicas.ring
         if state is None or state.flushed != state.applied or ring is None:
             return
         metadata = state.now
@@ -386,29 +376,19 @@ class ReplicaLifecycle:
             self._sealed_rows.remove_emptied(out.batch, group)
             self._factory.archive_of(group).discard(out.batch, group)
 
-    def _remove_dropped(self, out: StepOutput) -> None:
-        """Delete the rows of dropped groups, once the ring on disk is without them. Otherwise a restart would open
-        them again, without their votes.
-        """
-        state = self._replicas.metadata_group.state
-        while self._dropped and state is not None and self._dropped[0][0] <= state.flushed.index:
-            _, group, group_metadata = self._dropped.popleft()
-            self._remove_rows(out.batch, group, group_metadata)
-            self._deleted.add(group)
-
     def _create_returning(self, out: StepOutput) -> None:
         """Create the replicas that waited until the rows of former ones of their groups were deleted on disk."""
         ring = self._replicas.ring
         assert ring is not None, "a ring has removed them"
-        for group in sorted(self._deleted):
+        for group in sorted(self._closed.deleted):
             if group in self._replicas.hint_stores or load_metadata(self._engine, group) is not None:
                 continue
-            self._deleted.remove(group)
+            self._closed.deleted.remove(group)
             self._factory.archive_of(group).drop_cached(group)
-            replicas = ring.replica_set(group)
-            if replicas is not None and self._me in replicas.nodes:
-                row = self._create_metadata(out.batch, group, replicas, None)
-                self._create(out.batch, group, row, replicas, out.now, ring)
+            replica_set = ring.replica_set(group)
+            if replica_set is not None and self._me in replica_set.nodes:
+                row = self._create_metadata(out.batch, group, replica_set, None)
+                self._create(out.batch, group, row, replica_set, out.now, ring)
                 self._notify_groups(self._replicas.metadata)
 
     def _has_hint_log(self, group: GroupId) -> bool:
@@ -417,10 +397,6 @@ class ReplicaLifecycle:
             return True
         row = load_metadata(self._engine, group)
         return row is not None and row.voter_status == VoterStatus.HINTS_ONLY
-
-    def _has_closed_replica(self, group: GroupId) -> bool:
-        """Return whether a replica of the group waits to be opened, or its rows wait to be deleted."""
-        return group in self._ahead or group in self._deleted or any(each[1] == group for each in self._dropped)
 
     def is_metadata_current(self) -> bool:
         """Return whether the metadata is as new as any that was on a lost disk."""
@@ -442,54 +418,24 @@ class ReplicaLifecycle:
                 partition.activate(out)
         self._inactive.clear()
 
-    def _remove_rows(self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata) -> None:
-        self._snapshots.states.schedule_deletion(batch, group_metadata.data_id)
-        if group_metadata.staging:
-            self._snapshots.states.schedule_deletion(batch, group_metadata.staging)
-        for partition, row in load_partitions(self._engine, group):
-            self._snapshots.states.delete_partition(batch, partition, row, self._factory.archive_of(group))
-        entry_log.reset(batch, group)
-        batch.delete(hard_state_key(group))
-        self._factory.archive_of(group).discard(batch, group)
-        self._factory.on_group_removed(group)
-        delete_metadata(batch, group)
-
     # ── at the end of a step ─────────────────────────────────────────────────────────────────────────────────────
 
     def finish(self, out: StepOutput) -> None:
         """Handle that group 0 has recovered, or was flushed."""
         host = self._replicas.metadata_group
-        if host.has_recovered:  # its last index is the recovery floor (`metadata/group.py`)
+        if host.has_recovered:
             host.has_recovered = False
             self._floor = host.raft.last.index
             put_floor(out.batch, self._floor)
-        if self._dropped:
-            self._remove_dropped(out)
+        if host.state is not None:
+            self._closed.delete_dropped(out.batch, host.state.flushed.index)
         if self._inactive:
             self._activate(out)
 
-    def reclaim(self, out: StepOutput, *, full: bool, is_clock_verified: bool) -> None:
-        """Remove old versions of one Raft group (of all while the disk is full), and a slice of dropped data.
-
-        `is_clock_verified`: by the clocks of peers. Stamps never go back, so an idle group takes no doubtful time.
-        """
-        hosts = list(self._replicas.raft_groups())
-        self._reclaimed = (self._reclaimed + 1) % len(hosts)
-        for each in hosts if full else hosts[self._reclaimed : self._reclaimed + 1]:
-            each.reclaim(out, full=full)
-            if not isinstance(each, PartitionGroup) or not each.waits_for_time:
-                continue
-            if is_clock_verified or each.proposals.is_clock_steady(out.now):
-                self._replicas.touch(each.group)
-                each.advance_time(out)
-        if self._snapshots.states.has_deletions:
-            self._snapshots.states.delete_some(out.rows)
-        for group in [group for group in self._kept if self._has_recovered(GroupId(group ^ KEPT_BIT))]:
-            host = self._replicas.touch(GroupId(group ^ KEPT_BIT))
-            begins_after = self._kept[group].log_start.index
-            if not (isinstance(host, MultileaderPartition) and host.restore_kept_log(out, group, begins_after)):
-                self._remove_rows(out.batch, group, self._kept.pop(group))
-        if self._deleted:
+    def on_heartbeat(self, out: StepOutput) -> None:
+        """Delete, create and activate the replicas that have waited for the disk or for a recovery."""
+        self._kept.delete_replaced(out)
+        if self._closed.deleted:
             self._create_returning(out)
         if self._inactive:
             self._activate(out)
@@ -497,3 +443,12 @@ class ReplicaLifecycle:
             self._remove_emptied(out)
         self._replicas.hint_stores.update_disk_full()
         self._replicas.untouch(self._replicas.hint_stores.remove_done(out.batch))
+
+
+def _take(found: dict[GroupId, GroupMetadata], status: VoterStatus) -> dict[GroupId, GroupMetadata]:
+    """Remove and return the rows with this status."""
+    return {group: found.pop(group) for group, row in list(found.items()) if row.voter_status == status}
+
+
+def _has_same_replica_sets(older: Ring, ring: Ring) -> bool:
+    return older.changes == ring.changes and older.lineages == ring.lineages and older.nodes == ring.nodes

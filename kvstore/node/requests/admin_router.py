@@ -21,8 +21,8 @@ from kvstore.node.members.identity import Identity
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.leader import LeaderRequest, MetadataLeader
 from kvstore.node.metadata.level_raise import LevelRaise
+from kvstore.node.replicas.kinds import CausalHost
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.replicas.replica_factory import CausalHost
 from kvstore.node.requests.cluster_requests import (
     AcknowledgeLossRequest,
     BackupLogRequest,

@@ -10,6 +10,7 @@ from kvstore.core.causality import encode_context, visible_at
 from kvstore.core.errors import NotReady
 from kvstore.core.ids import GroupId, Millis
 from kvstore.node.causal.reader_view import check_response_size
+from kvstore.node.leader.rows.row_format import EXPIRES, STAMP, VALUE
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.replicas.registry import Replicas
@@ -57,11 +58,11 @@ def _applied_copy(partition: LeaderPartition, key: bytes, wall: Millis) -> KeyCo
     if state is None or group_state is None:
         raise NotReady("it is installing a snapshot, or the partition is moving")
     row = state.rows.read(key)
-    if row is not None and len(row) > 2 and row[2] <= wall:
+    if row is not None and len(row) > EXPIRES and row[EXPIRES] <= wall:
         row = None
     return KeyCopy(
-        value=None if row is None else row[1],
-        stamp=0 if row is None else row[0],
+        value=None if row is None else row[VALUE],
+        stamp=0 if row is None else row[STAMP],
         applied_index=group_state.applied.index,
         term=partition.raft.term,
         is_leader=partition.raft.is_leader,

@@ -14,6 +14,7 @@ from kvstore.core.errors import NotReady
 from kvstore.core.ids import GroupId, Millis, NodeId
 from kvstore.node.feeds.first_readers import FirstReaders, lacks_retention
 from kvstore.node.feeds.watchers import Feeds
+from kvstore.node.leader.rows.row_format import EXPIRES, VALUE
 from kvstore.node.leader.serving.partition import LeaderPartition
 from kvstore.node.leader.serving.read_results import AnyRead
 from kvstore.node.leader.serving.reads import STEP_EFFORT_MAX
@@ -68,10 +69,10 @@ class ReadRouter:
         if partition is None:
             self._redirects.to_leader(out, handle, request, self._redirects.find_replica(out, place), forwarded)
             return
-        if not (isinstance(partition, LeaderPartition) or forwarded) and self._redirects.forward_if_recovering(
-            out, handle, request, partition
-        ):
-            return
+        if not forwarded and not isinstance(partition, LeaderPartition):
+            is_redirected = self._redirects.forward_if_recovering(out, handle, request, partition)
+            if is_redirected:
+                return
         if type(request) is PageRequest and not (isinstance(partition, LeaderPartition) and partition.raft.is_leader):
             is_step_full = out.read_effort >= STEP_EFFORT_MAX  # a leader has a queue of its own
             if self.page_backlog.defers((handle, request), is_step_full=is_step_full):
@@ -87,6 +88,7 @@ class ReadRouter:
         if isinstance(partition, LeaderPartition):
             self._replicas.touch(partition.carrier.group)
             if type(request) is ReadRequest and request.spans and request.lock and partition.raft.is_leader:
+                # The read also locks keys in other partitions of the group, so these have work from now on.
                 partition.carrier.queues.add_active(
                     self._replicas.partitions_beside(partition, partition_ids_of(place.keyspace, request.keys))
                 )
@@ -130,10 +132,10 @@ class ReadRouter:
         if state is None or state.open.locks or not partition.raft.has_lease(now):
             raise NotReady("the value may change without a new entry")
         row = state.rows.read(key)
-        if row is not None and len(row) > 2:
+        if row is not None and len(row) > EXPIRES:
             raise NotReady("the value may have expired")
         self._operations["read"] += 1
-        return None if row is None else row[1]
+        return None if row is None else row[VALUE]
 
     def resumed_pages(self, out: StepOutput) -> Iterator[tuple[int, Request]]:
         """Yield the deferred pages that fit into this step. They have a budget of their own."""

@@ -10,8 +10,8 @@ from kvstore.core.ids import NodeId
 from kvstore.node.config import NodeConfig
 from kvstore.node.leaderless.partition import LeaderlessPartition
 from kvstore.node.members.liveness import Liveness
+from kvstore.node.replicas.kinds import CausalHost
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.replicas.replica_factory import CausalHost
 from kvstore.node.requests.forwards import Forwards
 from kvstore.node.requests.messages import FeedRequest, OutcomeRequest, Request
 from kvstore.node.step_output import StepOutput

@@ -25,8 +25,8 @@ from kvstore.node.leader.state.edit_commands import check_edits
 from kvstore.node.leader.txn.joint_commit import JointCommit
 from kvstore.node.leader.txn.transaction_coordinator import TransactionCoordinators
 from kvstore.node.members.clock_guard import ClockGuard
+from kvstore.node.replicas.kinds import CausalHost
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.replicas.replica_factory import CausalHost
 from kvstore.node.requests.default_ttl import share_with_ttl, with_default_ttl
 from kvstore.node.requests.messages import Acks, WriteRequest, Written
 from kvstore.node.requests.open_requests import OpenRequests

@@ -13,9 +13,9 @@ from kvstore.core.ids import NodeId
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.state import is_being_founded
+from kvstore.node.replicas.kinds import Host
 from kvstore.node.replicas.raft_group import RaftGroup
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.replicas.replica_factory import Host
 from kvstore.node.replicas.replica_lifecycle import ReplicaLifecycle
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.placement.keyspaces import Keyspace, Partition, majority_of

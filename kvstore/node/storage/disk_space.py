@@ -22,8 +22,8 @@ from kvstore.core.log_entries import Entry, batches_of
 from kvstore.core.transaction_messages import decode_logged
 from kvstore.node.effects import PeerMessage
 from kvstore.node.leaderless.partition import LeaderlessPartition
+from kvstore.node.replicas.kinds import Host
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.replicas.replica_factory import Host
 from kvstore.node.requests.open_requests import OpenRequests
 from kvstore.node.storage.flush_scheduler import FlushScheduler
 from kvstore.replication.leaderless.messages import PageFetched, Pulled, Repair, Store

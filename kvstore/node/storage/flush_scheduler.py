@@ -18,8 +18,8 @@ from typing import Final
 from kvstore.core.ids import NEVER, GroupId, Millis
 from kvstore.node.config import StorageConfig
 from kvstore.node.leader.state.shared_state import SharedState
+from kvstore.node.replicas.kinds import DataHost, Host
 from kvstore.node.replicas.registry import Replicas
-from kvstore.node.replicas.replica_factory import DataHost, Host
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.pacer import SlicePacer
 from kvstore.storage.engine import DiskBatch

@@ -23,7 +23,6 @@ from kvstore.core.watch_groups import quota_of
 from kvstore.node.leader.rows.row_format import expiry_of
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.storage.row_sizes import SCAN_ROWS, TableScan, continue_pass
-from kvstore.node.storage.scrubber import data_of
 from kvstore.placement.keyspace_table import NO_KEYSPACES
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.storage.engine import DiskBatch, Engine
@@ -203,7 +202,7 @@ class QuotaMeter:
     def _measure(self, size: KeyspaceSize) -> Pass:
         scans = {}
         for partition in size.keyspace.partitions:
-            if (data_id := data_of(self._replicas, partition.group)) is not None:
+            if (data_id := self._replicas.data_id_of(partition.group)) is not None:
                 scans[value_prefix(data_id)] = TableScan(self._engine, VALUE, data_id)
             yield 1, 0  # finding a partition costs as much as reading a row
         self._stop_counting(size)

@@ -19,7 +19,6 @@ import msgspec
 from kvstore.core.errors import Corruption
 from kvstore.core.ids import METADATA_GROUP, NEVER, GroupId, Instant, Millis
 from kvstore.node.config import StorageConfig
-from kvstore.node.leader.group.partition_group import PartitionGroup
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.messages import AdminResult, Scrubbed
@@ -127,7 +126,7 @@ class Scrubber:
         while rows_left > 0 and scrub.bytes - bytes_before < SLICE_BYTES and not scrub.is_complete:
             if scrub.position is None:
                 self._next_partition(replicas, scrub)
-            elif data_of(replicas, scrub.position.partition) != scrub.position.data_id:
+            elif replicas.data_id_of(scrub.position.partition) != scrub.position.data_id:
                 scrub.position = None  # dropped, or its state was replaced, or is being replaced
             else:
                 rows_left -= self._read(out, replicas, scrub, scrub.position, rows_left)
@@ -163,7 +162,7 @@ class Scrubber:
     def _next_partition(replicas: Replicas, scrub: _ScrubPass) -> None:
         partition = next(scrub.partitions_left, None)
         scrub.is_complete = partition is None
-        if partition is not None and (data_id := data_of(replicas, partition)) is not None:
+        if partition is not None and (data_id := replicas.data_id_of(partition)) is not None:
             scrub.position = _Position(partition, data_id, 0, table_range(STATE_TABLES[0], data_id)[0])
 
     @staticmethod
@@ -184,16 +183,6 @@ class Scrubber:
         self._waiting = []
         for handle in waiting:
             out.reply(handle, AdminResult(msgspec.json.encode(result)))
-
-
-def data_of(replicas: Replicas, partition: GroupId) -> int | None:
-    """Return the data id of a partition's rows; None if it is not here, or while its state is being replaced."""
-    replica = replicas.log_host(partition)
-    if isinstance(replica, PartitionGroup):
-        return replica.data_of(partition)
-    if replica is None:
-        return None
-    return replica.group_metadata.data_id
 
 
 def _repair_row(out: StepOutput, replicas: Replicas, partition: GroupId, key: bytes, error: Corruption) -> bool:

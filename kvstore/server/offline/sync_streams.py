@@ -14,12 +14,7 @@ import grpc
 
 from kvstore.core.ids import NodeId
 from kvstore.core.limits import RECORD_BYTES_MAX, REQUEST_BYTES_MAX
-from kvstore.node.effects import (
-    Addressed,
-    OfflineLeaderConnected,
-    OfflineLeaderDisconnected,
-    OfflineLeaderMessages,
-)
+from kvstore.node.effects import Addressed, OfflineLeaderConnected, OfflineLeaderDisconnected, OfflineLeaderMessages
 from kvstore.placement.nodes import HomeTable
 from kvstore.server.access.sync_rules import Messages
 from kvstore.v1 import sync_pb2 as pb

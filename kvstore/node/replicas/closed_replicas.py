@@ -1,0 +1,70 @@
+"""The replicas that have rows on this node's disk but are not open, and the deletion of those rows.
+
+`ReplicaLifecycle` enters them. While an id is listed here, no new replica or hint store may be created with it, because
+it would share their log. A replica is closed for one of three reasons:
+
+* It is *ahead*: after a restart, the node's copy of the cluster metadata does not know it yet.
+* It was *dropped*, or has moved away, but the metadata that says so is not on disk yet. If its rows were deleted now, a
+  restart would create it again, without its votes.
+* It is being *deleted* by a write that may not be on disk yet.
+"""
+
+from collections import deque
+from typing import NamedTuple
+
+from kvstore.core.ids import GroupId, Index
+from kvstore.node.replicas.replica_factory import ReplicaFactory
+from kvstore.node.storage.state_store import StateStore
+from kvstore.storage import entry_log
+from kvstore.storage.engine import DiskBatch, Engine
+from kvstore.storage.group_metadata import GroupMetadata, delete_metadata, load_partitions
+from kvstore.storage.keys import hard_state_key
+
+
+class _Dropped(NamedTuple):
+    removed_at: Index
+    """The index in the log of the metadata group from which the replica is no longer on this node."""
+    group: GroupId
+    group_metadata: GroupMetadata
+
+
+class ClosedReplicas:
+    """Knows each replica by its `GroupMetadata`, the row that says where its other rows are."""
+
+    def __init__(self, engine: Engine, states: StateStore, factory: ReplicaFactory) -> None:
+        self._engine = engine
+        self._states = states
+        self._factory = factory
+        self.ahead: dict[GroupId, GroupMetadata] = {}
+        self._dropped: deque[_Dropped] = deque()
+        self.deleted: set[GroupId] = set()
+        """This also has the ids whose log still holds hints, which have to be delivered first."""
+
+    def has(self, group: GroupId) -> bool:
+        return group in self.ahead or group in self.deleted or any(each.group == group for each in self._dropped)
+
+    def ids(self) -> set[GroupId]:
+        return self.ahead.keys() | self.deleted | {each.group for each in self._dropped}
+
+    def add_dropped(self, group: GroupId, group_metadata: GroupMetadata, removed_at: Index) -> None:
+        self._dropped.append(_Dropped(removed_at, group, group_metadata))
+
+    def delete_dropped(self, batch: DiskBatch, flushed: Index) -> None:
+        """Delete the replicas whose removal is on disk, now that the metadata is written up to this index."""
+        while self._dropped and self._dropped[0].removed_at <= flushed:
+            dropped = self._dropped.popleft()
+            self.delete_rows(batch, dropped.group, dropped.group_metadata)
+            self.deleted.add(dropped.group)
+
+    def delete_rows(self, batch: DiskBatch, group: GroupId, group_metadata: GroupMetadata) -> None:
+        """Delete the log and the votes of a replica now, and its state and any partial snapshot in the background."""
+        self._states.schedule_deletion(batch, group_metadata.data_id)
+        if group_metadata.staging:
+            self._states.schedule_deletion(batch, group_metadata.staging)
+        for partition, row in load_partitions(self._engine, group):
+            self._states.delete_partition(batch, partition, row, self._factory.archive_of(group))
+        entry_log.reset(batch, group)
+        batch.delete(hard_state_key(group))
+        self._factory.archive_of(group).discard(batch, group)
+        self._factory.on_group_removed(group)
+        delete_metadata(batch, group)

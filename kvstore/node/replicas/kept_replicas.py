@@ -1,0 +1,52 @@
+"""The outdated replicas of a disk that was rolled back, which are kept until their successors have recovered.
+
+A node that finds its disk to be an older copy sets its replicas aside, under their ids with `KEPT_BIT`, and copies the
+data from its peers again (`storage/older_disk.py`). Until that has succeeded, the old rows may be the last copy.
+`ReplicaLifecycle` finds them at the start, and calls `delete_replaced` at every heartbeat.
+"""
+
+from kvstore.core.ids import GroupId
+from kvstore.node.multileader.partition import MultileaderPartition
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.step_output import StepOutput
+from kvstore.storage.group_metadata import KEPT_BIT, GroupMetadata
+
+
+class KeptReplicas:
+    """Knows each kept replica by its `GroupMetadata`, the row that says where its other rows are."""
+
+    def __init__(self, replicas: Replicas) -> None:
+        self._replicas = replicas
+        self._kept: dict[GroupId, GroupMetadata] = {}
+
+    def add(self, found: dict[GroupId, GroupMetadata]) -> None:
+        self._kept.update(found)
+
+    def has_copy_of(self, group: GroupId) -> bool:
+        return (group | KEPT_BIT) in self._kept
+
+    def delete_replaced(self, out: StepOutput) -> None:
+        """Delete the kept replicas that are no longer needed.
+
+        A multileader partition first takes from the kept log the writes that only this node had.
+        """
+        for kept_id, row in list(self._kept.items()):
+            group = GroupId(kept_id ^ KEPT_BIT)
+            if not self._has_recovered(group):
+                continue
+            host = self._replicas.touch(group)
+            if isinstance(host, MultileaderPartition) and host.restore_kept_log(out, kept_id, row.log_start.index):
+                continue
+            del self._kept[kept_id]
+            self._replicas.closed.delete_rows(out.batch, kept_id, row)
+
+    def _has_recovered(self, group: GroupId) -> bool:
+        """Return whether the replica of this group has recovered, or does not exist any more."""
+        host = self._replicas.host(group)
+        if host is not None:
+            return not host.group_metadata.is_recovering
+        return (
+            not self._replicas.metadata_group.group_metadata.is_recovering
+            and self._replicas.ring is not None
+            and self._replicas.ring.place_of(group) is None
+        )

@@ -1,0 +1,34 @@
+"""Frees disk space in the background: old versions, expired values, old log entries, and the rows of dropped data.
+
+`Housekeeping` calls `run` at every heartbeat. To keep that step short, the Raft groups take turns, unless the disk is
+full. Values expire by the time in a group's log, so an idle group that *waits for time* logs an entry with the present
+time. That time never goes back, so it is taken only from a clock that peers confirm or that has run steadily.
+"""
+
+from kvstore.node.leader.group.partition_group import PartitionGroup
+from kvstore.node.replicas.registry import Replicas
+from kvstore.node.step_output import StepOutput
+
+
+class SpaceReclaimer:
+    """Remembers whose turn it is."""
+
+    def __init__(self, replicas: Replicas) -> None:
+        self._replicas = replicas
+        self._states = replicas.snapshots.states
+        self._turn = 0
+
+    def run(self, out: StepOutput, *, full: bool, is_clock_verified: bool) -> None:
+        groups = list(self._replicas.raft_groups())
+        self._turn = (self._turn + 1) % len(groups)
+        if not full:
+            groups = [groups[self._turn]]
+        for group in groups:
+            group.reclaim(out, full=full)
+            if not isinstance(group, PartitionGroup) or not group.waits_for_time:
+                continue
+            if is_clock_verified or group.proposals.is_clock_steady(out.now):
+                self._replicas.touch(group.group)
+                group.advance_time(out)
+        if self._states.has_deletions:
+            self._states.delete_some(out.rows)

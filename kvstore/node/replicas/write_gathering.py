@@ -1,0 +1,72 @@
+"""Group commit across replicas: decides at the end of each step whether they may propose the writes they collected.
+
+A *host* is the object that runs one replica, and it is *touched* if it had an event in this step.
+
+The writes that the replicas have collected become log entries together. They are held back while earlier entries are
+undecided, or on too few disks, for `GATHER_MS` or `GATHER_COMMANDS` at most. So all partitions that a node leads or
+coordinates propose at the same time, and share the frames, commits and wake-ups of three nodes. A single writer never
+waits.
+
+They also wait for the disk writes that were pending when the first of them arrived, since an entry could not be written
+any sooner. They do not wait for later ones: the entries of other nodes may keep the disk busy all the time.
+"""
+
+from collections import deque
+from collections.abc import Sequence
+
+from kvstore.core.ids import NEVER, GroupId, Millis
+from kvstore.node.pending_writes import PendingBatch
+from kvstore.node.replicas.kinds import AnyHost, Host
+from kvstore.node.step_output import StepOutput
+
+GATHER_COMMANDS = 128
+GATHER_MS = 3
+"""Longest delay: above the commits of a few disks one after the other, and far below the latency between cities."""
+
+
+class WriteGathering:
+    """The replicas with collected writes, and those whose entries are undecided."""
+
+    def __init__(self) -> None:
+        self._gathering: dict[GroupId, AnyHost] = {}
+        self._proposed: deque[AnyHost] = deque()
+        self._proposed_at = Millis(0)
+        self._waits_for_batch = 0
+        """The number of the last batch that was pending when the first write was collected."""
+        self.commands = 0
+        """Commands that wait to become log entries."""
+        self.wake_at = NEVER
+        """When collected writes are proposed; NEVER if there are none, or if only the disk delays them."""
+
+    def finish(self, out: StepOutput, touched: dict[GroupId, AnyHost], pending: Sequence[PendingBatch]) -> None:
+        """Let the replicas with events in this step propose and answer. If collected writes are proposed now, their
+        replicas are added to `touched`.
+        """
+        now = out.now.monotonic
+        proposed = self._proposed
+        gathering = self._gathering
+        while proposed and not proposed[0].has_proposed:
+            proposed.popleft()
+        if pending and not (gathering and self._waits_for_batch):
+            self._waits_for_batch = pending[-1].number
+        disk_is_busy = pending and pending[0].number <= self._waits_for_batch
+        waits_for_entries = proposed and self.commands < GATHER_COMMANDS and now - self._proposed_at < GATHER_MS
+        may_propose = not (disk_is_busy or waits_for_entries)
+        if may_propose:
+            self.commands = self._waits_for_batch = 0
+            if gathering:
+                touched.update(gathering)
+                gathering.clear()
+        for host in [*touched.values()]:
+            if host.finish(out, may_propose=may_propose):
+                proposed.append(host)
+                self._proposed_at = now
+            if host.has_collected_writes:
+                gathering[host.group] = host
+        is_delayed = gathering and self._proposed_at + GATHER_MS > now
+        self.wake_at = Millis(self._proposed_at + GATHER_MS) if is_delayed else NEVER
+
+    def remove(self, host: Host) -> None:
+        """Remove a replica that was closed."""
+        self._gathering.pop(host.group, None)
+        self._proposed = deque(each for each in self._proposed if each is not host)
