@@ -15,6 +15,7 @@ Start reading at `cluster.py`.
     network_report.py   describes them in words
     own_cluster.py      lets the page of a node show and change them
     embedded.py         a node in this process, without ports; it may be an offline leader of a cluster
+    embedded_channel.py the way of a calling thread to that node
 
 Signals are only sent to processes that were started and recorded here. A process is identified by its id together with
 its start time.

@@ -40,6 +40,7 @@ from kvstore.core.errors import (
     WrongMode,
 )
 from kvstore.core.ids import GroupId, NodeId
+from kvstore.local.embedded_channel import EmbeddedChannel
 from kvstore.node.config import MergeConfig, NodeConfig
 from kvstore.node.requests.messages import Answer, CreateKeyspaceRequest, Failure
 from kvstore.placement.keyspaces import Keyspace
@@ -183,6 +184,7 @@ class EmbeddedTransport(InProcessAdmin):
         self._writable = False
         self._is_send_scheduled = False
         self._rings = RingFeed(wants_deltas=True)
+        self.direct_channel = EmbeddedChannel(self._queue_reply)
         self._closing: asyncio.Task[None] | None = None
         register_fork_aware(self)
 
@@ -204,7 +206,7 @@ class EmbeddedTransport(InProcessAdmin):
             loop.call_soon(listener.on_lost, self._second_open_error() or error)
             return
         _open_folders[getpid(), self._folder] = self
-        self._runtime = runtime
+        self._runtime = self.direct_channel.runtime = runtime
         self._home_client = HomeClusterClient(runtime)
         runtime.watch_ring(self._on_ring)
         runtime.ended.add_done_callback(self._on_ended)
@@ -283,6 +285,7 @@ class EmbeddedTransport(InProcessAdmin):
         await self._close_runtime()
 
     async def _close_runtime(self) -> None:
+        self.direct_channel.runtime = None
         if self._home_client is not None:
             home_links, self._home_client = self._home_client, None
             await home_links.close()

@@ -131,6 +131,11 @@ def test_all_imports_follow_the_rules() -> None:
     assert all_violations(ROOT) == []
 
 
+def test_the_client_loads_nothing_of_the_node() -> None:
+    names = "kvstore.client.sync.client, kvstore.client.rpc.framed_transport, kvstore.client.backup.restore"
+    subprocess.run([sys.executable, "-c", f"import sys, {names}; assert 'kvstore.node' not in sys.modules"], check=True)
+
+
 def test_every_package_has_a_layer() -> None:
     """A package that is not listed would belong to `kvstore` in a top layer, where every import is allowed."""
     packages = {f"kvstore.{path.parent.name}" for path in (ROOT / "kvstore").glob("*/__init__.py")}

@@ -21,6 +21,7 @@ from kvstore.local.embedded import Database
 from kvstore.local.process import wait_until
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.storage.journal import Journal
+from tests.support.client.direct_calls import until_direct
 
 
 @pytest.fixture
@@ -65,6 +66,17 @@ def test_a_put_is_on_disk(db: Database, disk: Disk) -> None:
         db.put("key", b"late", if_version=version)
 
 
+def test_single_requests_are_direct_calls(db):
+    until_direct(lambda: (db.put("key", b"1", ttl=60), db.increment("key"), db.read("key"), db.delete("key")))
+
+
+@pytest.mark.parametrize("sync_s", [0, 0.02])
+def test_a_late_answer_reaches_the_dispatcher(db, disk, monkeypatch, sync_s):
+    monkeypatch.setattr("kvstore.local.embedded_channel.WAIT_S", 0)
+    disk.before = lambda: time.sleep(sync_s)
+    assert [db.increment("key") for _ in range(5)] == [1, 2, 3, 4, 5]
+
+
 def test_invalid_puts(db: Database) -> None:
     with pytest.raises(EmptyKey):
         db.put("", b"value")
@@ -107,10 +119,9 @@ def test_a_database_that_is_closed_answers_every_put(db: Database, disk: Disk) -
         put = threads.submit(db.put, "key", b"value")
         reached.wait(20)
         closing = threads.submit(db.close)
-        time.sleep(0.1)
-        hung.set()
-        closing.result(30)
         with pytest.raises((OutcomeUnknown, ClientClosed)):
             put.result(30)
+        hung.set()
+        closing.result(30)
     with pytest.raises(ClientClosed):
         db.put("key", b"value")

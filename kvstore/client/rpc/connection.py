@@ -20,9 +20,15 @@ from itertools import count, islice
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvstore.client.rpc.direct_channel import DirectChannel, HasDirectChannel
 from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, RequestBatch
-from kvstore.client.rpc.transport import DirectNode, NetworkTransport, Transport, decode_error
+from kvstore.client.rpc.transport import (
+    DirectChannel,
+    DirectNode,
+    HasDirectChannel,
+    NetworkTransport,
+    Transport,
+    decode_error,
+)
 from kvstore.client.rpc.write_attempts import SlowCoordinator, attempt_s
 from kvstore.core.errors import InvalidRequest, KvError, WrongCluster, WrongTimeline
 from kvstore.core.remote_clock import RemoteClock

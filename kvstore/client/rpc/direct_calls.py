@@ -26,10 +26,10 @@ from threading import get_ident
 from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.client.rpc.connection import NodeConnection
-from kvstore.client.rpc.direct_channel import WAIT_S, DirectChannel
 from kvstore.client.rpc.in_flight_limit import acquire_capacity
 from kvstore.client.rpc.request_batch import RequestBatch
 from kvstore.client.rpc.retry_policy import closed_error
+from kvstore.client.rpc.transport import WAIT_S, DirectChannel
 from kvstore.core.errors import ClientClosed, MalformedFrame, NotConnected, NotReady
 from kvstore.v1 import kv_pb2 as pb
 

@@ -16,15 +16,14 @@ from math import inf
 from ssl import SSLContext, SSLWantReadError
 from time import monotonic
 from traceback import walk_tb
-from typing import Any, Final, NamedTuple, Protocol, runtime_checkable
+from typing import Any, Final, NamedTuple
 
+from kvstore.client.rpc.transport import WAIT_S
 from kvstore.core.errors import KvError, NotConnected
 from kvstore.system.sockets import set_tcp_options
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.session_frames import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
 
-WAIT_S: Final = 0.05
-"""Seconds for which a calling thread waits for a reply. That is less than any timeout of `request_timeouts.py`."""
 OPEN_AFTER_CALLS: Final = 4
 """The channel is opened after this many calls that could have used it: a short script gains nothing from it."""
 CONNECT_S_MAX: Final = 5.0
@@ -52,8 +51,8 @@ class DirectEndpoint(NamedTuple):
     tcp_options: dict[str, int]
 
 
-class DirectChannel:
-    """`is_ready` and `exchange` are for the calling thread, everything else is for the event loop."""
+class SocketChannel:
+    """See `kvstore.client.rpc.transport.DirectChannel`."""
 
     def __init__(self, on_reply: Callable[[pb.SessionReply], None], on_lost: Callable[[KvError], None]) -> None:
         """The functions get a late reply, or the reason why it will not come."""
@@ -78,10 +77,6 @@ class DirectChannel:
         return bool(self._idle)
 
     def exchange(self, request: pb.SessionRequest) -> pb.SessionReply | None:
-        """Send a request and return the reply. After None, `read_late_reply` must follow.
-
-        Raises NotConnected if the node cannot have received the whole request.
-        """
         try:
             owned = self._idle.pop()
         except IndexError:
@@ -120,7 +115,6 @@ class DirectChannel:
             self._retry_at = monotonic() + RECONNECT_S
 
     def read_late_reply(self) -> None:
-        """Keep waiting for the reply that `exchange` has not returned."""
         if self._unanswered:
             self._task = asyncio.create_task(self._read_late_reply())
 
@@ -158,13 +152,6 @@ class DirectChannel:
         for place in (self._idle, self._unanswered):
             with suppress(IndexError):
                 place.pop().socket.close()
-
-
-@runtime_checkable
-class HasDirectChannel(Protocol):
-    """A transport that calling threads can use."""
-
-    direct_channel: DirectChannel
 
 
 class _Socket:

@@ -10,7 +10,6 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from kvstore.client.rpc.connection import NodeConnection
-from kvstore.client.rpc.direct_channel import DirectChannel
 from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, WAITING, RequestBatch
 from kvstore.client.rpc.request_timeouts import TIMEOUT_S_MIN, DeadlineTimer
 from kvstore.client.rpc.retry_policy import (
@@ -24,13 +23,11 @@ from kvstore.client.rpc.retry_policy import (
     more_informative,
     retry_decision,
 )
-from kvstore.client.rpc.transport import decode_error, with_address
+from kvstore.client.rpc.transport import DirectChannel, decode_error, with_address
 from kvstore.core.errors import (
     ClockTooFarAhead,
     Corruption,
     DeadlineExceeded,
-    HistoryGone,
-    InvalidRequest,
     KvError,
     MalformedFrame,
     MergeFunctionMissing,
@@ -40,7 +37,6 @@ from kvstore.core.errors import (
     NotReady,
     OperationExpired,
     Overloaded,
-    PermissionDenied,
     QuorumNotMet,
     QuorumUnreachable,
     RequestTooLarge,
@@ -218,7 +214,7 @@ class RequestDispatcher:
         if not batch.prune():
             self.finish(batch)
             return
-        if parts := _parts_that_may_succeed(batch, error):
+        if parts := batch.split_for(error):
             self._replace(batch, parts)
             return
         left_s = max(batch.deadlines) - self._clock()
@@ -319,7 +315,7 @@ class RequestDispatcher:
                 batch.maybe_applied = batch.is_write
                 self.on_failure(batch, error)
                 return
-            if isinstance(error, RequestTooLarge) and not batch.is_write and (parts := batch.split()):
+            if isinstance(error, RequestTooLarge) and not batch.is_write and (parts := batch.split_for(error)):
                 self._replace(batch, parts)
                 return
         self.on_failure(
@@ -365,15 +361,6 @@ class RequestDispatcher:
         for batch in list(self.pending):
             self.fail(batch, closed_error(batch.is_write and (batch.state is SENT or batch.maybe_applied)))
         self.deadline_timer.stop()
-
-
-def _parts_that_may_succeed(batch: RequestBatch, error: KvError) -> Sequence[RequestBatch]:
-    """Divide a batch if the error may concern only some of its operations."""
-    names_key = isinstance(error, PermissionDenied | InvalidRequest) and bool(error.key)
-    if names_key or isinstance(error, RequestTooLarge | HistoryGone):
-        return batch.split()
-    is_perhaps_one_row = isinstance(error, Corruption | QuorumNotMet)
-    return batch.split_by_caller() if is_perhaps_one_row else ()
 
 
 def _withdraw(batch: RequestBatch) -> None:

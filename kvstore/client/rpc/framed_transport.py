@@ -12,7 +12,7 @@ from functools import partial
 from ssl import SSLContext
 from typing import Final, cast
 
-from kvstore.client.rpc.direct_channel import CONNECT_S_MAX, STALLED_S, DirectChannel, DirectEndpoint
+from kvstore.client.rpc.direct_channel import CONNECT_S_MAX, STALLED_S, DirectEndpoint, SocketChannel
 from kvstore.client.rpc.grpc_transport import GrpcTransport
 from kvstore.client.rpc.transport import Listener
 from kvstore.core.errors import KvError, NotConnected
@@ -50,7 +50,7 @@ class FramedTransport(GrpcTransport):
         self._ticket = b""
         self._framed: _FramedConnection | None = None
         """The same connection, after the session has moved to it."""
-        self.direct_channel = DirectChannel(self.on_reply, self.on_framed_lost)
+        self.direct_channel = SocketChannel(self.on_reply, self.on_framed_lost)
         self._direct_endpoint: DirectEndpoint | None = None
         self._is_ending = False
         self._closing: asyncio.Task[None] | None = None

@@ -185,7 +185,7 @@ class SingleReads(ReadCall):
             if not future.done():
                 future.set_result(row if receipt is None else (row, receipt))
 
-    def split(self) -> Sequence[RequestBatch]:
+    def _split(self) -> Sequence[RequestBatch]:
         return self._split_by_key()
 
     def error_at(self, position: int, error: KvError) -> KvError:

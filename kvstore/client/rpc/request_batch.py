@@ -22,7 +22,15 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from kvstore.client.rpc.routing import Route
-from kvstore.core.errors import KvError
+from kvstore.core.errors import (
+    Corruption,
+    HistoryGone,
+    InvalidRequest,
+    KvError,
+    PermissionDenied,
+    QuorumNotMet,
+    RequestTooLarge,
+)
 from kvstore.core.ids import GroupId
 from kvstore.v1 import kv_pb2 as pb
 
@@ -194,18 +202,17 @@ class RequestBatch:
             self.keep([position for position, future in enumerate(self.futures) if not future.done()])
         return bool(self.futures)
 
-    def split(self) -> Sequence["RequestBatch"]:
-        """Split into smaller batches, because it or its response is too large, or a key lacks history. Empty if
-        impossible.
-        """
+    def split_for(self, error: KvError) -> Sequence["RequestBatch"]:
+        """Return the batches that replace this one if the error may concern only some of its operations, else none."""
+        names_key = isinstance(error, PermissionDenied | InvalidRequest) and bool(error.key)
+        return self._split() if names_key or isinstance(error, RequestTooLarge | HistoryGone) else ()
+
+    def _split(self) -> Sequence["RequestBatch"]:
+        """Split into smaller batches. Empty if impossible."""
         return ()
 
     def take_deletes(self) -> Sequence["RequestBatch"]:
         """Move its deletes into a batch of their own, if it has other writes, too. Deletes need no disk space."""
-        return ()
-
-    def split_by_caller(self) -> Sequence["RequestBatch"]:
-        """Give each bulk operation that has joined it calls of its own. Empty unless it has several callers."""
         return ()
 
     def split_off(self, locked: int) -> Sequence["RequestBatch"]:
@@ -299,8 +306,11 @@ class KeysBatch(RequestBatch):
             [(groups[number], run) for number, some in positions.items() for run in self._by_caller(some, callers)]
         )
 
-    def split_by_caller(self) -> Sequence[RequestBatch]:
-        return self.split_by_partition() if len(set(self._caller_numbers())) > 1 else ()
+    def split_for(self, error: KvError) -> Sequence[RequestBatch]:
+        is_perhaps_one_row = isinstance(error, Corruption | QuorumNotMet)
+        if is_perhaps_one_row and len(set(self._caller_numbers())) > 1:
+            return self.split_by_partition()  # which gives each caller calls of its own
+        return super().split_for(error)
 
     def split_off(self, locked: int) -> Sequence[RequestBatch]:
         keys = {key for position, key in enumerate(self.keys) if locked >> position & 1}

@@ -17,7 +17,7 @@ calls of `admin.proto`. This module is all that another implementation must know
 """
 
 from collections.abc import Callable
-from typing import Any, Protocol, runtime_checkable
+from typing import Any, Final, Protocol, runtime_checkable
 
 import msgspec
 from google.protobuf.message import Message
@@ -27,6 +27,9 @@ from kvstore.core.ids import GroupId
 from kvstore.tls.credentials import CallMetadata
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1 import ring_pb2
+
+WAIT_S: Final = 0.05
+"""Seconds for which a calling thread waits for a reply. That is less than any timeout of `request_timeouts.py`."""
 
 
 class Listener(Protocol):
@@ -92,6 +95,37 @@ class NetworkTransport(Protocol):
     def is_transferring(self) -> bool:
         """Return whether a large message is on its way, in either direction, and has advanced recently."""
         ...
+
+
+class DirectChannel(Protocol):
+    """The way of a calling thread to a node, for one call at a time (`direct_calls.py`)."""
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether `exchange` is worth an attempt."""
+        ...
+
+    def exchange(self, request: pb.SessionRequest) -> pb.SessionReply | None:
+        """Send a request from the calling thread. Return the reply, or None if it has not arrived within `WAIT_S`.
+
+        Raises NotConnected if the node cannot have received the whole request.
+        """
+        ...
+
+    def read_late_reply(self) -> None:
+        """Let the transport's listener get the reply that `exchange` has not returned. Called on the event loop."""
+        ...
+
+    def on_missed(self) -> None:
+        """Handle that a call could not use the channel. Called on the event loop."""
+        ...
+
+
+@runtime_checkable
+class HasDirectChannel(Protocol):
+    """A transport that calling threads can use."""
+
+    direct_channel: DirectChannel
 
 
 @runtime_checkable

@@ -279,7 +279,7 @@ class WriteCall(KeysBatch):
             self._numbers = range(self.first, self.first + len(numbers)) if is_dense else numbers
         self._encoded = None
 
-    def split(self) -> Sequence[RequestBatch]:
+    def _split(self) -> Sequence[RequestBatch]:
         return () if self.atomic else self._split_by_key()
 
     def _split_into(self, selections: list[tuple[GroupId, list[int]]]) -> list[Self]:

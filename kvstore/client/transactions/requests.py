@@ -178,7 +178,7 @@ class LockBatch(SharedCall[tuple[bytes, LockRequest, float]]):
         if granted := len(grants) - grants.count(None):
             self.route.update_value_size(len(reply.versions) // granted)
 
-    def split(self) -> Sequence[RequestBatch]:
+    def _split(self) -> Sequence[RequestBatch]:
         return self.split_by_partition()
 
     def _call_for(self, operation: tuple[bytes, LockRequest, float], deadline: float) -> LockedReads:

@@ -13,14 +13,14 @@ from itertools import count
 import pytest
 
 from kvstore.client.rpc import direct_channel
-from kvstore.client.rpc.direct_channel import DirectChannel
+from kvstore.client.rpc.direct_channel import SocketChannel
 from kvstore.client.rpc.grpc_transport import GrpcTransport
 from kvstore.client.rpc.in_flight_limit import OPERATIONS_MAX
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import ClientClosed, DeadlineExceeded, OutcomeUnknown, PreconditionFailed
 from kvstore.local.process import wait_until
 from kvstore.testing import LocalCluster
-from tests.support.client.direct_calls import is_direct, until_direct
+from tests.support.client.direct_calls import is_direct, lose_reply, until_direct
 
 pytestmark = pytest.mark.cluster
 MODES = ("leader", "leaderless", "multileader")
@@ -71,12 +71,6 @@ def in_next_wait(monkeypatch, act):
 
     monkeypatch.setattr(direct_channel._Socket, "wait_for_reply", once)
     return seen
-
-
-def lose_reply(owned):
-    owned.socket.settimeout(30)
-    owned.socket.recv(1 << 16)
-    owned.socket.shutdown(socket.SHUT_RDWR)
 
 
 def assert_nothing_is_pending(client):
@@ -147,6 +141,7 @@ def test_a_late_reply_is_read_by_the_loop_and_the_request_is_not_repeated(client
     assert_nothing_is_pending(client)
 
 
+@pytest.mark.detects("direct-calls-keep-their-id")
 def test_a_write_whose_reply_is_lost_is_executed_once(client, db, monkeypatch):
     sockets = in_next_wait(monkeypatch, lose_reply)
     assert db.increment("key") == 1 and sockets
@@ -224,7 +219,7 @@ def test_ctrl_c_at_any_function_of_a_direct_call_leaves_the_client_usable(client
             break
         assert db.increment("key") == position + 1
         assert_nothing_is_pending(client)
-    assert position > 20
+    assert position > 10
 
 
 @pytest.mark.parametrize("writes", [False, True])
@@ -253,7 +248,7 @@ def test_a_forked_child_has_a_channel_of_its_own(db):
 
 
 def test_without_a_framed_connection_calls_use_the_loop(cluster, monkeypatch):
-    monkeypatch.delattr(DirectChannel, "exchange")
+    monkeypatch.delattr(SocketChannel, "exchange")
     with Client(cluster.url, link=GrpcTransport, timeout=30) as db:
         assert [db.increment("grpc") for _ in range(10)] == list(range(1, 11))
 

@@ -17,6 +17,7 @@ from kvstore.tls.certificates import TlsFiles
 from kvstore.tls.channels import open_channel
 from kvstore.v1 import admin_pb2, admin_pb2_grpc
 from tests.support.certificate_files import Authority
+from tests.support.client.direct_calls import until_direct
 from tests.support.server.real_nodes import running_cluster, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -55,6 +56,18 @@ async def test_sessions_move_to_the_framed_endpoint(library, authority, address)
         await asyncio.gather(*(db.put(key, value) for key, value in values.items()))
         assert await asyncio.gather(*map(db.get, values)) == list(values.values())
         assert [node["warnings"] for node in (await db.status()).nodes] == [[], []]
+
+
+async def test_calling_threads_use_tls(authority, address, monkeypatch):
+    def calls():
+        with kvstore.connect(authority.url(address), timeout=30) as db:
+            until_direct(lambda: db.get("direct"))
+            db.put("direct", value := os.urandom(200_000))
+            monkeypatch.setattr("kvstore.client.rpc.direct_channel.WAIT_S", 1e-6)  # the loop reads most of the reply
+            assert db.get("direct") == value
+
+    monkeypatch.setattr("kvstore.client.rpc.direct_channel.IDLE_S", 0)
+    await asyncio.to_thread(calls)
 
 
 async def test_large_messages_pass_the_relay(authority, address):

@@ -1,6 +1,8 @@
 """Tells whether calls of a synchronous client stay on the calling thread."""
 
+import socket
 import time
+from contextlib import suppress
 from unittest.mock import patch
 
 from kvstore.client.sync.loop_thread import LoopThread
@@ -25,3 +27,11 @@ def until_direct(calls):
     while not is_direct(calls):
         assert time.monotonic() < deadline, "the calls keep using the event loop"
         time.sleep(0.01)
+
+
+def lose_reply(owned):
+    """Break the socket of a direct call after the node has answered."""
+    owned.socket.settimeout(30)
+    with suppress(OSError):  # the node may have crashed
+        owned.socket.recv(1 << 16)
+        owned.socket.shutdown(socket.SHUT_RDWR)

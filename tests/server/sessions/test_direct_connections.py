@@ -1,0 +1,60 @@
+"""The direct connection of a session has its rights and limits, and ends with it."""
+
+import asyncio
+
+import pytest
+
+import kvstore
+from kvstore.core.access.actions import AlterRole, DeleteUser
+from kvstore.core.errors import PermissionDenied, Unauthenticated
+from kvstore.v1 import kv_pb2 as pb
+from kvstore.wire.session_frames import TOKEN_BYTES, encode_session_frame
+from tests.support.client.direct_calls import until_direct
+from tests.support.server.locked_cluster import PASSWORD, add_user, change, lock, may
+from tests.support.server.real_nodes import RawFramedSession, get, running_cluster
+
+
+async def test_it_counts_as_one_connection_with_its_session_and_loses_its_rights(tmp_path):
+    async with running_cluster(tmp_path, 1) as cluster:
+        await lock(cluster)
+        user = await add_user(cluster, *may("rw", "default"), connections=1)
+        db = kvstore.Client(cluster.members[0].client, user=user.name, password=PASSWORD, timeout=30)
+        try:
+            await asyncio.to_thread(until_direct, lambda: db.put("key", b"1"))
+            assert b"kvstore_direct_connections_total 1.0" in cluster.one.metrics.text()
+            await change(cluster, AlterRole(user.name, revoke=may("w", "default")))
+            with pytest.raises(PermissionDenied):
+                await asyncio.to_thread(db.put, "key", b"2")
+            await asyncio.to_thread(until_direct, lambda: db.get("key"))
+            await change(cluster, DeleteUser(user.name))
+            with pytest.raises(Unauthenticated):
+                await asyncio.to_thread(db.get, "key")
+        finally:
+            await asyncio.to_thread(db.close)
+
+
+async def test_a_session_has_one_at_a_time_and_none_after_its_end(tmp_path):
+    async with running_cluster(tmp_path, 1) as cluster:
+        session, writers = RawFramedSession(cluster.kv()), []
+        await session.open(pb.SessionHello(client=77))
+
+        async def connect():
+            reader, writer = await asyncio.open_connection("127.0.0.1", session.welcome.framed.port)
+            writers.append(writer)
+            await reader.readexactly(TOKEN_BYTES)
+            writer.write(session.welcome.framed.direct_ticket)
+            return reader
+
+        async def served():
+            reader = await connect()
+            writers[-1].write(encode_session_frame(pb.SessionRequest(calls=[get(7, cluster.group_of(b"a"), b"a")])))
+            reply = pb.SessionReply.FromString(await reader.readexactly(int.from_bytes(await reader.readexactly(4))))
+            assert reply.replies[0].id == 7 and not reply.HasField("ring")
+            return reader
+
+        first, second = await served(), await served()
+        assert await first.read() == b""
+        await session.end()
+        assert await second.read() == await (await connect()).read() == b""
+        for writer in writers:
+            writer.close()
