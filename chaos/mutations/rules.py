@@ -14,6 +14,7 @@ from chaos.mutations.causal import (
 )
 from chaos.mutations.clients import (
     client_guarantees,
+    direct_calls,
     documents,
     feed_retention,
     key_replicas,
@@ -77,6 +78,7 @@ RULES: dict[str, Rule] = {
         crdt,
         merge_functions,
         client_guarantees,
+        direct_calls,
         transactions,
         transaction_states,
         drops,

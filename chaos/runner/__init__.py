@@ -13,6 +13,8 @@
     member_changes.py      moves of replicas and changes of members beside the faults
     parallel_runs.py       several runs at once on one cluster, with one recording
     recording_client.py    clients that record every call
+    synchronous_worker.py  a thread with a synchronous client, for the same workloads
+    retry_log.py           the writes that a client had a reason to send again
     background_load.py     additional load that is measured but not checked
     progress_log.py        prints faults and their effect on clients during the run
     resolve_unknown.py     queries the outcome of writes that were not acknowledged

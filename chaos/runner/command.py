@@ -6,6 +6,7 @@ line begins with the verdict.
 
 import sys
 import traceback
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -48,6 +49,7 @@ NODES: Final = 5
               help="A safety rule that all nodes violate; see `mutants`.")  # fmt: skip
 @click.option("--below-tcp", is_flag=True,
               help="Apply network faults to packets, not messages: connections hang. Needs root.")  # fmt: skip
+@click.option("--synchronous", is_flag=True, help="Use threads with a synchronous client each instead of asyncio.")
 @click.option(
     "--schedule",
     "schedule_file",
@@ -76,6 +78,7 @@ def live(
     previous: str,
     broken: str,
     below_tcp: bool,
+    synchronous: bool,
     schedule_file: str | None,
     save_schedule: str | None,
     save_history: str | None,
@@ -93,6 +96,7 @@ def live(
     plan = parse_plan(
         "live", mode, workload, faults, seconds, seed, nodes, schedule_file, load, previous, broken, below_tcp
     )
+    plan = replace(plan, synchronous=synchronous)
     if cluster and broken:
         raise click.UsageError("--broken: the nodes of a running cluster cannot be changed; leave out --cluster")
     if cluster and below_tcp:

@@ -4,7 +4,9 @@ import asyncio
 import time
 from collections.abc import Sequence
 
+from chaos.runner.synchronous_worker import SynchronousWorker
 from kvstore.client.aio.client import AsyncClient
+from kvstore.client.sync.client import Client
 from kvstore.core.ids import NodeId
 from kvstore.local.cluster import ProcessCluster
 from kvstore.sim.faults import Fault
@@ -32,8 +34,14 @@ class LiveTestbed:
         return (time.monotonic_ns() - self._began) / 1e9
 
     def client(self, near: NodeId | None = None) -> AsyncClient:
+        return AsyncClient(self._url(near), timeout=TIMEOUT_S)
+
+    def synchronous_worker(self, near: NodeId) -> SynchronousWorker:
+        return SynchronousWorker(Client(self._url(near), timeout=TIMEOUT_S))
+
+    def _url(self, near: NodeId | None) -> str:
         zone = "" if near is None else f"/?zone={self._cluster.node(near).zone}"
-        return AsyncClient(f"{self._cluster.url}{zone}", timeout=TIMEOUT_S)
+        return f"{self._cluster.url}{zone}"
 
     async def inject(self, fault: Fault) -> None:
         await asyncio.to_thread(self._cluster.inject, fault)

@@ -51,6 +51,8 @@ def _run(plan: RunPlan, history: Path, console: "Console", name: str) -> tuple[R
         seconds = plan.seconds if plan.schedule is None else plan.schedule.seconds
         with history.open("w", encoding="utf-8") as lines, ProgressDisplay(seconds, console) as progress:
             run = Run(testbed, plan.workload_on(testbed), plan.seed, lambda line: print(line, file=lines), plan.load)
+            if plan.synchronous:
+                run.new_worker = testbed.synchronous_worker
             run.calls.on_end = progress.count
             run.injector.on_fault = progress_log = ProgressLog(progress, [run])
             result = asyncio.run(run.execute(plan.inject_faults))

@@ -12,7 +12,7 @@ from math import inf
 from typing import Final
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.client.rpc.transport import Listener, Transport, decode_error
+from kvstore.client.rpc.transport import HasDirectChannel, Listener, Transport, decode_error
 from kvstore.core.commands import decode_batch
 from kvstore.core.errors import KvError
 from kvstore.v1 import kv_pb2 as pb
@@ -67,33 +67,52 @@ class _Tap:
         self._now = now
         self._listener: Listener
         self._unanswered: dict[int, Attempt] = {}
+        self._has_ended = False
         self._open = transport.open
         self._send = transport.send
         self._close = transport.close
         vars(transport).update(open=self.open, send=self.send, close=self.close)
+        if isinstance(transport, HasDirectChannel):
+            self._exchange = transport.direct_channel.exchange
+            vars(transport.direct_channel).update(exchange=self.exchange)
 
     def open(self, hello: pb.SessionHello, listener: Listener) -> None:
         self._listener = listener
         self._open(hello, self)
 
     def send(self, request: pb.SessionRequest) -> None:
+        self._record_request(request)
+        self._send(request)
+
+    def exchange(self, request: pb.SessionRequest) -> pb.SessionReply | None:
+        self._record_request(request)
+        reply = self._exchange(request)
+        if reply is not None:
+            self._record_reply(reply)
+        if self._has_ended:
+            self._doubt_unanswered()
+        return reply
+
+    def _record_request(self, request: pb.SessionRequest) -> None:
         for call in request.calls:
             if call.HasField("write"):
                 now = self._now()
                 patience_s = min(PATIENCE_SHARE * call.deadline_ms / 1000, PATIENCE_S_MAX)
                 attempt = self._unanswered[call.id] = Attempt(now, now + patience_s)
                 self._log.add(call.write.commands, attempt)
-        self._send(request)
 
     async def close(self) -> None:
         self._doubt_unanswered()
         await self._close()
 
     def on_reply(self, reply: pb.SessionReply) -> None:
+        self._record_reply(reply)
+        self._listener.on_reply(reply)
+
+    def _record_reply(self, reply: pb.SessionReply) -> None:
         for answer in reply.replies:
             if (attempt := self._unanswered.pop(answer.id, None)) is not None and answer.HasField("failure"):
                 attempt.in_doubt_from = inf if decode_error(answer.failure).definite else self._now()
-        self._listener.on_reply(reply)
 
     def on_writable(self) -> None:
         self._listener.on_writable()
@@ -103,5 +122,6 @@ class _Tap:
         self._listener.on_lost(error)
 
     def _doubt_unanswered(self) -> None:
-        for attempt in self._unanswered.values():
+        self._has_ended = True
+        for attempt in list(self._unanswered.values()):  # a calling thread may add one
             attempt.in_doubt_from = self._now()

@@ -17,10 +17,12 @@ from chaos.runner.cluster_state import is_healthy, wait_converged
 from chaos.runner.member_changes import MemberChanges
 from chaos.runner.recording_client import Calls, RecordingClient
 from chaos.runner.resolve_unknown import resolve
+from chaos.runner.synchronous_worker import SynchronousWorker
 from chaos.schedules import ScheduledFault
 from chaos.workloads.workload import LEADER, READER, Workload, check_leaders_agree
 from kvstore.client.aio.client import AsyncClient
 from kvstore.core.errors import KvError, NotReady
+from kvstore.core.ids import NodeId
 from kvstore.sim.faults import Heal
 
 QUIET_PHASE_S: Final = 3.0
@@ -64,6 +66,8 @@ class Run:
     on_line: Callable[[str], None] | None = None
     """Receives the history during the run, line by line."""
     load: BackgroundLoad | None = None
+    new_worker: Callable[[NodeId], SynchronousWorker] | None = None
+    """If set, the clients that take turns are synchronous."""
     calls: Calls = field(init=False)
     injector: FaultInjector = field(init=False)
     observer: AsyncClient = field(init=False)
@@ -86,9 +90,8 @@ class Run:
         mode, keyspace = workload.config.mode, workload.keyspace
         async with AsyncExitStack() as clients:
 
-            async def caller(name: str, number: int = 0) -> RecordingClient:
-                client = testbed.client(testbed.nodes[number % len(testbed.nodes)])
-                clients.push_async_callback(client.close)
+            async def caller(name: str, number: int = 0, *, takes_turns: bool = False) -> RecordingClient:
+                client = self._open_client(clients, testbed.nodes[number % len(testbed.nodes)], takes_turns)
                 rng = Random(f"{self.seed} {name}")
                 return RecordingClient(name, client, keyspace, rng, self.calls)
 
@@ -104,7 +107,9 @@ class Run:
             background_clients = [
                 await caller(f"w{number}", number) for number in range(1, workload.background_clients + 1)
             ]
-            callers = [await caller(f"c{number}", number) for number in range(1, workload.clients + 1)]
+            callers = [
+                await caller(f"c{number}", number, takes_turns=True) for number in range(1, workload.clients + 1)
+            ]
             for writer in callers if mode != LEADER else ():
                 writer.retries.follow(writer.client, testbed.now)
             for reading in callers[: workload.read_only_clients]:
@@ -131,6 +136,15 @@ class Run:
         return RunResult(
             history, tuple(self.injector.injected), testbed.now(), seen, notes, loaded.history.operations()
         )
+
+    def _open_client(self, closing: AsyncExitStack, near: NodeId, takes_turns: bool) -> AsyncClient:
+        if takes_turns and self.new_worker is not None:
+            worker = self.new_worker(near)
+            closing.push_async_callback(worker.close)
+            return worker.client
+        client = self.cluster.client(near)
+        closing.push_async_callback(client.close)
+        return client
 
     def aborted(self, why: str) -> RunResult:
         """Return the results so far of a run that was aborted because a node failed."""

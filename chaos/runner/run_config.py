@@ -71,6 +71,8 @@ class RunPlan:
     """A rule of `chaos.mutations` that all nodes break."""
     below_tcp: bool = False
     """Whether network faults are applied to packets, see `chaos.netns`."""
+    synchronous: bool = False
+    """Whether the clients are threads with a synchronous client each."""
 
     def check(self) -> None:
         """Raise ValueError if the parameters are unknown or contradict each other."""
@@ -126,6 +128,7 @@ class RunPlan:
         cluster_options += f" --previous {self.previous}" if self.previous else ""
         cluster_options += f" --broken {self.broken}" if self.broken else ""
         cluster_options += " --below-tcp" if self.below_tcp else ""
+        cluster_options += " --synchronous" if self.synchronous else ""
         load = "" if self.load is None else f" --rate {self.load.rate:g} --mix {self.load.mix}"
         return f"kvstore chaos {self.command} {cluster_options} {fault_options}{load} --seed {self.seed}"
 
