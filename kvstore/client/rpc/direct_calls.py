@@ -107,7 +107,7 @@ class DirectCalls:
         if not answers:  # the node has ended the session
             return False
         answer = answers[0]
-        if answer.HasField("failure") or answer.id != batch.call_id:
+        if answer.HasField("failure"):
             return False
         receipt = answer.receipt
         if batch.proves_leader and receipt.node != self._runtime.cluster_map.leader_of(batch.group):

@@ -119,24 +119,30 @@ class SocketChannel:
             self._task = asyncio.create_task(self._read_late_reply())
 
     async def _read_late_reply(self) -> None:
-        owned = self._unanswered.pop()
+        owned, reply = self._unanswered.pop(), None
+        deadline = asyncio.timeout(owned.left_s)
         try:
-            owned.socket.setblocking(False)
-            while (reply := owned.reader.take_message()) is None:
-                if owned.reader.buffer:
-                    self._advanced_at = monotonic()
-                await owned.when_readable(owned.receive)
+            async with deadline:
+                reply = await self._receive_reply(owned)
         except (OSError, KvError) as error:
-            owned.socket.close()
-            self._on_lost(error if isinstance(error, KvError) else NotConnected("the connection was closed"))
-        except BaseException:
-            owned.socket.close()
-            raise
+            if not deadline.expired():  # otherwise the dispatcher ends the call, and a later one connects again
+                self._on_lost(error if isinstance(error, KvError) else NotConnected("the connection was closed"))
         else:
-            self._advanced_at = -inf
-            owned.socket.settimeout(WAIT_S)
             self._idle.append(owned)
             self._on_reply(reply)
+        finally:
+            self._advanced_at = -inf
+            if reply is None:
+                owned.socket.close()
+
+    async def _receive_reply(self, owned: "_Socket") -> pb.SessionReply:
+        owned.socket.setblocking(False)
+        while (reply := owned.take_reply()) is None:
+            if owned.reader.buffer:
+                self._advanced_at = monotonic()
+            await owned.when_readable(owned.receive)
+        owned.socket.settimeout(WAIT_S)
+        return reply
 
     def is_transferring(self) -> bool:
         """Return whether a late reply is partly received, and has not stalled."""
@@ -160,6 +166,8 @@ class _Socket:
     def __init__(self, family: int) -> None:
         self.socket = socket.socket(family)
         self.reader = SessionFrameReader(pb.SessionReply, RESPONSE_BYTES_MAX)
+        self._call = pb.Call()
+        """The call that was sent last."""
         self._sent_at = -inf
 
     @classmethod
@@ -203,7 +211,29 @@ class _Socket:
             if _is_from_signal_handler(error):
                 raise
             raise NotConnected(f"the direct connection failed: {error}") from error
+        self._call = request.calls[0]
         self._sent_at = now
+
+    @property
+    def left_s(self) -> float:
+        """Seconds until the deadline of the last call."""
+        return self._sent_at + self._call.deadline_ms / 1000 - monotonic()
+
+    def take_reply(self) -> pb.SessionReply | None:
+        """Return a message with only the reply to the last call, or with a refusal; None if neither has arrived.
+
+        Raises the errors of `take_message`. Injected faults may repeat replies.
+        """
+        while (message := self.reader.take_message()) is not None:
+            answers = message.replies[:]
+            for answer in answers:
+                if answer.id == self._call.id:
+                    return (
+                        message if len(answers) == 1 else pb.SessionReply(replies=[answer], clock_ms=message.clock_ms)
+                    )
+            if message.HasField("refused"):
+                return message
+        return None
 
     def _check_open(self) -> None:
         self.socket.setblocking(False)
@@ -219,7 +249,7 @@ class _Socket:
         try:
             while True:
                 self.receive()
-                reply = self.reader.take_message()
+                reply = self.take_reply()
                 if reply is not None or monotonic() - self._sent_at > WAIT_S:
                     return reply
         except OSError as error:

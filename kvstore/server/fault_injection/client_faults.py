@@ -37,7 +37,7 @@ class FaultySession(ServerSession):
         self,
         runtime: NodeRuntime,
         stream: SessionStream,
-        offers: FramedOffers,
+        offers: FramedOffers | None,
         caller: Caller,
         share: Share,
         models: tuple[MessageFaultModel, MessageFaultModel],
@@ -49,6 +49,10 @@ class FaultySession(ServerSession):
         self._delayed_in: DelayQueue[Callable[[], None]] = DelayQueue(self._loop, lambda arrive: arrive())
         self._delayed_out: DelayQueue[pb.SessionReply] = DelayQueue(self._loop, self._on_delay_over)
         self._outgoing: deque[pb.SessionReply] = deque()
+
+    def _similar_session(self, stream: SessionStream) -> ServerSession:
+        models = self._receive_faults, self._send_faults
+        return FaultySession(self._runtime, stream, None, self._caller, self._share, models, self._counts)
 
     def receive(self, request: pb.SessionRequest) -> None:
         receive = super().receive

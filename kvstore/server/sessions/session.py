@@ -100,14 +100,7 @@ class ServerSession:
     """Submits the calls of a client to the node, and queues the replies until its stream can take them."""
 
     def __init__(
-        self,
-        runtime: "NodeRuntime",
-        stream: SessionStream,
-        offers: FramedOffers | None,
-        caller: Caller,
-        share: Share,
-        *,
-        is_direct: bool = False,
+        self, runtime: "NodeRuntime", stream: SessionStream, offers: FramedOffers | None, caller: Caller, share: Share
     ) -> None:
         self._runtime, self._offers, self._caller, self._share = runtime, offers, caller, share
         self._calls: deque[tuple[pb.Call, float]] = deque()
@@ -131,8 +124,8 @@ class ServerSession:
         self._writing_bytes = 0
         self._all_unread_bytes_max = runtime.config.limits.queue_bytes_max
         self._is_flush_due = False
-        self._is_direct = is_direct
-        self._is_welcomed = is_direct
+        self._is_direct = False
+        self._is_welcomed = False
         self._welcome: pb.SessionWelcome | None = None
         """The welcome, until it is sent."""
         self._rings = RingFeed(wants_deltas=False)
@@ -145,8 +138,6 @@ class ServerSession:
             name: runtime.metrics.request_seconds.labels(name)
             for name in ("write", "read", "page", "history", "outcome")
         }
-        if not is_direct:
-            runtime.metrics.sessions.inc()
         runtime.watch_ring(self._on_ring)
         runtime.gate.watch(self._on_access_change)
 
@@ -223,6 +214,7 @@ class ServerSession:
 
     def _on_hello(self, request: pb.SessionRequest) -> None:
         """Check the client's first message and answer it. Raises the errors of `check_hello`."""
+        self._runtime.metrics.sessions.inc()
         if self._caller.is_refused:
             raise self._caller.refusal()
         welcome = check_hello(request, self._runtime.config, self._runtime.node.ring)
@@ -256,8 +248,12 @@ class ServerSession:
         if self._direct is not None:
             self._direct.close("another direct connection has replaced it")
         self._runtime.metrics.direct_connections.inc()
-        self._direct = ServerSession(self._runtime, stream, None, self._caller, self._share, is_direct=True)
-        return self._direct
+        self._direct = direct = self._similar_session(stream)
+        direct._is_direct = direct._is_welcomed = True
+        return direct
+
+    def _similar_session(self, stream: SessionStream) -> "ServerSession":
+        return ServerSession(self._runtime, stream, None, self._caller, self._share)
 
     # ── replies ───────────────────────────────────────────────────────────────────────────────────────────────────────
 

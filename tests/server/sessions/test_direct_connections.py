@@ -6,8 +6,10 @@ import pytest
 
 import kvstore
 from kvstore.core.access.actions import AlterRole, DeleteUser
-from kvstore.core.errors import PermissionDenied, Unauthenticated
+from kvstore.core.errors import DeadlineExceeded, PermissionDenied, Unauthenticated
+from kvstore.node import config
 from kvstore.v1 import kv_pb2 as pb
+from kvstore.v1.testing_pb2 import Faults, Weather
 from kvstore.wire.session_frames import TOKEN_BYTES, encode_session_frame
 from tests.support.client.direct_calls import until_direct
 from tests.support.server.locked_cluster import PASSWORD, add_user, change, lock, may
@@ -58,3 +60,19 @@ async def test_a_session_has_one_at_a_time_and_none_after_its_end(tmp_path):
         assert await second.read() == await (await connect()).read() == b""
         for writer in writers:
             writer.close()
+
+
+async def test_injected_faults_reach_it(tmp_path):
+    async with running_cluster(tmp_path, 1, testing=config.TestingConfig(faults=True)) as cluster:
+        injector = cluster.listeners["n1"].fault_injector
+        db = kvstore.Client(cluster.members[0].client, timeout=30)
+        try:
+            await asyncio.to_thread(until_direct, lambda: db.get("key"))
+            injector.set(Faults(clients=Weather(loss_per_mille=1_000)))
+            with pytest.raises(DeadlineExceeded):
+                await asyncio.to_thread(db.put, "key", b"lost", timeout=0.2)
+            injector.set(Faults(clients=Weather(repeat_per_mille=1_000)))
+            await asyncio.to_thread(until_direct, lambda: db.get("key"))
+            assert [await asyncio.to_thread(db.increment, "key") for _ in range(20)] == list(range(1, 21))
+        finally:
+            await asyncio.to_thread(db.close)
