@@ -1,6 +1,6 @@
 """This node among the others: which are members, which are up, and what it reports about itself.
 
-identity.py           who this node is, and whether an empty disk founds a cluster
+identity.py           the ids of this node, and whether an empty disk founds a cluster
 member_tracker.py     keeps the peers equal to the members; `address_book.py` has their addresses
 liveness.py           what heartbeats say about the peers; `failure_detector.py` rates their delays
 position_reports.py   extra heartbeats after disk writes

@@ -1,4 +1,4 @@
-"""Who a node is, and how a node with an empty disk finds out whether it founds a cluster or has lost its data.
+"""The ids of a node, and how one with an empty disk finds out whether it founds a cluster or has lost its data.
 
 An *incarnation* is the random id of a data directory, and a *boot* that of one start of the process. A node is
 *founded* once the manifest in its directory has the incarnations of the members. `Liveness` calls `next_manifest` with

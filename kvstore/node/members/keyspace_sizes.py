@@ -79,15 +79,15 @@ class KeyspaceSizes:
             rows = size = partitions = 0
             for data_id in islice(self._data_ids(keyspace), SAMPLE_PARTITIONS):
                 for more_rows, more_bytes in self._read(data_id):
-                    rows = rows + more_rows
-                    size = size + more_bytes
+                    rows += more_rows
+                    size += more_bytes
                     yield SCAN_ROWS + more_rows, more_bytes
                 partitions += 1
                 if rows >= SAMPLE_ROWS:
                     break
             if size:
                 sizes[keyspace.id] = size // partitions
-            yield 1, 0
+            yield 1, 0  # even a keyspace without rows here uses up some of the slice
         self.partition_bytes = dict(nlargest(REPORTED_SIZES_MAX, sizes.items(), key=itemgetter(1)))
 
     def _data_ids(self, keyspace: Keyspace) -> Iterator[int]:

@@ -67,11 +67,12 @@ class NodeReporter:
             self._report_sender.send(out, UsageReport(self._me, usage))
 
     def _update_load(self, usage: NodeUsage) -> None:
-        self._has_usage = self._is_due = True
-        rates = {number: (1 - LOAD_SMOOTHING) * rate for number, rate in self._load.items()}
-        for number, count in usage.operations.items():
-            rates[number] = rates.get(number, 0.0) + LOAD_SMOOTHING * 1_000 * count / usage.duration_ms
-        self._load = {number: rate for number, rate in rates.items() if rate >= 1}
+        self._has_usage = True
+        self._is_due = True
+        rates = {keyspace: (1 - LOAD_SMOOTHING) * rate for keyspace, rate in self._load.items()}
+        for keyspace, count in usage.operations.items():
+            rates[keyspace] = rates.get(keyspace, 0.0) + LOAD_SMOOTHING * 1_000 * count / usage.duration_ms
+        self._load = {keyspace: rate for keyspace, rate in rates.items() if rate >= 1}
 
     def on_heartbeat(self, out: StepOutput) -> None:
         """Go on measuring, and send a report if one is due."""

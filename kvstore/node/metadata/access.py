@@ -1,6 +1,6 @@
 """Decides whether a node may trust the users and roles in its copy of the metadata.
 
-The server asks before it authenticates a client. An outdated copy could admit anybody to a cluster that requires a
+The server asks before it authenticates a client. An outdated copy could admit any client to a cluster that requires a
 login.
 """
 

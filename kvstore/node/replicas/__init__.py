@@ -9,6 +9,7 @@ kept_replicas.py      those of a disk that was rolled back
 recovery_floor.py     which ones may have been on a lost disk
 raft_group.py         the base of all Raft replicas
 log_compaction.py     when a Raft replica cuts its log
+member_changes.py     how a Raft leader changes the members of its group
 write_gathering.py    when replicas propose their collected writes
 alarms.py             their timers
 space_reclaimer.py    frees their disk space

@@ -5,7 +5,7 @@ one replica: a Raft group, or a partition of the leaderless or multileader mode.
 separate object, and the Raft group that replicates it is its *carrier*. Partitions and Raft groups share one range of
 ids (`GroupId`); group 0 holds the cluster's metadata, from which the *ring* says where each partition is.
 
-Whoever gives a replica work must *touch* it. At the end of a step, only the touched replicas propose their writes and
+A replica that gets work must be *touched*. At the end of a step, only the touched replicas propose their writes and
 get new timers, so idle ones cost nothing. A *hint store* keeps leaderless writes for replicas that are down, on a node
 that has no replica of their partition.
 """

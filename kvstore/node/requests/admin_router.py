@@ -188,10 +188,10 @@ class AdminRouter:
             assert isinstance(host, MetadataGroup), "changes of the cluster go to group 0"
             self._metadata_leader.on_request(out, handle, host, request)
 
-    def _leaderless_partition(self, group: GroupId) -> LeaderlessPartition:
-        """Return this node's leaderless replica of the group. Raises WrongMode or InvalidRequest if there is none."""
-        place = self._replicas.place_of(group)
-        host = self._replicas.touch(group)
+    def _leaderless_partition(self, partition_id: GroupId) -> LeaderlessPartition:
+        """Return this node's leaderless replica of a partition. Raises WrongMode or InvalidRequest if there is none."""
+        place = self._replicas.place_of(partition_id)
+        host = self._replicas.touch(partition_id)
         if place.keyspace.settings.mode != "leaderless":
             raise WrongMode(
                 f"{place.keyspace.name} is in {place.keyspace.settings.mode} mode: its replicas follow logs, and "

@@ -1,4 +1,4 @@
-"""Delivers the answers of a step to those who asked: a client, a peer, or a transaction coordinator of this node.
+"""Delivers each answer to the sender of its request: a client, a peer, or a transaction coordinator of this node.
 
 During a step, components add answers to `out.effects.replies`, each with the *handle* (the number) of its request. At
 its end the node calls `deliver`, which leaves only the answers for clients there. A request may be answered twice, as
