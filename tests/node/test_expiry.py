@@ -107,7 +107,7 @@ def test_expired_rows_and_their_index_leave_every_disk(cluster: SteppedCluster) 
     data = {state.data_id for state in states(cluster)}
     rows = [key for engine in engines for key, _ in engine.scan(VALUE, b"w") if int.from_bytes(key[1:5], "big") in data]
     assert [key[5:] for key in rows] == [KEY] * 3
-    assert all(state.expired_rows == 50 for state in states(cluster))
+    assert all(state.reclaimer.expired_rows == 50 for state in states(cluster))
 
 
 @pytest.mark.detects("expired-for-readers")
@@ -175,7 +175,7 @@ def put(carts: Carts, at: NodeId, value: bytes, ttl_ms: int, context: dict[int, 
 
 def digests(carts: Carts) -> set[bytes]:
     found = [node.replicas.get(carts.group(KEY)) for node in carts.nodes.values()]
-    return {host.state.rows.digest(KEY) for host in found if isinstance(host, LeaderlessPartition)}
+    return {host.state.digest(KEY) for host in found if isinstance(host, LeaderlessPartition)}
 
 
 @pytest.mark.detects("expired-is-deleted")

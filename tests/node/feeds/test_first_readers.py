@@ -5,7 +5,7 @@ from itertools import islice
 import pytest
 
 from kvstore.core.errors import FeedCompacted
-from kvstore.node.leader.group import log_retention, partition_changes
+from kvstore.node.leader.group import archiving, log_retention, log_usage, shared_changes
 from kvstore.node.requests.messages import Failure, FeedFound, FeedRequest
 from kvstore.node.snapshots import history as snapshot_history
 from kvstore.server.monitoring.metrics import raft_group_metrics
@@ -46,9 +46,9 @@ def restart(cluster):
     cluster.wait_ready()
 
 
-@pytest.mark.parametrize("few", [0, log_retention.FEW_KEYSPACES])
+@pytest.mark.parametrize("few", [0, log_usage.FEW_KEYSPACES])
 def test_keyspaces_without_readers_have_a_short_log_and_no_archive(few, monkeypatch):
-    monkeypatch.setattr(log_retention, "FEW_KEYSPACES", few)
+    monkeypatch.setattr(log_usage, "FEW_KEYSPACES", few)
     with SimCluster(1, settings=SETTINGS) as cluster:
         db = cluster.client()
         for name in "abc":
@@ -131,7 +131,7 @@ def test_only_the_first_cursor_needs_a_majority():
 
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_many_partitions_are_retained_by_entries_that_follow_each_other_at_once(nodes, monkeypatch):
-    monkeypatch.setattr(partition_changes, "RETAINED_AT_ONCE", 3)
+    monkeypatch.setattr(shared_changes, "RETAINED_AT_ONCE", 3)
     with SimCluster(nodes) as cluster:
         db = cluster.client()
         before, began = db.write("k", b"v").receipt.index, cluster.now
@@ -192,7 +192,7 @@ def test_a_position_from_before_the_retention_is_refused_if_writes_are_missing()
         partition = db.where("k").group
         group = cluster._cluster.machines["n1"].node.replicas.raft_group(partition)
         with pytest.raises(FeedCompacted):
-            list(log_retention.archived_writes_after(group, partition, 0))
+            list(archiving.archived_writes_after(group, partition, 0))
 
 
 def test_a_keyspace_with_one_retained_feed_does_not_count_as_busy_earlier():

@@ -109,9 +109,9 @@ def test_the_copy_equals_the_state_for_any_size_of_parts(source: Source, chunk_b
     copy = SinglePartitionState(engine, COPY, HISTORY_KEPT)
     assert copy.applied == source.state.applied and copy.stamp == source.state.stamp
     for number in range(20):
-        assert copy.versions_of(b"key%02d" % number) == source.state.rows.versions_of(b"key%02d" % number)
+        assert copy.rows.versions_of(b"key%02d" % number) == source.state.rows.versions_of(b"key%02d" % number)
         assert copy.outcome(7, number + 1) == source.state.outcome(7, number + 1)
-    assert copy.next_expiry() == source.state.next_expiry() < NEVER
+    assert copy.rows.next_expiry() == source.state.next_expiry() < NEVER
 
 
 def test_a_part_has_the_requested_size_and_at_least_one_row(source: Source) -> None:

@@ -121,7 +121,7 @@ def step_with_reply(nodes):
 
 def test_a_reply_does_not_wait_for_a_piece_and_constant_replies_stop_no_flush(alone):
     alone.answer(N1, alone.batch(many(alone, 60)))
-    assert not host_of(alone, N1, b"k0").state.is_flushing
+    assert not host_of(alone, N1, b"k0").state.flusher.is_flushing
     assert alone.nodes[N1].flush_scheduler.wake_at == alone.instant().monotonic
     assert any(step_with_reply(alone) for _ in range(2 * PIECES_PER_SLICE))
 
@@ -156,7 +156,7 @@ def test_flushed_rows_do_not_pile_up_in_memory_while_pieces_are_large(monkeypatc
         commands = [Command(each.sequence, each.kind, each.key, bytes(500)) for each in many(alone, 500)]
         assert isinstance(alone.answer(N1, alone.batch(commands)), Written)
         alone.run(200)
-        kept.append(len(state.deferred_free))
+        kept.append(len(state.flusher.deferred_free))
     assert 0 < max(kept) <= 2 * 6 * 500, "the entries of two flushes"
 
 
@@ -306,7 +306,7 @@ def test_a_keyspace_dropped_during_its_flush_stops_no_other_flushes() -> None:
     request = type(put)(host.group, put.commands)
     assert isinstance(nodes.answer(N1, request), Written)
     nodes.slow.add(N1)
-    while not any(event for _, event in nodes.held) or not (host.state is not None and host.state.is_flushing):
+    while not any(event for _, event in nodes.held) or not (host.state is not None and host.state.flusher.is_flushing):
         nodes.run(10)
     assert isinstance(nodes.answer(nodes.names[1], DropKeyspaceRequest("brief")), AdminResult)
     nodes.run(100)
@@ -349,7 +349,11 @@ def half_a_slice(nodes: SlowDisks) -> LeaderPartition:
     nodes.settle()
     nodes.step(N1, [])
     assert nodes.nodes[N1].flush_scheduler._slice_groups, "the flush must begin in the step after the reply"
-    assert host.state is not None and host.state.is_flushing and nodes.rows_per_batch[-1:] != [STORAGE.flush_slice_rows]
+    assert (
+        host.state is not None
+        and host.state.flusher.is_flushing
+        and nodes.rows_per_batch[-1:] != [STORAGE.flush_slice_rows]
+    )
     return host
 
 
@@ -407,7 +411,7 @@ def test_nothing_is_left_of_a_state_that_was_dropped_during_a_slice() -> None:
     assert isinstance(nodes.answer(N1, type(put)(host.group, put.commands)), Written)
     nodes.answer(N1, nodes.batch(many(nodes, 1_200)))
     nodes.rows_of.clear()
-    while not (host.state is not None and host.state.is_flushing and not host.state.has_slices):
+    while not (host.state is not None and host.state.flusher.is_flushing and not host.state.flusher.has_slices):
         nodes.run(10)
     assert not nodes.rows_of, "all its rows are in the slice, which others are filling"
     data = host.group_metadata.data_id

@@ -7,7 +7,7 @@ import pytest
 from kvstore.core.commands import Command, Kind, batch_of, decode_results, encode
 from kvstore.core.ids import GroupId
 from kvstore.node.config import RaftConfig, StorageConfig
-from kvstore.node.leader.group import log_retention
+from kvstore.node.leader.group import archiving
 from kvstore.node.leader.group.shared_group import SharedGroup
 from kvstore.node.requests.messages import (
     AdminResult,
@@ -273,7 +273,7 @@ def test_a_busy_keyspace_does_not_end_the_watches_of_a_quiet_one():
 
 
 def test_a_log_that_is_cut_in_pieces_loses_no_write_of_a_quiet_keyspace(monkeypatch):
-    monkeypatch.setattr(log_retention, "ENTRIES_AT_ONCE", 2)
+    monkeypatch.setattr(archiving, "ENTRIES_AT_ONCE", 2)
     cluster = SteppedCluster(1, raft=RaftConfig(log_entries_max=64), storage=StorageConfig(flush_interval_ms=200))
     cluster.run(3_000)
     for name in ("quiet", "busy"):
@@ -339,14 +339,14 @@ def test_the_archive_pauses_for_writers_for_some_time(monkeypatch, has_writers, 
     for number in range(20):
         write(cluster, cluster.put(KEY, b"%d" % number))
     cluster.run(0 if has_writers else 2_000)
-    leader, archive, times = cluster.nodes[cluster.leader_of(KEY)], log_retention.archive_next_piece, []
+    leader, archive, times = cluster.nodes[cluster.leader_of(KEY)], archiving.archive_next_piece, []
 
     def timed(batch, group, partition, upto):
         if group.raft.me == leader.me and not group.seals():
             times.append(cluster.now)
         return archive(batch, group, partition, upto)
 
-    monkeypatch.setattr(log_retention, "ENTRIES_AT_ONCE", 1)
+    monkeypatch.setattr(archiving, "ENTRIES_AT_ONCE", 1)
     monkeypatch.setattr("kvstore.node.leader.group.hand_over.archive_next_piece", timed)
     before = carriers(cluster)
     begin(cluster)
@@ -367,8 +367,8 @@ def test_the_archive_skips_the_entries_after_the_last_write_of_its_partition(mon
     for _ in range(50):
         write(cluster, cluster.put(other, b"other"))
     cluster.run(500)
-    shares_of, read = log_retention.shares_of, []
-    monkeypatch.setattr(log_retention, "shares_of", lambda *arguments: read.append(1) or shares_of(*arguments))
+    shares_of, read = archiving.shares_of, []
+    monkeypatch.setattr(archiving, "shares_of", lambda *arguments: read.append(1) or shares_of(*arguments))
     hand_over(cluster)
     assert len(read) < 30 and changes(cluster, position)[0] == [b"mine"]
 
@@ -379,7 +379,7 @@ def test_the_archive_has_one_piece_at_a_time_on_its_way_to_the_disk(monkeypatch)
     cluster.run(3_000)
     for number in range(20):
         write(cluster, cluster.put(KEY, b"%d" % number))
-    monkeypatch.setattr(log_retention, "ENTRIES_AT_ONCE", 1)
+    monkeypatch.setattr(archiving, "ENTRIES_AT_ONCE", 1)
     begin(cluster)
     leader = cluster.nodes[cluster.leader_of(KEY)]
     next(_ for _ in steps(cluster) if leader.replicas.hand_over is not None)

@@ -18,10 +18,10 @@ from kvstore.core.transaction_messages import (
 )
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import ClientRequest
-from kvstore.node.leader.group import log_retention
+from kvstore.node.leader.group import archiving, log_retention
 from kvstore.node.leader.rows.memtable import ROW_OVERHEAD_BYTES
+from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.serving import spanning as spanning_requests
-from kvstore.node.leader.state.partition_state import PartitionState
 from kvstore.node.requests.messages import (
     Acks,
     AdminResult,
@@ -130,15 +130,15 @@ def test_a_watch_gets_the_writes_of_its_partition(cluster, entries_after):
 
 
 def test_one_step_archives_a_limited_number_of_runs(cluster, monkeypatch):
-    monkeypatch.setattr(log_retention, "SHARES_AT_ONCE", 30)
-    group, next_piece, pieces = cluster.group_of(cluster.other_key), log_retention._next_piece, []
+    monkeypatch.setattr(archiving, "SHARES_AT_ONCE", 30)
+    group, next_piece, pieces = cluster.group_of(cluster.other_key), log_retention.next_piece, []
 
     def counted(*arguments):
         found, last = next_piece(*arguments)
         pieces.append(sum(len(each.shares) for writes in found.values() for each in writes))
         return found, last
 
-    monkeypatch.setattr(log_retention, "_next_piece", counted)
+    monkeypatch.setattr(log_retention, "next_piece", counted)
     position = cluster.answer(cluster.leader, FeedRequest(group)).position
     for _ in range(3):
         cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v")))
@@ -266,8 +266,8 @@ def test_expired_values_of_other_keys_cost_a_read_no_further_lookup(cluster, mon
     cluster.answer(cluster.leader, spanning(cluster, puts(cluster, b"v", others, ttl_ms=50)))
     cluster.run(20)
     cluster.now += 40
-    lookups, read = [], PartitionState.read
-    monkeypatch.setattr(PartitionState, "read", lambda state, key: lookups.append(key) or read(state, key))
+    lookups, read = [], PartitionRows.read
+    monkeypatch.setattr(PartitionRows, "read", lambda state, key: lookups.append(key) or read(state, key))
     assert values(read_all(cluster)) == [None] * len(KEYS)
     assert sorted(lookups) == sorted(KEYS)
 

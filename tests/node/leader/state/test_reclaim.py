@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.node.leader.state import shared_state
+from kvstore.node.leader.state import group_reclaimer
 from kvstore.node.node import Node
 from kvstore.storage.keys import HISTORY, VALUE
 from kvstore.storage.memory_engine import MemoryEngine
@@ -60,7 +60,7 @@ def test_large_values_are_removed_a_few_at_a_time(cause):
 
 
 def test_a_step_reads_little_of_all_partitions_together(monkeypatch):
-    monkeypatch.setattr(shared_state, "RECLAIMED_BYTES_MAX", len(LARGE))
+    monkeypatch.setattr(group_reclaimer, "RECLAIMED_BYTES_MAX", len(LARGE))
     with SimCluster(1, partitions=8, history_seconds=1) as cluster:
         cluster.client().put_many({f"{number}": LARGE for number in range(16)}, ttl=10)
         cluster.sleep(8)

@@ -36,11 +36,11 @@ from kvstore.core.log_entries import (
     parts_of,
 )
 from kvstore.core.transaction_messages import Check, Decision, PrepareRequest, decode_logged
-from kvstore.node.leader.rows import memtable
+from kvstore.node.leader.rows.expiry import NEVER
 from kvstore.node.leader.rows.meta_rows import load_meta
+from kvstore.node.leader.rows.mvcc_store import PartitionRows
 from kvstore.node.leader.rows.reclaimer import COLLECTED_ROWS_MIN
-from kvstore.node.leader.state import put_buffer, shared_state
-from kvstore.node.leader.state.partition_state import PartitionState
+from kvstore.node.leader.state import group_reclaimer, put_buffer
 from kvstore.node.leader.state.shared_state import SharedState
 from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.node.storage.flush_scheduler import PIECE_ROWS_MAX
@@ -207,8 +207,8 @@ def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None
         for number in [each for each in log.models if rng.random() < 0.3]:  # a use ends the buffering of its puts
             model = log.models[number]
             partition = state.partition(GroupId(number))
-            assert partition is not None and partition.log_time == model.time
-            assert [partition.read(key) for key in KEYS] == [model.read(key) for key in KEYS]
+            assert partition is not None and partition.rows.log_time == model.time
+            assert [partition.rows.read(key) for key in KEYS] == [model.read(key) for key in KEYS]
         if rng.random() < 0.15:
             replica.open()
             replica.reclaim()  # before the entries after the flushed ones are applied again
@@ -219,7 +219,7 @@ def test_partitions_match_their_models_after_crashes_anywhere(seed: int) -> None
     replica.open()
     for number, model in log.models.items():
         partition = replica.state.partition(GroupId(number))
-        assert partition is not None and [partition.read(key) for key in KEYS] == [model.read(key) for key in KEYS]
+        assert partition is not None and [partition.rows.read(key) for key in KEYS] == [model.read(key) for key in KEYS]
     _check_rows(replica)
 
 
@@ -238,7 +238,7 @@ def test_a_crash_changes_nothing_if_the_log_has_retries_of_forgotten_operations(
             assert all(reported in (None, expected) for reported, expected in pairs)
         for number in map(GroupId, log.models):
             ours, theirs = replica.state.partition(number), steady.state.partition(number)
-            assert [ours.read(key) for key in KEYS] == [theirs.read(key) for key in KEYS]
+            assert [ours.rows.read(key) for key in KEYS] == [theirs.rows.read(key) for key in KEYS]
         if rng.random() < 0.3:
             for _ in range(rng.randint(1, 30)):
                 replica.continue_flush(rng.randint(1, 4))
@@ -323,7 +323,7 @@ def test_scattered_puts_reach_a_partition_at_its_next_use_or_when_they_are_many(
     shared, in_table = replica.state, []
     for first in range(1, 10, 2):
         _apply(replica, _share_of_puts(first))
-        in_table.append(shared.partitions.states[GroupId(1)].dirty_rows)
+        in_table.append(len(shared.partitions.states[GroupId(1)].rows.dirty))
     assert in_table == [0, 0, 0, 3, 3] and shared.unflushed_rows(GroupId(1)) == 5
     _apply(replica)
     state = shared.partition(GroupId(1))
@@ -361,8 +361,8 @@ def _put_of(partition: int, sequence: int, key: bytes = b"k", ttl_ms: int = 0) -
 def test_an_expiry_does_not_visit_the_partitions_whose_values_expire_later(monkeypatch: pytest.MonkeyPatch) -> None:
     replica = _many_partitions(50)
     _apply(replica, *(_put_of(each, each, ttl_ms=1_000_000 + each) for each in range(1, 51)))
-    visited, next_expiry = set(), PartitionState.next_expiry
-    monkeypatch.setattr(PartitionState, "next_expiry", lambda state: visited.add(state) or next_expiry(state))
+    visited, next_expiry = set(), PartitionRows.next_expiry
+    monkeypatch.setattr(PartitionRows, "next_expiry", lambda state: visited.add(state) or next_expiry(state))
     for sequence in range(100, 400, 2):
         _apply(replica, _put_of(1, sequence, b"brief", ttl_ms=500))
         assert replica.state.next_expiry() == replica.state.log_time + 500
@@ -385,12 +385,12 @@ def test_no_value_expires_before_the_next_expiry_of_the_group(seed: int) -> None
             if rng.random() < 0.3:
                 replica.open()
         if rng.random() < 0.7:
-            first = min((each for each in expires.values() if each > now), default=memtable.NEVER)
+            first = min((each for each in expires.values() if each > now), default=NEVER)
             assert now < replica.state.next_expiry() <= first
 
 
 def test_a_full_disk_frees_the_history_of_many_partitions_a_few_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shared_state, "RECLAIMED_AT_ONCE_IF_FULL", 4)
+    monkeypatch.setattr(group_reclaimer, "RECLAIMED_AT_ONCE_IF_FULL", 4)
     replica, keys = _many_partitions(20), [b"%d" % each for each in range(5 * COLLECTED_ROWS_MIN)]
     for first in (1, 1 + len(keys)):
         _apply(replica, Share(GroupId(1), 0, [encode(PutBatch(8, 0, first, keys, keys))]))
@@ -409,7 +409,7 @@ def test_a_full_disk_frees_the_history_of_many_partitions_a_few_at_a_time(monkey
 
 
 def test_a_partition_keeps_its_turn_on_a_full_disk_while_it_frees_deleted_values(monkeypatch) -> None:
-    monkeypatch.setattr(shared_state, "RECLAIMED_AT_ONCE_IF_FULL", 4)
+    monkeypatch.setattr(group_reclaimer, "RECLAIMED_AT_ONCE_IF_FULL", 4)
     replica, keys = _many_partitions(20), [b"%d" % each for each in range(4 * COLLECTED_ROWS_MIN)]
     deletes = [Command(number, Kind.DELETE, key) for number, key in enumerate(keys, 1)]
     for batch in (PutBatch(8, 0, 1, keys, [bytes(1_000)] * len(keys)), batch_of(9, 0, deletes)):
@@ -526,17 +526,15 @@ def _random_writes(rng: Random, state: SharedState, sequence: int, stamp: int) -
 def test_the_short_paths_for_conditions_and_checks_have_the_results_of_the_general_ones(monkeypatch):
     rng, short, general, stamp = Random(1), Replica(), Replica(), SECOND
     opening = GroupEntry(stamp, stamp, 0, [], [OpenPartitions(1, 2, PartitionSettings(1, 3, 600, 1 << 20))])
+    general.state.partitions.switch_off_fast_paths()
     for replica in (short, general):
         replica.apply(Entry(Term(1), Index(1), encode_entry(opening)))
     for index in range(2, 600):
         first = stamp + rng.choice((1, SECOND))
         shares, stamp = _random_writes(rng, short.state, 3 * index - rng.choice((0, 0, 0, 0, 4)), first)
         entry = Entry(Term(1), Index(index), encode_entry(GroupEntry(first, stamp, 0, shares)))
-        with monkeypatch.context() as patch:
-            patch.setattr(shared_state, "as_puts", lambda *_: None)
-            patch.setattr(shared_state, "has_valid_puts", lambda *_: False)
-            expected = general.apply(entry)
+        expected = general.apply(entry)
         assert short.apply(entry) == expected
         for partition, key in product(map(GroupId, (1, 2)), KEYS):
             one, other = (each.state.partition(partition) for each in (short, general))
-            assert [*one._versions_with_times(key)][:3] == [*other._versions_with_times(key)][:3]
+            assert [*one.rows._versions_with_times(key)][:3] == [*other.rows._versions_with_times(key)][:3]

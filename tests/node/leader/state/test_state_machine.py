@@ -242,9 +242,9 @@ class PartitionMachine(RuleBasedStateMachine):
         """Never later than it is; earlier only because of what was overwritten in memory."""
         there = [row[3] for row in self.model.rows(b"", b"") if len(row) > 3]
         for replica in self.replicas:
-            assert replica.state.next_expiry() <= min(there, default=NEVER)
+            assert replica.state.rows.next_expiry() <= min(there, default=NEVER)
             if replica.state.applied == replica.machine.flushed:
-                assert replica.state.next_expiry() == min(there, default=NEVER)
+                assert replica.state.rows.next_expiry() == min(there, default=NEVER)
 
     @invariant()
     def the_past_is_kept_by_count_and_time(self) -> None:

@@ -20,7 +20,8 @@ from kvstore.core.transaction_messages import (
     PrepareRequest,
     RangeCheck,
 )
-from kvstore.node.leader.state import partition_state as state_machine
+from kvstore.node.leader.state import partition_flusher
+from kvstore.node.storage.answers import Answers
 from kvstore.node.storage.client_table import WINDOW_STAMPS
 from kvstore.storage.engine import DiskBatch
 from kvstore.storage.keys import HISTORY, table_range, value_prefix
@@ -123,7 +124,7 @@ class RandomLog:
             assert seen(replica) == seen(self.first)
 
 
-def plain(answers: list[state_machine.Answers | None]) -> list[object]:
+def plain(answers: list[Answers | None]) -> list[object]:
     return [None if each is None else [tuple(answer) for answer in each] for each in answers]
 
 
@@ -137,7 +138,7 @@ def seen(replica: Replica) -> list[object]:
 @pytest.mark.parametrize("seeds", [range(start, start + 25) for start in range(0, 150, 25)], ids=str)
 @pytest.mark.detects("half-flushed-states-wait", "prepared-on-disk")
 def test_all_replicas_have_the_same_results_and_state(seeds: range, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state_machine, "PARTS_PER_ROW", 1)  # many slices, to crash in between
+    monkeypatch.setattr(partition_flusher, "PARTS_PER_ROW", 1)  # many slices, to crash in between
     for seed in seeds:
         drawn = RandomLog(seed)
         replicas = [Replica(drawn.history), Replica(drawn.history, level=1)]
