@@ -233,7 +233,7 @@ class EntryPayload(msgspec.Struct, array_like=True, frozen=True, gc=False):
     batches: list[bytes]
     closed_timestamp: int = 0
     """The closed timestamp: up to it the proposer may serve snapshot reads without another entry
-    (`node/leader/group/proposals.py`).
+    (`group/closed_timestamps.py`).
     """
 
 

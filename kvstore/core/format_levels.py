@@ -7,7 +7,9 @@ A row or log entry that needs a later level begins with byte 0xC1 and that level
 version that does not know the level refuses the record with VersionSkew and does not misread it.
 """
 
-from kvstore.core.errors import VersionSkew
+from enum import Enum
+
+from kvstore.core.errors import NotYetAvailable, VersionSkew
 
 FIRST_LEVEL = 1
 NEWEST_LEVEL = 2
@@ -18,6 +20,34 @@ Nodes announce it, so a release may have a number here only if it reads everythi
 level. A raised cluster cannot go back to releases without the level.
 """
 _MARK = 0xC1
+
+
+class Feature(Enum):
+    """What a cluster refuses below some level: that level, and the message of the refusal."""
+
+    ALTERING_KEYSPACES = (
+        2,
+        "changing a keyspace needs format level 2: `kvstore cluster level` shows what it waits for",
+    )
+    BACKUPS = (2, "backups need format level 2: `kvstore cluster level` shows what it waits for")
+    EXPIRY_EVENTS = (2, "expirations need format level 2: upgrade all nodes, and do not hold the level back")
+    JOINING = (2, "a node can join from format level 2 on: `kvstore cluster level` shows what the cluster waits for")
+    KEYSPACE_LIMITS = (2, "a ttl or a quota needs format level 2: `kvstore cluster level` shows what it waits for")
+    MEMBER_CHANGES = (2, "changes of members need format level 2: `kvstore cluster level` shows what it waits for")
+    PLANS = (2, "a cluster can change from format level 2 on: see `cluster level`")
+    RECOVERY = (2, "a recovery needs format level 2: restore a copy of the lost data directories, or a backup")
+    REPLICA_CHANGES = (2, "replicas can change from format level 2 on: see `cluster level`")
+    USERS = (2, "users and roles need format level 2: `kvstore cluster level` shows what it waits for")
+
+    def __init__(self, level: int, refusal: str) -> None:
+        self.level = level
+        self.refusal = refusal
+
+
+def require_level(feature: Feature, level: int) -> None:
+    """Raise NotYetAvailable unless a cluster at this level has the feature."""
+    if level < feature.level:
+        raise NotYetAvailable(feature.refusal)
 
 
 def mark(level: int, body: bytes) -> bytes:

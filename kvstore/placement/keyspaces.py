@@ -30,7 +30,6 @@ REPLICAS_MAX: Final = 9
 HISTORY_VERSIONS_MAX: Final = 1_000_000
 HISTORY_SECONDS_MAX: Final = 10 * 365 * 86_400
 QUOTA_BYTES_MAX: Final = 1 << 60
-LIMITS_NEED_LEVEL: Final = "a ttl or a quota needs format level 2: `kvstore cluster level` shows what it waits for"
 STRATEGIES: Final = ("optimistic", "pessimistic")
 """Strategies of transactions; see `client/transactions`."""
 NO_CARRIER: Final = GroupId(0)

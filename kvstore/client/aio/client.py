@@ -39,11 +39,11 @@ from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairRes
 from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring, find_route, pin_drop
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.transport import NetworkTransport, Transport
-from kvstore.core.errors import InvalidRequest, KvError, NotYetAvailable, UnknownKeyspace
+from kvstore.core.errors import InvalidRequest, KvError, UnknownKeyspace
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.mode_names import MODE_ALIASES
 from kvstore.core.text_format import format_names
-from kvstore.placement.keyspaces import LIMITS_NEED_LEVEL
 from kvstore.placement.nodes import NodeInfo
 from kvstore.tls.certificates import ClientCertificates, FilePath
 from kvstore.tls.credentials import Authorization, ClientCredentials
@@ -269,8 +269,7 @@ class AsyncClient(AsyncSpace[bytes]):
         has_limits = request.ttl_ms or request.quota_bytes  # an older node would ignore them
         if has_limits and self._runtime.cluster_map.level < GROUPS_LEVEL:
             await fetch_ring(self._runtime, self._deadline(timeout))
-            if self._runtime.cluster_map.level < GROUPS_LEVEL:
-                raise NotYetAvailable(LIMITS_NEED_LEVEL)
+            require_level(Feature.KEYSPACE_LIMITS, self._runtime.cluster_map.level)
         if history_versions is not None:
             request.history_versions = check_count("history_versions", history_versions)
         if history_seconds is not None:

@@ -2,7 +2,7 @@
 
 1. Each leader returns a stamp that is not before any write it has acknowledged. The largest one is the instant.
 2. Each leader serves a snapshot read of the range at the instant. It first waits until all writes up to the instant are
-   applied and no further one can come (`node/leader/group/proposals.py`). The receipt has its position in the log.
+   applied and no further one can come (`group/closed_timestamps.py`). The receipt has its position in the log.
 3. Pages are follower reads as of the instant. A replica serves them once it has applied the log up to that position,
    and otherwise forwards them to the leader. Below format level 2 the leader serves all pages.
 """

@@ -18,9 +18,9 @@ from kvstore.client.rpc.read_requests import FeedCall, FeedPage
 from kvstore.client.rpc.routing import Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.core.change_feed import Cursor, Source, Sources, successful_responses
-from kvstore.core.errors import FeedCompacted, KvError, NotYetAvailable
+from kvstore.core.errors import FeedCompacted, KvError
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import GroupId
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.v1 import kv_pb2 as pb
 
 POLL_S_MAX: Final = 60.0
@@ -51,8 +51,9 @@ class LongPolls:
         expirations: bool = False,
     ) -> None:
         """Raises NotYetAvailable."""
-        if expirations and runtime.cluster_map.level < GROUPS_LEVEL:  # an older node would ignore the option
-            raise NotYetAvailable("expirations need format level 2: upgrade all nodes, and do not hold the level back")
+        # An older node would ignore the option.
+        if expirations:
+            require_level(Feature.EXPIRY_EVENTS, runtime.cluster_map.level)
         self._runtime, self._route = runtime, route
         self._prefix, self._is_key, self._expirations = prefix, is_key, expirations
         self._sources = Sources(outage_s)

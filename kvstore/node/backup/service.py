@@ -18,10 +18,10 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from kvstore.core.backup_data import BackupAnswer
-from kvstore.core.errors import NotReady, NotYetAvailable
+from kvstore.core.errors import NotReady
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.hybrid_clock import HybridClock, Stamp, stamp_at
 from kvstore.core.ids import METADATA_GROUP, GroupId, Millis, NodeId
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.backup.causal_sources import LeaderlessSource, MultileaderSource
 from kvstore.node.backup.loading import load
 from kvstore.node.backup.raft_source import RaftSource
@@ -53,8 +53,7 @@ def check_level(ring: Ring | None) -> None:
     """Check that all nodes know the requests of backups. Raises NotReady or NotYetAvailable."""
     if ring is None:
         raise NotReady("the node does not know the ring yet")
-    if ring.level < GROUPS_LEVEL:
-        raise NotYetAvailable("backups need format level 2: `kvstore cluster level` shows what it waits for")
+    require_level(Feature.BACKUPS, ring.level)
 
 
 class BackupService:

@@ -19,9 +19,9 @@ from collections.abc import Mapping
 
 import msgspec
 
-from kvstore.core.errors import InvalidRequest, NotReady, NotYetAvailable, Unavailable
+from kvstore.core.errors import InvalidRequest, NotReady, Unavailable
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import METADATA_GROUP, NodeId, Term, timeline_after
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.metadata.commands.recovery import Recover, recovered
 from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.pending_writes import PendingWrites
@@ -35,8 +35,6 @@ from kvstore.node.step_output import StepOutput
 from kvstore.placement.hand_over import HandOver, Stage
 from kvstore.placement.recovery_plan import Inventory, Loss, RecoveryPlan, ReplicaState, plan_recovery
 from kvstore.replication.raft.effects import VoterForced
-
-NEEDS_LEVEL = "a recovery needs format level 2: restore a copy of the lost data directories, or a backup"
 
 
 def inventory_of(replicas: Replicas) -> Inventory:
@@ -60,8 +58,7 @@ def on_recover_request(out: StepOutput, handle: int, group: MetadataGroup, reque
     Raises InvalidRequest, NotYetAvailable or Unavailable.
     """
     metadata = group.metadata
-    if metadata.level < GROUPS_LEVEL:
-        raise NotYetAvailable(NEEDS_LEVEL)
+    require_level(Feature.RECOVERY, metadata.level)
     if behind := [node for node, each in request.inventories.items() if each.epoch != metadata.epoch]:
         raise Unavailable(f"the ring of {', '.join(behind)} is not that of the metadata group: try again")
     plan = plan_recovery(metadata.ring(), request.lost_nodes, request.inventories)

@@ -17,12 +17,12 @@ from kvstore.core.errors import (
     ForeignData,
     InvalidRequest,
     NotReady,
-    NotYetAvailable,
     Unavailable,
     UnknownMergeFunction,
     VersionSkew,
     WrongCluster,
 )
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import has_same_origin
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import MEMBERS_MAX
@@ -102,11 +102,7 @@ def _check_level(group: MetadataGroup, request: JoinRequest) -> None:
     level = group.metadata.level
     if level < GROUPS_LEVEL and not group.is_level_blocked:
         raise NotReady(f"the cluster is about to rise to format level {GROUPS_LEVEL}")
-    if level < GROUPS_LEVEL:
-        raise NotYetAvailable(
-            f"a node can join from format level {GROUPS_LEVEL} on: `kvstore cluster level` shows what the cluster "
-            "waits for"
-        )
+    require_level(Feature.JOINING, level)
     if request.newest_level < level:
         raise VersionSkew(
             f"{request.node.id} reads only format level {request.newest_level}, the cluster has level {level}: "

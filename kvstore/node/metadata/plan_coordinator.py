@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.core.errors import NotYetAvailable
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import Millis, NodeId, Term
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import NodeConfig
@@ -85,9 +85,8 @@ class PlanCoordinator:
             plan = show_plan(metadata, self._executor_of(now, group), down, progress, self._bytes_per_s)
             plan = replace(plan, moves_done=self._recent.moves, bytes_done=self._recent.bytes)
             out.reply(handle, AdminResult(msgspec.json.encode(plan)))
-        elif metadata.level < GROUPS_LEVEL:
-            raise NotYetAvailable(f"a cluster can change from format level {GROUPS_LEVEL} on: see `cluster level`")
         else:
+            require_level(Feature.PLANS, metadata.level)
             group.check_idle()
             group.propose(out, handle, command_for(metadata, request.action, down))
 

@@ -8,9 +8,9 @@ all are done, the next step is proposed.
 `MetadataLeader` passes requests, reports and heartbeats here. Reports are in memory only; a new leader gets them again.
 """
 
-from kvstore.core.errors import InvalidRequest, NotYetAvailable, Unavailable
+from kvstore.core.errors import InvalidRequest, Unavailable
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.leaderless.change_checks import check_direct_move, is_outdated, must_cancel
 from kvstore.node.members.liveness import Liveness
 from kvstore.node.metadata.commands.apply import apply_change
@@ -34,8 +34,7 @@ class ChangeCoordinator:
     def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: ChangeReplicasRequest) -> None:
         """Begin or cancel a change. The answer does not wait for its end. Raises InvalidRequest or Unavailable."""
         metadata = group.metadata
-        if metadata.level < GROUPS_LEVEL:
-            raise NotYetAvailable(f"replicas can change from format level {GROUPS_LEVEL} on: see `cluster level`")
+        require_level(Feature.REPLICA_CHANGES, metadata.level)
         target = _group_of(metadata, request.partition)
         if not request.replicas:
             group.propose(out, handle, _cancellation(metadata, target))

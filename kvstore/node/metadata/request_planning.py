@@ -5,7 +5,8 @@ partitions, are made here once and written into the command, so that every node 
 `home` if an embedded database creates its copy of a cluster's keyspace; that cluster has checked the limits already.
 """
 
-from kvstore.core.errors import NotYetAvailable, Unavailable, UnknownKeyspace
+from kvstore.core.errors import Unavailable, UnknownKeyspace
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.node.config import LimitsConfig
 from kvstore.node.metadata.commands.access import plan_access
@@ -28,7 +29,6 @@ from kvstore.node.requests.messages import (
     DropKeyspaceRequest,
     ForgetRequest,
 )
-from kvstore.placement.keyspaces import LIMITS_NEED_LEVEL
 
 
 def plan_request(state: Metadata, request: ChangeRequest, limits: LimitsConfig) -> Change:
@@ -52,8 +52,8 @@ def plan_request(state: Metadata, request: ChangeRequest, limits: LimitsConfig) 
 
 def _plan_creation(state: Metadata, request: CreateKeyspaceRequest, limits: LimitsConfig) -> Change:
     settings = with_defaults(request.settings, state.nodes)
-    if (settings.ttl_ms or settings.quota_bytes) and state.level < GROUPS_LEVEL and request.home is None:
-        raise NotYetAvailable(LIMITS_NEED_LEVEL)
+    if (settings.ttl_ms or settings.quota_bytes) and request.home is None:
+        require_level(Feature.KEYSPACE_LIMITS, state.level)
     if request.home is None and state.keyspaces.get(settings.name) is None:
         check_partition_limits(settings, state, limits)
     if state.level >= GROUPS_LEVEL and settings.mode == "leader" and request.home is None:

@@ -21,16 +21,15 @@ from kvstore.core.errors import (
     KvError,
     NoLeader,
     NotReady,
-    NotYetAvailable,
     OutcomeUnknown,
     Unavailable,
     UnknownKeyspace,
     reason_of,
 )
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.core.limits import VALUE_BYTES_DEFAULT
 from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.node.metadata.commands.keyspaces import ALTERING_NEEDS_LEVEL
 from kvstore.node.metadata.keyspace_planning import default_partitions
 from kvstore.node.metadata.state import check_founded
 from kvstore.node.requests.cluster_requests import ChangeReplicasRequest, JoinRequest, PlanRequest
@@ -89,7 +88,6 @@ STATUS_MS_MAX = 1_500
 CATCH_UP_MS_MAX = 2_000
 """Milliseconds to wait for the latest epoch, and again for its users and roles."""
 UNCONFIRMED_RIGHTS = "the metadata group does not confirm the rights; nothing was done. Try again, or another node"
-MOVES_NEED_LEVEL = "changes of members need format level 2: `kvstore cluster level` shows what it waits for"
 SERVICE = pb.DESCRIPTOR.services_by_name["Admin"]
 CALLS = {
     call.input_type.name: (re.sub(r"\B(?=[A-Z])", "_", call.name).lower(), GetMessageClass(call.output_type))
@@ -172,16 +170,14 @@ class AdminApi(AccessApi, BackupApi):
         return encode_keyspace(self._ring().keyspace(settings.name), self._host.node.leader_of)
 
     async def alter_keyspace(self, request: pb.AlterKeyspaceRequest, deadline_ms: int) -> ring_pb2.RingKeyspace:
-        if self._settled_level() < GROUPS_LEVEL:
-            raise NotYetAvailable(ALTERING_NEEDS_LEVEL)
+        require_level(Feature.ALTERING_KEYSPACES, self._settled_level())
         await self._wait_for_latest_ring(deadline_ms)
         keyspace = await KeyspaceAlteration(self._host, self._ring(), self._commit, deadline_ms).run(request)
         await self._wait_for_all_nodes(deadline_ms)
         return encode_keyspace(keyspace, self._host.node.leader_of)
 
     async def accept_keyspace(self, request: pb.AcceptKeyspaceRequest, deadline_ms: int) -> None:
-        if self._settled_level() < GROUPS_LEVEL:
-            raise NotYetAvailable(ALTERING_NEEDS_LEVEL)
+        require_level(Feature.ALTERING_KEYSPACES, self._settled_level())
         await self._wait_for_latest_ring(deadline_ms)
         await KeyspaceAlteration(self._host, self._ring(), self._commit, deadline_ms).accept(request)
         await self._wait_for_all_nodes(deadline_ms)
@@ -234,8 +230,8 @@ class AdminApi(AccessApi, BackupApi):
             raise Unavailable("the hand-over was cancelled, because a replica was down or late: try again")
 
     async def plan(self, request: pb.PlanRequest, deadline_ms: int) -> pb.PlanReply:
-        if self._settled_level() < GROUPS_LEVEL:  # the leader of group 0 may run a version that drops the request
-            raise NotYetAvailable(MOVES_NEED_LEVEL)
+        # The leader of group 0 may run a version that drops the request.
+        require_level(Feature.MEMBER_CHANGES, self._settled_level())
         if (action := decode_action(request)) is not None:
             await self._submit(PlanRequest(action), deadline_ms)
         try:
@@ -246,8 +242,7 @@ class AdminApi(AccessApi, BackupApi):
             raise OutcomeUnknown(f"the action was executed, but the plan cannot be read: {reason_of(error)}") from error
 
     async def move_replicas(self, request: pb.MoveReplicasRequest, deadline_ms: int) -> None:
-        if self._settled_level() < GROUPS_LEVEL:
-            raise NotYetAvailable(MOVES_NEED_LEVEL)
+        require_level(Feature.MEMBER_CHANGES, self._settled_level())
         if not request.replicas:
             raise InvalidRequest("a partition needs at least one replica")
         await self._commit(ChangeReplicasRequest(GroupId(request.group), tuple(request.replicas)), deadline_ms)

@@ -6,10 +6,9 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from kvstore.core.errors import InvalidRequest, KvError, NotReady, NotYetAvailable, OutcomeUnknown, reason_of
+from kvstore.core.errors import InvalidRequest, KvError, NotReady, OutcomeUnknown, reason_of
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import METADATA_GROUP, NodeId
-from kvstore.core.log_entries import GROUPS_LEVEL
-from kvstore.node.members.disaster_recovery import NEEDS_LEVEL
 from kvstore.node.requests.cluster_requests import ForceVoterRequest, InventoryRequest, RecoverRequest
 from kvstore.node.requests.messages import Request
 from kvstore.placement.recovery_plan import GroupRecovery, Inventory, RecoveryPlan, plan_recovery
@@ -37,8 +36,7 @@ class Recovery:
 
     async def plan(self) -> RecoveryPlan:
         """Return what a recovery would do. Raises NotReady or NotYetAvailable."""
-        if self._ring().level < GROUPS_LEVEL:
-            raise NotYetAvailable(NEEDS_LEVEL)
+        require_level(Feature.RECOVERY, self._ring().level)
         await self._take_inventories()
         return plan_recovery(self._ring(), self._lost, self._inventories)
 

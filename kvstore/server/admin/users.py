@@ -12,12 +12,11 @@ from kvstore.core.access import actions
 from kvstore.core.access.reports import identity_of, report_of
 from kvstore.core.access.state import Access, PasswordHash, Token, UserLimits
 from kvstore.core.access.tokens import RANDOM_BYTES, format_token, token_id
-from kvstore.core.errors import InvalidRequest, NotYetAvailable
+from kvstore.core.errors import InvalidRequest
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.limits import TTL_MS_MAX
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.rights import Grant, Right
 from kvstore.core.text_format import quoted
-from kvstore.node.metadata.commands.access import ACCESS_NEEDS_LEVEL
 from kvstore.node.metadata.state import check_founded
 from kvstore.node.requests.cluster_requests import AccessRequest
 from kvstore.node.requests.messages import AdminResult, Request, RingRequest
@@ -93,8 +92,8 @@ class AccessChange:
         """
         ends_at = self._runtime.now().monotonic + deadline_ms
         check_founded(self._runtime.node.replicas.metadata)
-        if self._runtime.node.replicas.metadata.level < GROUPS_LEVEL:  # the leader may be a version that drops it
-            raise NotYetAvailable(ACCESS_NEEDS_LEVEL)
+        # The leader may be a version that drops it.
+        require_level(Feature.USERS, self._runtime.node.replicas.metadata.level)
         token = format_token(secrets.token_bytes(RANDOM_BYTES)) if request.HasField("create_token") else ""
         action = await self._action_of(request, token)
         await catch_up(ends_at - self._runtime.now().monotonic)

@@ -4,17 +4,12 @@ The leader of the metadata group checks an action with `plan_access` before it p
 with `with_access`.
 """
 
-from typing import Final
-
 import msgspec
 from msgspec.structs import replace
 
 from kvstore.core.access.actions import AccessAction, apply_action
-from kvstore.core.errors import NotYetAvailable
-from kvstore.core.log_entries import GROUPS_LEVEL
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.node.metadata.state import Metadata
-
-ACCESS_NEEDS_LEVEL: Final = "users and roles need format level 2: `kvstore cluster level` shows what it waits for"
 
 
 class ChangeAccess(msgspec.Struct, frozen=True, tag="access"):
@@ -25,8 +20,7 @@ class ChangeAccess(msgspec.Struct, frozen=True, tag="access"):
 
 def plan_access(state: Metadata, action: AccessAction) -> ChangeAccess:
     """Check an action, so that an invalid one is not logged. Raises NotYetAvailable or InvalidRequest."""
-    if state.level < GROUPS_LEVEL:
-        raise NotYetAvailable(ACCESS_NEEDS_LEVEL)
+    require_level(Feature.USERS, state.level)
     apply_action(state.access, action)
     return ChangeAccess(action)
 

@@ -14,9 +14,9 @@ from collections.abc import Iterable
 import msgspec
 from msgspec.structs import replace
 
-from kvstore.core.errors import KeyspaceExists, NotYetAvailable, Unavailable, UnknownKeyspace
+from kvstore.core.errors import KeyspaceExists, Unavailable, UnknownKeyspace
+from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId
-from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.text_format import quoted
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement.alteration import altered, check_alteration
@@ -24,8 +24,6 @@ from kvstore.placement.hand_over import Stage
 from kvstore.placement.keyspaces import Keyspace, Partition, Settings
 from kvstore.placement.nodes import HomeCluster
 from kvstore.placement.ring_plan import CarrierGroup
-
-ALTERING_NEEDS_LEVEL = "changing a keyspace needs format level 2: `kvstore cluster level` shows what it waits for"
 
 
 class CreateKeyspace(msgspec.Struct, frozen=True, tag="create"):
@@ -127,8 +125,7 @@ def resized_groups(
 
 def plan_alteration(state: Metadata, change: AlterKeyspace) -> AlterKeyspace:
     """Check a change of settings. Raises NotYetAvailable, UnknownKeyspace, Unavailable or InvalidRequest."""
-    if state.level < GROUPS_LEVEL:
-        raise NotYetAvailable(ALTERING_NEEDS_LEVEL)
+    require_level(Feature.ALTERING_KEYSPACES, state.level)
     members = [node.id for node in state.nodes if node.is_member]
     check_alteration(_keyspace_to_alter(state, change), change.settings, members)
     return change
