@@ -4,6 +4,7 @@ import traceback
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
+from random import Random
 
 from chaos.checkers.excuses import count_by_reason
 from chaos.mutations.patching import replaced
@@ -47,6 +48,8 @@ from kvstore.sim.machine import NodeFailed
 from kvstore.sim.scheduler import MILLI, SECOND, Trace
 
 SETUP_SECONDS = 60
+GENERAL_PATH_SHARE = 0.3
+"""The share of the nodes whose state machines take no shortcuts for puts."""
 
 
 @dataclass(slots=True)
@@ -100,6 +103,10 @@ class SimulationRun:
             self.invariants.alters_quorums = config.alters_quorums
         self.cluster = Simulator(config.cluster, self.invariants, Trace(on_line))
         self.invariants.set_cluster(self.cluster)
+        rng = Random(f"{config.seed}/fast paths")
+        self.invariants.without_fast_paths = {
+            name for name in self.cluster.machines if rng.random() < GENERAL_PATH_SHARE
+        }
         self.cluster.client_network.set_conditions(ClientWeather(config.load.behavior.network))
         self.testbed = SimTestbed(self.cluster)
         self.traffic = Traffic(self.testbed, config)

@@ -136,6 +136,28 @@ def test_the_client_loads_nothing_of_the_node() -> None:
     subprocess.run([sys.executable, "-c", f"import sys, {names}; assert 'kvstore.node' not in sys.modules"], check=True)
 
 
+def test_only_the_code_that_opens_replicas_knows_format_level_1():
+    level1 = ("kvstore.node.leader.level1",)
+    others = {here: path for here, path in modules(ROOT) if here.startswith("kvstore.") and not is_in(here, level1)}
+    importers = {here for here, path in others.items() if any(is_in(there, level1) for there in imports_of(path))}
+    assert importers == {"kvstore.node.replicas.replica_factory", "kvstore.node.replicas.replica_lifecycle"}
+
+
+@pytest.mark.parametrize(
+    ("folder", "unknown"),
+    [
+        ("leader", "node replicas.registry"),
+        ("leader/state", "leader.group leader.serving leader.txn"),
+        ("leader/rows", "leader.group leader.serving leader.txn leader.state"),
+    ],
+)
+def test_the_parts_of_leader_mode_do_not_import_their_users(folder, unknown):
+    imported = {there for path in (ROOT / "kvstore/node" / folder).rglob("*.py") for there in imports_of(path)}
+    users = tuple(f"kvstore.node.{name}" for name in unknown.split())
+    assert imported
+    assert not {there for there in imported if is_in(there, users)}
+
+
 def test_every_package_has_a_layer() -> None:
     """A package that is not listed would belong to `kvstore` in a top layer, where every import is allowed."""
     packages = {f"kvstore.{path.parent.name}" for path in (ROOT / "kvstore").glob("*/__init__.py")}

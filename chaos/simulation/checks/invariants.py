@@ -114,6 +114,8 @@ class Invariants:
         self.asked_at: dict[int, Micros] = {}
         self.steps = 0
         """Steps of all nodes, including their starts. Only a step changes the state of a node."""
+        self.without_fast_paths: set[NodeId] = set()
+        """These nodes apply all puts in the general way, so that both ways are compared with the same oracle."""
         self.elections = 0
         self.installs = 0
         self.replies = self.spanning_replies = 0
@@ -211,6 +213,8 @@ class Invariants:
         """Check a state that is new to the checker: opened from disk, or installed from a snapshot."""
         state = host.state
         assert state is not None, "the replica has a state"
+        if isinstance(state, SharedState) and machine.name in self.without_fast_paths:
+            state.partitions.switch_off_fast_paths()
         if last is not None:
             self.installs += 1
         oracle = self.oracle.log(host.group)
