@@ -154,7 +154,10 @@ def test_commits_that_get_no_answer_keep_the_others_waiting_only_briefly(cluster
 
 
 @pytest.mark.detects("queued-commits-end-their-locks")
-def test_a_commit_that_expires_in_the_queue_releases_its_locks(cluster, stuck_keys):
+def test_a_commit_that_expires_in_the_queue_releases_its_locks(cluster, stuck_keys, monkeypatch):
+    """The client's own release is lost here, as if the client had died."""
+    monkeypatch.setattr("kvstore.client.transactions.attempt.release_locks", lambda *_: None)
+
     async def main():
         names = await in_other_groups(cluster, 2)
         tx = cluster.db.transaction(strategy="pessimistic")
