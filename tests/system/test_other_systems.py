@@ -3,13 +3,18 @@
 import os
 import subprocess
 import sys
+from contextlib import closing
+from errno import EIO
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import redis
 
+from kvstore.core.errors import OutcomeUnknown
 from kvstore.local.cluster import ProcessCluster
 from kvstore.local.process import wait_until
+from kvstore.storage.lmdb_engine.engine import LmdbEngine
 from kvstore.system.processes import facts_of
 
 pytestmark = pytest.mark.cluster
@@ -77,6 +82,16 @@ with kvstore.open("data") as db:
     assert db.get("fruit") == b"apple"
 """
     )
+
+
+def test_a_commit_is_not_acknowledged_if_the_drive_cache_cannot_be_emptied(tmp_path, monkeypatch):
+    with closing(LmdbEngine.open(tmp_path / "data", map_bytes_max=1 << 24)) as engine:
+        monkeypatch.setattr("kvstore.storage.lmdb_engine.engine.NEEDS_FULL_FSYNC", True)
+        monkeypatch.setattr("kvstore.system.files.NEEDS_FULL_FSYNC", True)
+        monkeypatch.setattr("fcntl.fcntl", Mock(side_effect=OSError(EIO, os.strerror(EIO))))
+        with pytest.raises(OutcomeUnknown):
+            engine.begin().commit()
+        assert engine.refuses_writes
 
 
 def test_macos_pauses_kills_and_restarts_nodes(macos, cluster):
