@@ -23,7 +23,7 @@ def _global(name: str, *variables: str, **more: Any) -> Option:
 
 GLOBAL_OPTIONS = (
     _global("cluster", "KVSTORE_URL", short="-c", kind=ArgumentType.ADDRESS, metavar="URL|NAME|FOLDER",
-            help="a kv:// or kvs:// URL, the name of a local cluster, or the folder of a database, such as ./data"),
+            help="a kv:// or kvs:// URL, a local cluster, a profile, or the folder of a database, such as ./data"),
     _global("user", metavar="USER", help="log in as this user; asks for the password unless KVSTORE_PASSWORD is set"),
     _global("password_file", kind=ArgumentType.FILE, metavar="FILE", help="a file with the password, or with a token"),
     _global("tls_ca", kind=ArgumentType.FILE, metavar="FILE", help="for kvs:// URLs: the CA of the cluster"),

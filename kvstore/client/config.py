@@ -3,7 +3,7 @@
 A URL is `kv://host1:7401,host2:7401/carts?consistency=leader&timeout=2s`. With `kvs://` the connections use
 TLS, and the parameters `ca`, `cert` and `key` name PEM files. The variables are:
 
-    KVSTORE_URL            kv://… or the name of a cluster running on this machine
+    KVSTORE_URL            kv://…, the name of a cluster running on this machine, or that of a profile
     KVSTORE_URL_CLUSTER    "NAME TIMELINE URL", from `kvstore local env`: the client refuses any other cluster at the
                            addresses in KVSTORE_URL; ignored if KVSTORE_URL is not this URL
     KVSTORE_PROFILE        a profile of the configuration file; default: its `profile`
@@ -224,12 +224,15 @@ def read_config_file(path: Path) -> ConfigFile:
 def configured_target(
     name: str | None = None, environment: Mapping[str, str] = os.environ, profile: str | None = None
 ) -> Target:
-    """Return the cluster to connect to: `name` (a URL, or the name of a local cluster) if given, else the configured
-    one.
+    """Return the cluster to connect to: `name` (a URL, a local cluster or a profile) if given, else the configured one.
 
     Raises ConfigError if the profile or the local cluster does not exist, or if a setting is invalid.
     """
     wanted = profile or environment.get("KVSTORE_PROFILE", "")
+    given = name or environment.get("KVSTORE_URL", "")
+    if profile_url := _url_of_profile(given, config_path(environment)):
+        wanted = given
+        name = profile_url
     chosen = _profile(wanted, config_path(environment))
     bound = None if name else _cluster_of_url(environment)
     found = bound or _resolve_name(name or environment.get("KVSTORE_URL") or chosen.url)
@@ -245,6 +248,14 @@ def configured_target(
     if url == chosen.url or not chosen.url:  # never for another cluster than that of the profile
         credentials = credentials.or_else(ClientCredentials(chosen.user, password_file=chosen.password_file))
     return replace(target, keyspace=keyspace, options=options, zone=zone, local=local, credentials=credentials)
+
+
+def _url_of_profile(name: str, path: Path) -> str:
+    """Return the URL of the profile with this name; empty if there is none, or if a local cluster has the name."""
+    profile = read_config_file(path).profiles.get(name) if isinstance(name, str) else None
+    if profile is None or any(cluster.name == name for cluster in registered()):
+        return ""
+    return profile.url
 
 
 def _profile(wanted: str, path: Path) -> Profile:

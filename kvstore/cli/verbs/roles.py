@@ -1,21 +1,25 @@
 """`role`, `grant` and `revoke`: named sets of rights."""
 
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
 from kvstore.cli.context import CommandRefused, Context
 from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, Shape, TableResult
+from kvstore.core.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from kvstore.core.rights import Grant
 
 SECTION = "users and rights"
 ROLE = Argument("role", ArgumentType.ROLE)
+RIGHTS = ("read", "write", "read,write", "admin")
 GRANT_COLUMNS = (Column("right"), Column("keyspace"), Column("prefix", Shape.KEY))
 GRANT_ARGUMENTS = (
     ROLE,
-    Argument("rights", metavar="RIGHTS", choices=("read", "write", "read,write", "admin")),
+    Argument("rights", metavar="RIGHTS", choices=RIGHTS),
     Argument("name", ArgumentType.KEYSPACE, "NAME", required=False),
 )
 GRANT_OPTIONS = (
@@ -32,6 +36,40 @@ def changed(message: str, unconfirmed: list[str]) -> DoneResult:
 
 def grant_cells(grant: "Grant") -> tuple[Any, ...]:
     return str(grant.right), grant.keyspace or "*", grant.prefix or None
+
+
+@contextmanager
+def own_role(context: Context, user: str, words: Sequence[str]) -> Iterator[list[str]]:
+    """Make a role of the `--grant` options of a new user, if it has any. Delete it again if the user is refused."""
+    grants = [_parse_grant(word) for word in words]
+    if not grants:
+        yield []
+        return
+    access = context.client.access
+    if user in access.describe().roles:
+        raise CommandRefused(
+            f"--grant makes a role named {user}, and that exists",
+            f"use --role {user}, and `kvstore grant` for more rights",
+        )
+    access.add_role(user)
+    try:
+        for rights, keyspace, prefix in grants:
+            access.grant(user, rights, keyspace, prefix)
+        yield [user]
+    except InvalidRequest:
+        access.delete_role(user)
+        raise
+
+
+def _parse_grant(word: str) -> tuple[list[str], str, str]:
+    rights, _, place = word.partition(":")
+    keyspace, has_prefix, prefix = place.partition(":")
+    if rights not in RIGHTS or not keyspace or (has_prefix and not prefix):
+        raise CommandRefused(
+            f"--grant: expected RIGHTS:KEYSPACE or RIGHTS:KEYSPACE:PREFIX, got {str(word)!r}",
+            "for example: --grant read,write:default",
+        )
+    return rights.split(","), keyspace, prefix
 
 
 def add_role(context: Context, parsed: Parsed) -> CliResult:

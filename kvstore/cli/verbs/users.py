@@ -9,7 +9,7 @@ from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.passwords import read_new_password
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, ReportResult, Shape, StyledLine, TableResult
-from kvstore.cli.verbs.roles import GRANT_COLUMNS, SECTION, changed, grant_cells
+from kvstore.cli.verbs.roles import GRANT_COLUMNS, SECTION, changed, grant_cells, own_role
 
 if TYPE_CHECKING:
     from kvstore.core.access.reports import Identity
@@ -83,15 +83,23 @@ def _names(parsed: Parsed, option: str) -> list[str]:
 
 
 def add_user(context: Context, parsed: Parsed) -> CliResult:
-    name, access = str(parsed.word("name")), context.client.access
-    unconfirmed = access.add_user(
-        name,
-        _new_password(context, parsed, name),
-        roles=_names(parsed, "role"),
-        operations_per_s=parsed.number("operations_per_s") or 0,
-        connections=parsed.number("connections") or 0,
-    )
-    return changed(f"added user {name}", unconfirmed)
+    name = str(parsed.word("name"))
+    access = context.client.access
+    password = None if parsed.flag("token") else _new_password(context, parsed, name)
+    with own_role(context, name, parsed.words("grant")) as own_roles:
+        unconfirmed = access.add_user(
+            name,
+            password,
+            roles=[*_names(parsed, "role"), *own_roles],
+            operations_per_s=parsed.number("operations_per_s") or 0,
+            connections=parsed.number("connections") or 0,
+        )
+    added = changed(f"added user {name}", unconfirmed)
+    if not parsed.flag("token"):
+        return added
+    for line in (added.message, *added.notes):
+        context.note(line)
+    return _token_result(context, access.create_token(name))
 
 
 def alter_user(context: Context, parsed: Parsed) -> CliResult:
@@ -138,10 +146,13 @@ def list_users(context: Context, parsed: Parsed) -> CliResult:
 
 
 def create_token(context: Context, parsed: Parsed) -> CliResult:
+    user, note = parsed.text("name") or "", parsed.text("note") or ""
+    return _token_result(context, context.client.access.create_token(user, ttl=parsed.seconds("ttl"), note=note))
+
+
+def _token_result(context: Context, token: str) -> DoneResult:
     from kvstore.core.access.tokens import token_id
 
-    user, note = parsed.text("name") or "", parsed.text("note") or ""
-    token = context.client.access.create_token(user, ttl=parsed.seconds("ttl"), note=note)
     notes = ["the token is shown only once; clients take it from KVSTORE_TOKEN"] * context.is_for_people
     return DoneResult(message=token, facts={"token": token, "id": token_id(token)}, raw=token, notes=notes)
 
@@ -209,11 +220,19 @@ COMMANDS = (
         arguments=(Argument("name", metavar="USER"),),
         options=(
             Option("role", kind=ArgumentType.ROLE, many=True, help="a role of the user; root has all rights"),
+            Option("grant", metavar="GRANT", many=True, help="RIGHTS:KEYSPACE or RIGHTS:KEYSPACE:PREFIX"),
             *PASSWORD_OPTIONS,
+            Option(
+                "token", kind=ArgumentType.FLAG, group="password", help="print a token instead of setting a password"
+            ),
             *LIMIT_OPTIONS,
         ),
-        examples=(Example("user add root --role root"), Example("user add billing --role shop --no-password")),
-        about=ABOUT_PASSWORD,
+        examples=(
+            Example("user add root --role root"),
+            Example("user add billing --role shop --no-password"),
+            Example("user add app --grant read,write:default --token"),
+        ),
+        about=f"{ABOUT_PASSWORD}\n--grant puts the rights into a new role with the name of the user.",
     ),
     CliCommand(
         ("user", "alter"),

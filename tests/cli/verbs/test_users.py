@@ -61,3 +61,21 @@ def test_the_history_has_no_secrets(tmp_path, line):
     for each in (line, "get user:ada@example.org"):
         history.append_string(each)
     assert list(history.load_history_strings()) == ["get user:ada@example.org"]
+
+
+def add_application(run):
+    for mistake in ("--grant read", "--grant read:default:", "--grant read:a/b", "--grant read:default --role none"):
+        assert run("user", "add", "app", "--token", *mistake.split()).code == 2
+        assert "app" not in run("role", "list").text + run("user", "list").text
+    added = run("user", "add", "app", "--grant", "read:default", "--grant", "write:carts:eu:", "--token")
+    assert added.text.startswith("kvt_") and added.text[4:16] in run("token", "list").text
+    assert run("user", "list").text == "app\tno\tapp\t\t\n"
+    assert "that exists" in run("user", "add", "app", "--grant", "admin:default", "--token").err
+    grants = {line for line in run("role", "list").text.splitlines() if line.startswith("app")}
+    assert grants == {"app\tread\tdefault\t", "app\twrite\tcarts\teu:"}
+
+
+async def test_one_command_adds_a_user_with_its_rights(tmp_path):
+    async with running_cluster(tmp_path, 1) as cluster:
+        run = OnNode(environment={"KVSTORE_CLUSTER": f"kv://{cluster.members[0].client}"})
+        await asyncio.to_thread(add_application, run)
