@@ -35,6 +35,7 @@ from kvstore.server.offline.sync_service import SyncService
 from kvstore.server.opening import open_runtime
 from kvstore.server.peers.joining import join_cluster
 from kvstore.server.process.garbage import free_removed_replicas, return_freed_memory, tune_collector
+from kvstore.server.process.systemd import notify_service_manager
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.sessions.framed_endpoint import FramedEndpoint
 from kvstore.server.sessions.session import ServerSession, SessionStream
@@ -152,8 +153,9 @@ async def _serve_once(
         joining = asyncio.ensure_future(join_cluster(runtime))
         freeing = asyncio.ensure_future(free_removed_replicas(runtime.node.replicas))
         returning = asyncio.ensure_future(return_freed_memory())
+        notifying = asyncio.ensure_future(notify_service_manager(runtime.is_ready))
         await asyncio.wait([stopping, runtime.ended], return_when=asyncio.FIRST_COMPLETED)
-        for task in (stopping, joining, freeing, returning):
+        for task in (stopping, joining, freeing, returning, notifying):
             task.cancel()
         if runtime.is_removed:
             return REMOVED

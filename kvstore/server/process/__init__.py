@@ -4,4 +4,5 @@ clock.py           wall clock and monotonic clock
 garbage.py         garbage collection, and the return of freed memory
 cpu_load.py        used and idle cores
 shared_machine.py  several nodes on one server
+systemd.py         notifications of the service manager
 """
