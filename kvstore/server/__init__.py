@@ -6,6 +6,7 @@ Start reading at `main.py`, which opens the listeners of a node, and `runtime.py
     opening.py           opens a node on its data directory, without listeners
     runtime.py           event loop: gathers events, steps the node, carries out the effects
     config_file.py       reads the configuration file
+    preflight.py         finds what would keep a node from starting
     exposure.py          refuses to listen beyond loopback without TLS and users
     merge_functions.py   finds, tries and admits merge functions
     metadata_changes.py  submits a change of the cluster metadata until it is committed

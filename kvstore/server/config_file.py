@@ -4,7 +4,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from kvstore.core.errors import ConfigError
-from kvstore.node.config import AuthConfig, NodeConfig, parse_config
+from kvstore.node.config import NodeConfig, parse_config
 
 
 def read_config(path: str | Path) -> NodeConfig:
@@ -12,7 +12,9 @@ def read_config(path: str | Path) -> NodeConfig:
     file = Path(path)
     config = parse_config(read_text(file), str(file))
     if password_file := config.auth.root_password_file:
-        config = replace(config, auth=AuthConfig(root_password_file=str(file.absolute().parent / password_file)))
+        config = replace(
+            config, auth=replace(config.auth, root_password_file=str(file.absolute().parent / password_file))
+        )
     data = (file.absolute().parent / config.node.data).resolve()
     # not resolved: a renewal may change where a symbolic link leads
     tls = config.tls

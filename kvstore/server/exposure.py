@@ -31,6 +31,11 @@ def check_new_node(config: NodeConfig) -> None:
     _refuse(config, _exposed_address(config), has_users=False)
 
 
+def check_protected_node(config: NodeConfig) -> None:
+    """Check a node whose directory has the mark, without opening its data to look for users. Raises ConfigError."""
+    _refuse(config, _exposed_address(config), has_users=True)
+
+
 class Exposure:
     """What protects the listeners of a running node."""
 

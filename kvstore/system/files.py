@@ -56,6 +56,23 @@ def fsync_folder(folder: Path) -> None:
             fsync(descriptor)
 
 
+def create_file(file: Path, content: bytes, mode: int) -> None:
+    """Write a new file with durable content. It never has more permissions than `mode`, whatever the umask."""
+    with open(file, "xb", opener=lambda path, flags: os.open(path, flags, mode)) as opened:
+        file.chmod(mode)
+        opened.write(content)
+        opened.flush()
+        fsync(opened.fileno())
+
+
+def copy_permissions(source: Path, target: Path) -> None:
+    """Give a file the owner, group and mode of the one that it will replace, so that a service can still use it."""
+    facts = source.stat()
+    if IS_POSIX:
+        os.chown(target, facts.st_uid, facts.st_gid)
+    target.chmod(stat.S_IMODE(facts.st_mode))
+
+
 def allocate(descriptor: int, offset: int, size_bytes: int) -> bool:
     """Allocate the blocks of a range of a file. Return False if the system or the file system cannot do that."""
     if not hasattr(os, "posix_fallocate"):

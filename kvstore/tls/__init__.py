@@ -1,7 +1,8 @@
 """Certificates, as nodes and clients share them. `docs/operate/tls.md` is the manual.
 
 `pem.py` reads the files, `certificates.py` makes TLS contexts of them, and `failures.py` explains failed handshakes.
-`channels.py` and `https.py` connect to nodes. `authority.py` makes certificates, and `certificate_folder.py` writes
+`channels.py` and `https.py` connect to nodes, and `grpc_check.py` tries whether gRPC accepts a node's certificates.
+`authority.py` makes certificates, and `certificate_folder.py` writes
 them; only these two need the package `cryptography`. `credentials.py` has the password or token that clients, offline
 leaders and joining nodes send.
 """

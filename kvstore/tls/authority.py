@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
+from pathlib import Path
 from typing import Final, Self
 
 from cryptography import x509
@@ -16,6 +17,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvstore.core.errors import ConfigError
 from kvstore.tls.certificates import NODE_UNIT, TlsFiles
+from kvstore.tls.pem import blocks_of, read_file
 
 AUTHORITY_DAYS: Final = 3_650
 CLOCK_SKEW: Final = timedelta(hours=1)
@@ -48,8 +50,14 @@ class KeyPair:
     @property
     def hosts(self) -> list[str]:
         """The host names and IP addresses for which the certificate is valid."""
-        values = [each.value for each in self.certificate.extensions]
-        return [str(name.value) for each in values if isinstance(each, x509.SubjectAlternativeName) for name in each]
+        return _hosts_of(self.certificate)
+
+    @property
+    def loopback_hosts(self) -> list[str]:
+        """What this CA adds to the hosts of a node, for tools on its machine. Name constraints would forbid them."""
+        if any(isinstance(each.value, x509.NameConstraints) for each in self.certificate.extensions):
+            return []
+        return ["localhost", "127.0.0.1", "::1"]
 
     @property
     def certificate_pem(self) -> bytes:
@@ -60,6 +68,23 @@ class KeyPair:
         return self.key.private_bytes(
             serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )
+
+
+def read_hosts(file: Path) -> list[str]:
+    """Return the hosts of the certificates in a file. Raises ConfigError."""
+    pem = "".join(blocks_of(read_file(str(file)), "CERTIFICATE", str(file)))
+    try:
+        return [host for each in x509.load_pem_x509_certificates(pem.encode()) for host in _hosts_of(each)]
+    except ValueError:
+        raise ConfigError(f"{file}: a certificate in the file is damaged") from None
+
+
+def _hosts_of(certificate: x509.Certificate) -> list[str]:
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except x509.ExtensionNotFound:
+        return []
+    return [str(name.value) for name in names if isinstance(name, x509.DNSName | x509.IPAddress)]
 
 
 def make_authority(days: float = AUTHORITY_DAYS) -> KeyPair:

@@ -13,12 +13,10 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.core.errors import ConfigError
-from kvstore.system.files import fsync
-from kvstore.tls.authority import KeyPair, make_authority, make_client_certificate, make_node_certificate
+from kvstore.system.files import copy_permissions, create_file
+from kvstore.tls.authority import KeyPair, make_authority, make_client_certificate, make_node_certificate, read_hosts
 
 AUTHORITY: Final = "ca"
-LOOPBACK_HOSTS: Final = ("localhost", "127.0.0.1", "::1")
-"""Part of the certificate of every node, for tools on its own machine."""
 _NAME: Final = re.compile(r"\w[\w.@+-]*")
 
 
@@ -27,42 +25,60 @@ def make_certificates(
 ) -> dict[str, KeyPair]:
     """Make certificates for these nodes, with their hosts, and users; also the authority, unless the folder has one.
 
-    Return what was made, by the name of its files. Raises ConfigError before anything is written, or OSError.
+    A renewed certificate keeps its hosts. Return what was made, by the name of its files. Raises ConfigError before
+    anything is written, or OSError.
     """
     for name in (*nodes, *users):
         if not _NAME.fullmatch(name):
             raise ConfigError(f"{name!r}: a name has letters, digits and the signs _ . @ + -")
     has_authority = any(map(os.path.lexists, _files(folder, AUTHORITY)))
-    authority = KeyPair.read(*map(str, _files(folder, AUTHORITY))) if has_authority else make_authority()
+    if renew and not has_authority:
+        raise ConfigError(f"{folder} has no CA, and nothing was renewed: give the directory of ca.key with --dir")
+    authority = read_authority(folder) if has_authority else make_authority()
     made = {} if has_authority else {AUTHORITY: authority}
     for node, hosts in nodes.items():
-        made[f"node-{node}"] = make_node_certificate(authority, node, [*hosts, *LOOPBACK_HOSTS], days)
+        former, _ = _files(folder, f"node-{node}")
+        kept = read_hosts(former) if renew and former.exists() else []
+        made[f"node-{node}"] = make_node_certificate(authority, node, [*hosts, *kept, *authority.loopback_hosts], days)
     for user in users:
         made[f"client-{user}"] = make_client_certificate(authority, user, days)
     existing = [file for name in made for file in _files(folder, name) if os.path.lexists(file)]
     if existing and not renew:
         raise ConfigError(f"{existing[0]} exists, and nothing was written: --renew replaces it")
     folder.mkdir(parents=True, exist_ok=True)
-    # All files are complete before one appears: a full disk must not leave a key without its certificate.
-    with tempfile.TemporaryDirectory(dir=folder, prefix=".") as private:
-        for name, pair in made.items():
-            certificate, key = _files(Path(private), name)
-            _write(key, pair.key_pem, 0o600)
-            _write(certificate, pair.certificate_pem, 0o644)
-        for name in made:
-            publish = os.replace if renew and name != AUTHORITY else os.link
-            for file in reversed(_files(folder, name)):
-                publish(Path(private) / file.name, file)
+    write_pairs(folder, made, replace=renew)
     return made
+
+
+def read_authority(folder: Path) -> KeyPair:
+    """Raises ConfigError."""
+    return KeyPair.read(*map(str, _files(folder, AUTHORITY)))
+
+
+def names_in(folder: Path, kind: str) -> list[str]:
+    """Return the names that have a certificate of this kind, `node` or `client`."""
+    return sorted(file.stem.removeprefix(f"{kind}-") for file in folder.glob(f"{kind}-*.pem"))
+
+
+def write_pairs(folder: Path, pairs: Mapping[str, KeyPair], *, replace: bool = False) -> None:
+    """Write NAME.pem and NAME.key of each pair. A replaced file keeps its owner and mode. Raises OSError.
+
+    All files are complete before one appears: a full disk must not leave a key without its certificate.
+    """
+    with tempfile.TemporaryDirectory(dir=folder, prefix=".") as private:
+        written: list[Path] = []
+        for name, pair in pairs.items():
+            certificate, key = _files(Path(private), name)
+            create_file(key, pair.key_pem, 0o600)
+            create_file(certificate, pair.certificate_pem, 0o644)
+            written += [key, certificate]
+        for file in written:
+            if (folder / file.name).exists():
+                copy_permissions(folder / file.name, file)
+        publish = os.replace if replace else os.link
+        for file in written:
+            publish(file, folder / file.name)
 
 
 def _files(folder: Path, name: str) -> tuple[Path, Path]:
     return folder / f"{name}.pem", folder / f"{name}.key"
-
-
-def _write(file: Path, content: bytes, mode: int) -> None:
-    with file.open("wb") as opened:
-        file.chmod(mode)
-        opened.write(content)
-        opened.flush()
-        fsync(opened.fileno())

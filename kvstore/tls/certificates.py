@@ -101,6 +101,7 @@ class Certificates:
             context.set_alpn_protocols([protocol])
         if self.authorities:
             context.load_verify_locations(cadata=self.authorities)
+            context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # an intermediate is trusted without its root
         else:
             context.load_default_certs()
         if self.chain:

@@ -12,7 +12,7 @@ import grpc
 from kvstore.core.errors import TlsError
 from kvstore.system.sockets import REFUSED
 from kvstore.tls.certificates import HTTP2, Certificates
-from kvstore.tls.failures import explain, is_plain_port
+from kvstore.tls.failures import explain, explain_grpc, is_plain_port
 from kvstore.tls.fork_handlers import without_fork_handlers
 
 PROBE_S_MAX: Final = 2.0
@@ -68,6 +68,8 @@ async def find_tls_error(
                 return TlsError(f"{address} does not use TLS: connect with kv://, or give the node [tls]")
             ours = f"the certificate {certificates.files.cert}"
             return TlsError(f"{address}: {explain(error, 'the certificate of the node', ours)}")
+        if reason := explain_grpc(failure.details() or ""):
+            return TlsError(f"{address}: the node's or the client's certificate cannot be used: {reason}")
     return None
 
 

@@ -1,5 +1,6 @@
 """Explains failed TLS handshakes: the cause, and what to do."""
 
+import re
 import ssl
 from typing import Final
 
@@ -18,6 +19,18 @@ _ALERTS: Final = {
     "BAD_CERTIFICATE": "it is not valid yet, or not for this host name",
 }
 """Why the other side refused the certificate of this side, by the end of the alert's name."""
+GRPC_KEY_TYPES: Final = "gRPC needs an RSA key (not RSA-PSS), or an ECDSA key on P-256 or P-384"
+
+
+def explain_grpc(details: str) -> str:
+    """Return why gRPC refused certificates that OpenSSL accepts; empty if its message does not show that."""
+    if "unsupported name constraint" in details:
+        return "its CA has a name constraint that gRPC does not support, such as one on IP addresses"
+    if "ALERT_HANDSHAKE_FAILURE" in details or "Failed to create security handshaker" in details:
+        return GRPC_KEY_TYPES
+    if found := re.search(r"CERTIFICATE_VERIFY_FAILED: ([\w ]+)", details):
+        return f"gRPC cannot verify the chain: {found[1]}"
+    return ""
 
 
 def is_plain_port(error: BaseException) -> bool:

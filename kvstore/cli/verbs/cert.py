@@ -12,10 +12,17 @@ COLUMNS = (Column("certificate"), Column("key"), Column("expires", Shape.TIME), 
 
 
 def make(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.tls.certificate_folder import make_certificates
+    from kvstore.tls.certificate_folder import make_certificates, names_in
 
     nodes, users = _nodes(parsed), [str(user) for user in parsed.words("client")]
     folder, days = Path(parsed.text("dir") or "."), parsed.number("days") or 0
+    if parsed.flag("renew"):
+        renews_all = not nodes and not users
+        if renews_all or "config" in parsed:  # a configuration does not list the nodes that joined later
+            nodes = {node: [] for node in names_in(folder, "node")} | nodes
+        if renews_all:
+            users = names_in(folder, "client")
+    nodes = {node: [*hosts, *map(str, parsed.words("host"))] for node, hosts in nodes.items()}
     if not nodes and not users:
         raise CommandRefused("no node or client was named", "for example: kvstore cert --config n1.toml --client root")
     if not 1 <= days <= DAYS_MAX:
@@ -46,7 +53,7 @@ def _nodes(parsed: Parsed) -> dict[str, list[str]]:
         if not hosts:
             raise CommandRefused(f"{word!r}: expected NODE=HOST, such as n1=10.0.0.1,db1.example.com")
         nodes.setdefault(node, []).extend(hosts.split(","))
-    return {node: [*hosts, *map(str, parsed.words("host"))] for node, hosts in nodes.items()}
+    return nodes
 
 
 COMMANDS = (
@@ -72,9 +79,10 @@ COMMANDS = (
         examples=(
             Example("cert --config n1.toml --client root", "a CA, all nodes, and one client"),
             Example("cert n4=10.0.0.4,db4.example.com", "one more node, with the same CA"),
-            Example("cert --config n1.toml --renew"),
+            Example("cert --renew", "all certificates of the directory"),
         ),
         about="Uses ca.pem and ca.key of the directory, and makes them if they do not exist. The CA is valid for ten\n"
-        "years. Running nodes load replaced files within seconds.",
+        "years. Running nodes load replaced files within seconds.\n"
+        "A renewed certificate keeps its hosts, and the owner and mode of its files. To drop a host, delete them.",
     ),
 )  # fmt: skip

@@ -1,5 +1,6 @@
 """kvstore node and kvstore merge: run a node in this process, and check its configuration, functions and data."""
 
+import os
 from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass
 from pathlib import Path
@@ -36,16 +37,14 @@ def run(context: Context, parsed: Parsed) -> CliResult:
 
 
 def check_config(context: Context, parsed: Parsed) -> CliResult:
-    from kvstore.server.exposure import check_new_node
-    from kvstore.server.storage.data_directory import is_unused
-    from kvstore.server.tls.node_certificates import NodeCertificates
+    require_posix("a node")
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # or gRPC logs a failed trial handshake; read at its import
+    from kvstore.server.preflight import check_startup
 
     file = str(parsed.word("file"))
     config = read_node_config(file)
-    if is_unused(Path(config.node.data)):
-        check_new_node(config)
-    if config.tls.is_enabled:
-        NodeCertificates.load(config)
+    for warning in check_startup(config):
+        context.warn(warning)
     whole = f"cluster {config.cluster.id} of {format_count(len(config.cluster.nodes), 'node')}"
     message = f"{file} is valid: node {config.node.id} in {whole}"
     return DoneResult(
@@ -273,6 +272,8 @@ COMMANDS = (
         where=Availability.CLI,
         advice=ADVICE,
         arguments=(Argument("file", ArgumentType.FILE),),
+        about="Also checks certificates, password files and the data directory as a start would. Run it on the node's\n"
+        "machine, with its account. An address that is taken or belongs to another machine is only a warning.",
     ),
     CliCommand(
         ("node", "show-config"),

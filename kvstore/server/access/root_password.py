@@ -31,13 +31,13 @@ def start_setting_root(runtime: "NodeRuntime") -> asyncio.Task[None] | None:
     reset = Path(runtime.config.node.data) / RESET_FILE
     wanted: list[tuple[str, Path | None]] = []
     if first and not runtime.node.replicas.metadata.access.was_enabled:
-        wanted.append((_read_password(Path(first), "auth.root_password_file: "), None))
+        wanted.append((read_root_password(Path(first), "auth.root_password_file: "), None))
     if reset.exists():
-        wanted.append((_read_password(reset), reset))
+        wanted.append((read_root_password(reset), reset))
     return asyncio.ensure_future(_set_passwords(runtime, wanted)) if wanted else None
 
 
-def _read_password(path: Path, setting: str = "") -> str:
+def read_root_password(path: Path, setting: str = "") -> str:
     try:
         password = read_text(path).rstrip("\r\n")
         check_new_password(password)

@@ -169,7 +169,7 @@ class DataDirectory:
             lock = _acquire_lock(path)
             try:
                 (path / OLD_MANIFEST_FILE).unlink(missing_ok=True)
-                manifest = _read_manifest(path)
+                manifest = read_manifest(path)
                 if manifest is None:
                     manifest = _first_manifest(cluster, node)
                     _write_manifest(path, manifest)
@@ -322,7 +322,7 @@ def accept_older_data(path: Path) -> list[GroupId]:
     if not (rows / DATA_FILE).exists():
         raise ConfigError(f"{path} is not a data directory: it has no {ENGINE_FOLDER}/{DATA_FILE}")
     with locked(path):
-        manifest = _read_manifest(path)
+        manifest = read_manifest(path)
         engine = LmdbEngine.open(rows)
         engine.may_split_rows = manifest is not None and manifest.format >= GROUPS_LEVEL
         try:
@@ -352,7 +352,7 @@ def _acquire_lock(path: Path) -> int:
     return lock
 
 
-def _read_manifest(path: Path) -> Manifest | None:
+def read_manifest(path: Path) -> Manifest | None:
     """Read the manifest. Return None for a directory that was never used."""
     where, rows = path / MANIFEST_FILE, path / ENGINE_FOLDER / DATA_FILE
     has_rows = rows.exists() and rows.stat().st_size > 0

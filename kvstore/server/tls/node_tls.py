@@ -41,11 +41,16 @@ class NodeTls:
         self.relayed: dict[str, Origin] = {}
         """The origins of the connections that pass the relay, by their peer in gRPC."""
         self._seen: tuple[bytes, ...] = ()
+        self._candidate: NodeCertificates | None = None
+        """The newest files that OpenSSL accepts; kept so that gRPC tries them only once."""
+        self._grpc_problem = ""
         self._reload_error = ""
         self._logged_at: dict[str, float] = {}
         self._task: asyncio.Task[None] | None = None
         if self.config.is_enabled:
             self.certificates = NodeCertificates.load(config)
+            with suppress(OSError):
+                self._grpc_problem = self.certificates.grpc_problem
             self._export(metrics)
 
     @property
@@ -142,16 +147,28 @@ class NodeTls:
             if self._seen != self._present.content:
                 if self._seen != seen:
                     return
-                self.certificates = NodeCertificates(self._node_config, self._present.files, seen)
+                self._switch_to(seen)
                 log.info("loaded new certificates; that of the node expires on %s", _date(self._present.expiry["node"]))
             self._reload_error = ""
         except (ConfigError, OSError) as error:
             self._reload_error = str(error)
 
+    def _switch_to(self, content: tuple[bytes, ...]) -> None:
+        """Raises ConfigError or OSError. A node that has run without gRPC clients so far can still be renewed."""
+        if self._candidate is None or self._candidate.content != content:
+            self._candidate = NodeCertificates(self._node_config, self._present.files, content)
+        problem = self._candidate.grpc_problem
+        if problem and not self._grpc_problem:
+            raise ConfigError(problem)
+        self.certificates = self._candidate
+        self._grpc_problem = problem
+
     def warnings(self) -> Iterator[str]:
         """Yield what an operator has to do about the certificates."""
         if self.certificates is None:
             return
+        if self._grpc_problem:
+            yield self._grpc_problem
         if self._reload_error:
             yield f"the former certificates stay in use: {self._reload_error}"
         for kind, name in (("node", "the certificate of this node"), ("ca", "the certificate of the CA")):

@@ -50,6 +50,7 @@ def test_one_command_makes_all_files(kvstore, tmp_path):
     assert [json.loads(line)["key"] for line in made.text.splitlines()] == [f"certs/{name}.key" for name in names]
     modes = {file.name: file.stat().st_mode & 0o777 for file in (tmp_path / "certs").iterdir()}
     assert modes == {f"{name}.{end}": mode for name in names for end, mode in (("key", 0o600), ("pem", 0o644))}
+    (tmp_path / "root-password").write_text("long enough")
     assert "is valid" in kvstore("node", "check-config", "n1.toml").text
     second = node("n2")
     second.client_context().verify_flags |= ssl.VERIFY_X509_STRICT  # the default since Python 3.13
@@ -76,6 +77,7 @@ def test_files_are_replaced_only_with_renew_and_the_authority_never(kvstore, tmp
     ("words", "message"),
     [
         ([], "no node or client"),
+        (["--config", "n1.toml", "--renew"], "has no CA"),
         (["n1"], "expected NODE=HOST"),
         (["n1=10.0.0.1:7401"], "without a port"),
         (["n1=a,,b"], "expected a host name"),
@@ -103,3 +105,18 @@ def test_a_full_disk_leaves_no_key_without_its_certificate(kvstore, tmp_path, mo
     before = contents(tmp_path / "certs")
     run_with_room_for_one_file("--renew")
     assert contents(tmp_path / "certs") == before
+
+
+@pytest.mark.parametrize("words", [[], ["--config", "n1.toml"]])
+def test_renewal_keeps_hosts_and_owners_and_covers_joined_nodes(kvstore, tmp_path, words):
+    kvstore("cert", "--config", "n1.toml", "--host", "lb.example")
+    kvstore("cert", "n4=10.0.0.4")
+    key = tmp_path / "certs" / "node-n1.key"
+    owner = os.geteuid() or 12_000
+    os.chown(key, owner, -1)
+    key.chmod(0o640)
+    before = contents(tmp_path / "certs")
+    assert kvstore("cert", *words, "--renew").code == 0
+    assert {name for name, _ in contents(tmp_path / "certs").items() & before.items()} == {"ca.pem", "ca.key"}
+    assert node("n1").verify_own("lb.example") and node("n4").verify_own("10.0.0.4")
+    assert (key.stat().st_uid, key.stat().st_mode & 0o777) == (owner, 0o640)
