@@ -176,6 +176,7 @@ VIOLATIONS = [
     ("kvstore/core/x.py", "import kvstore.storage", "which is not in a lower layer"),
     ("kvstore/core/x.py", "from kvstore import storage", "which is not in a lower layer"),
     ("kvstore/core/x.py", "from kvstore import Client", "which is not in a lower layer"),
+    ("kvstore/node/peer_frames.py", "from kvstore.node.node import Node", "imports the whole node"),
     ("kvstore/node/node.py", "import kvstore.system.clock", "imports an I/O module"),
     ("kvstore/storage/engine.py", "import lmdb", "imports an I/O module: lmdb"),
     ("kvstore/storage/lmdb_engine.py", "from kvstore.node.node import Node", "which is not in a lower layer"),

@@ -53,7 +53,7 @@ DIGEST_BYTES = 8
 
 
 class RecordObserver(Protocol):
-    """Is told of every change of a record before it happens. The Merkle tree is one."""
+    """Gets every change of a record before it happens. The Merkle tree is one."""
 
     def on_change(self, key: bytes, before: bytes | None, after: bytes) -> None:
         """Handle that a record is replaced. b"" stands for no record; `before` is None if its row is damaged."""

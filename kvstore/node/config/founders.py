@@ -1,7 +1,7 @@
 """Reads the *founders*, the nodes with which a cluster first starts, from `cluster.nodes` of a configuration.
 
 They are the first voters of the metadata group. Later members join at run time and are not taken from the file, so a
-node checks at its start that nobody has edited the list instead.
+node checks at its start that the list was not edited instead.
 """
 
 from collections.abc import Iterable
