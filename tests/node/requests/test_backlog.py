@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from kvstore.node import node
+from kvstore.node.leader.group import read_confirmation
 from kvstore.node.leader.rows.mvcc_store import ROW_EFFORT
 from kvstore.node.leader.serving import reads
 from kvstore.node.requests import read_router
@@ -32,7 +33,7 @@ def scan_at_once(cluster, count, **options):
     [("leader", {"consistency": "follower"}), ("multileader", {}), ("leaderless", {"read": "one"})],
 )
 def test_pages_beyond_the_effort_of_a_step_wait_for_the_next(mode, options, monkeypatch):
-    for module in (read_router, reads):
+    for module in (read_router, read_confirmation, reads):
         monkeypatch.setattr(module, "STEP_EFFORT_MAX", len(ROWS) * ROW_EFFORT)
     build, efforts = node.Node._build_effects, []
     monkeypatch.setattr(node.Node, "_build_effects", lambda me, out: efforts.append(out.read_effort) or build(me, out))
