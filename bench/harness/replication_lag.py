@@ -38,7 +38,7 @@ async def run_with_lag_samples(
 @asynccontextmanager
 async def between_databases(urls: list[str]) -> AsyncIterator[Sampler]:
     """Sample from each PouchDB database to the next one in turn."""
-    import aiohttp  # of the extra `dev`, which the other benchmarks do not need
+    import aiohttp  # which the other benchmarks do not need
 
     async with aiohttp.ClientSession() as http:
 

@@ -15,7 +15,7 @@ These calls use the client of the caller:
     locks.py           locks with fencing numbers
     transactions.py    interactive transactions
 
-The other writes may have an operation id of the caller, who may send it again to another node. A client cannot send
+The other writes may have an operation id of the caller, for a retry at any other node. A client cannot send
 them: it numbers its own writes, and tells the nodes which results they may forget. So they go to the node directly:
 
     single_writes.py   Put, Delete, Update, Increment, Expire

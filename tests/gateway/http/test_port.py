@@ -44,7 +44,7 @@ async def test_a_probe_needs_no_host_and_may_come_line_by_line(api, version, end
     async with api.socket() as (reader, writer):
         writer.write(b"GET /healthz HTTP/" + version + end)
         await asyncio.sleep(0.01)
-        writer.write(end)
+        writer.write(end + b"\n")  # echo adds a line feed
         assert (await reader.read()).endswith(b"\r\n\r\nok\n")
 
 

@@ -5,6 +5,7 @@ from contextlib import ExitStack
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from itertools import combinations
+from types import SimpleNamespace
 
 import pytest
 from playwright.sync_api import expect
@@ -80,7 +81,7 @@ def new_tab(browser, cluster, db):
 def test_behind_a_proxy_the_page_works_or_says_why_not(browser, cluster, db, tmp_path, name, right, wrong, text):
     node = cluster.node("n1")
     with nginx(tmp_path, node.http, documented_configuration().replace(right, wrong)) as address:
-        tab = Tab(browser, replace(node, http=address))
+        tab = Tab(browser, SimpleNamespace(http=address, ca=""))
         with tab.page:
             tab.open().sees(text)
             tab.save_screenshot(f"proxy-{name}")
