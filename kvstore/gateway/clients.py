@@ -11,7 +11,7 @@ from typing import TypeVar
 
 from kvstore.client.aio.client import AsyncClient
 from kvstore.client.rpc.transport import Listener
-from kvstore.core.errors import NotConnected, Overloaded, QuorumNotMet, QuorumUnreachable
+from kvstore.core.errors import Corruption, NotConnected, Overloaded, QuorumNotMet, QuorumUnreachable
 from kvstore.gateway.commit_delay import CommitDelay
 from kvstore.server.access.caller import Caller
 from kvstore.server.access.fairness import Share
@@ -52,13 +52,13 @@ class LocalClients:
         return client
 
     def failing_fast(self, caller: Caller) -> AsyncClient:
-        """Like `of`, but the client does not wait for a quorum or for capacity, so its caller can try another node."""
+        """Like `of`, but the client waits for no quorum, capacity or repair, so its caller can try another node."""
         if caller.is_refused:
             raise caller.refusal()
         client = self._failing_fast.get(caller)
         if client is None:
             client = self._failing_fast[caller] = self._new_client(caller, CommitDelay(self._runtime))
-            client._runtime.final_errors = (Overloaded, QuorumNotMet, QuorumUnreachable)
+            client._runtime.final_errors = (Corruption, Overloaded, QuorumNotMet, QuorumUnreachable)
         return client
 
     def _new_client(self, caller: Caller, delay: CommitDelay) -> AsyncClient:

@@ -1,17 +1,17 @@
 """The calls of the service Kv that read: Get, GetMany, Scan, History and Outcome."""
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
 from typing import Final
 
 from kvstore.client.options import ReadMode
-from kvstore.client.records import Verdict
+from kvstore.client.records import Record, Verdict
 from kvstore.client.rpc.scan import Range
 from kvstore.core.errors import InvalidRequest, RequestTooLarge
 from kvstore.core.ids import ClientId, OperationId
 from kvstore.core.rights import Right
 from kvstore.gateway.grpc_services.call import Call
-from kvstore.gateway.grpc_services.records import encode_read_receipt, encode_record, split_messages
+from kvstore.gateway.grpc_services.records import PART_BYTES, encode_read_receipt, encode_record, split_messages
 from kvstore.gateway.grpc_services.space import CallSpace
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.session_frames import RESPONSE_BYTES_MAX
@@ -79,19 +79,26 @@ async def scan(call: Call, request: pb.ScanRequest) -> AsyncGenerator[pb.ScanRep
     keyspace = call.versions_of(request.keyspace).keyspace.name
     keys = Range(request.start, request.end, request.limit, request.keys_only)
     async with aclosing(_space_of(call, request).scan_pages(keys)) as pages:
-        async for page in pages:
-            records = map(encode_record, page)
-            if request.keys_only:
-                records = map(_without_values, records)
+        while records := await _gather(pages, request.keys_only):
             for part in split_messages(records):
                 call.caller.require_range(Right.READ, keyspace, request.start, request.end)  # it may have been revoked
                 yield pb.ScanReply(records=part)
 
 
-def _without_values(record: pb.Record) -> pb.Record:
-    record.ClearField("value")
-    record.ClearField("siblings")
-    return record
+async def _gather(pages: AsyncIterator[list[Record[bytes]]], keys_only: bool) -> list[pb.Record]:
+    """Return the next records, enough for a reply: a page of the client may have a single one."""
+    gathered = []
+    size = 0
+    async for page in pages:
+        for record in map(encode_record, page):
+            if keys_only:
+                record.ClearField("value")
+                record.ClearField("siblings")
+            gathered.append(record)
+            size += record.ByteSize()
+        if size >= PART_BYTES // 2:
+            break
+    return gathered
 
 
 async def history(call: Call, request: pb.HistoryRequest) -> AsyncGenerator[pb.HistoryReply]:
