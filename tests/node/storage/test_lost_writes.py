@@ -60,7 +60,7 @@ def missing(cluster, written):
     found = []
     for machine in cluster._cluster.machines.values():
         states = [each.state for each in machine.node.replicas.leader_partitions()]
-        found.append({key: value for key, value in written.items() if not any(each.read(key) for each in states)})
+        found.append({key: value for key, value in written.items() if not any(each.rows.read(key) for each in states)})
     assert all(each == found[0] for each in found)
     return found[0]
 
