@@ -11,7 +11,11 @@ def is_mixed(run):
 
 
 def test_the_replicas_of_a_run_apply_puts_in_both_ways():
-    run = next(filter(is_mixed, (SimulationRun(config_of(seed, "leader")) for seed in range(100))))
+    for seed in range(100):
+        run = SimulationRun(config_of(seed, "leader"))
+        if is_mixed(run):
+            break
+        run.testbed.close()
     assert run.execute(0, ending=False).valid
     nodes = [machine.node for machine in run.cluster.machines.values()]
     states = [group.state for node in nodes for group in node.replicas.raft_groups()]
