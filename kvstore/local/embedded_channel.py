@@ -13,7 +13,7 @@ from kvstore.wire.client_messages import decode_request, put_reply
 
 
 class _Exchange:
-    """One call, and who gets its answer."""
+    """One call, and the receiver of its answer."""
 
     def __init__(self, call_id: int) -> None:
         self.call_id = call_id

@@ -18,9 +18,12 @@ from kvstore.core.errors import (
     ValueTooLarge,
 )
 from kvstore.local.embedded import Database
+from kvstore.local.embedded_channel import EmbeddedChannel
 from kvstore.local.process import wait_until
+from kvstore.node.requests.messages import Failure
 from kvstore.server.runtime import NodeRuntime
 from kvstore.server.storage.journal import Journal
+from kvstore.wire.client_messages import encode_failure
 from tests.support.client.direct_calls import until_direct
 
 
@@ -75,6 +78,20 @@ def test_a_late_answer_reaches_the_dispatcher(db, disk, monkeypatch, sync_s):
     monkeypatch.setattr("kvstore.local.embedded_channel.WAIT_S", 0)
     disk.before = lambda: time.sleep(sync_s)
     assert [db.increment("key") for _ in range(5)] == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.detects("direct-calls-keep-their-id")
+def test_an_attempt_with_an_unknown_outcome_is_repeated_with_its_operation_id(db, monkeypatch):
+    def with_doubt(channel, request):
+        reply = exchange(channel, request)
+        reply.replies[0].failure.CopyFrom(encode_failure(Failure.of(OutcomeUnknown("the answer was lost"))))
+        return reply
+
+    exchange = EmbeddedChannel.exchange
+    monkeypatch.setattr(EmbeddedChannel, "exchange", with_doubt)
+    monkeypatch.setattr("kvstore.local.embedded_channel.WAIT_S", 30)
+    assert db.increment("key") == 1
+    assert db.write("key", b"value").receipt.repeated
 
 
 def test_invalid_puts(db: Database) -> None:

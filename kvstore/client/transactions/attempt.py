@@ -288,12 +288,13 @@ class Attempt:
         while (is_first := not (self.started if locks else self.as_of)) and self._waiting_reads is not None:
             self._waiting_reads.append(turn := runtime.loop.create_future())
             await turn
-        if is_first:
-            self._waiting_reads, sent_at = [], runtime.clock()
         known, weight = runtime.latest_stamp, len(key) + OPERATION_BYTES + route.value_bytes
         if self.expires_at < deadline:
             deadline = self.expires_at
         try:
+            if is_first:  # inside the `try`, because Ctrl-C may interrupt a direct call anywhere
+                self._waiting_reads = []
+                sent_at = runtime.clock()
             row: Any
             if locks:
                 await self.acquire_capacity(route, weight, deadline)

@@ -141,7 +141,6 @@ def test_a_late_reply_is_read_by_the_loop_and_the_request_is_not_repeated(client
     assert_nothing_is_pending(client)
 
 
-@pytest.mark.detects("direct-calls-keep-their-id")
 def test_a_write_whose_reply_is_lost_is_executed_once(client, db, monkeypatch):
     sockets = in_next_wait(monkeypatch, lose_reply)
     assert db.increment("key") == 1 and sockets
