@@ -18,7 +18,7 @@ def flip(cluster: SteppedCluster, name: NodeId, group: GroupId, table: bytes, en
     """Flip a bit in a row whose key ends so; its key in the engine."""
     host = cluster.nodes[name].replicas.get(group)
     assert host is not None
-    data = host.data if isinstance(host, LeaderPartition) else host.group_metadata.data_id
+    data = host.data_id if isinstance(host, LeaderPartition) else host.group_metadata.data_id
     rows = [row for row in cluster.engines[name].scan(*table_range(table, data)) if row[0].endswith(end)]
     key, row = rows[0]
     batch = DiskBatch()
