@@ -7,7 +7,6 @@ from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
 from kvstore.node.config import StorageConfig
 from kvstore.node.effects import Persisted
 from kvstore.node.requests.messages import AdminResult, DropKeyspaceRequest, Failure, Scrubbed, ScrubRequest
-from kvstore.node.storage import scrubber
 from kvstore.node.storage.scrubber import ScrubStatus
 from kvstore.storage.keys import META, OUTCOME, VALUE
 from kvstore.testing import SimCluster
@@ -157,7 +156,9 @@ def test_passes_run_periodically() -> None:
 
 def test_passes_that_restarts_interrupt_begin_at_different_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
     first, read = set(), []
-    monkeypatch.setattr(scrubber, "data_of", lambda groups, partition: read.append(partition))
+    monkeypatch.setattr(
+        "kvstore.node.replicas.registry.Replicas.data_id_of", lambda _, partition: read.append(partition)
+    )
     with SimCluster(1, settings={"storage": {"scrub_interval_s": 2}}) as cluster:
         cluster.client().list_keyspaces()
         for _ in range(8):
