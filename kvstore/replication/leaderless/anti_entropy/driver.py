@@ -121,10 +121,11 @@ class AntiEntropyDriver:
         """Return when to call `tick`."""
         if self._scheduler is None or not self._counted.is_complete:
             return Millis(now + BUILD_INTERVAL_MS)
-        ends = [each.deadline for each in self._repairs.values()]
-        if self._scheduler.wake_at is not None:
-            ends.append(self._scheduler.wake_at)
-        return min(ends, default=None)
+        earliest = self._scheduler.wake_at
+        for repair in self._repairs.values():
+            if earliest is None or repair.deadline < earliest:
+                earliest = repair.deadline
+        return earliest
 
     def tick(self, replica: "LeaderlessReplica", now: Instant, out: Effects) -> None:
         """Add more records to the tree, and continue the exchange."""
