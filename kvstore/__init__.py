@@ -13,12 +13,13 @@
 Layers of the codebase. A package imports only itself and packages of lower layers: never another package of its own
 layer, never a higher layer. Layers 0 to 3 and `kvstore.sim` do no I/O: they import no asyncio, sockets, threads,
 clocks, random numbers, grpc or lmdb. I/O is done behind four interfaces: `kvstore/storage/lmdb_engine/`,
-`kvstore/tls/`, `kvstore/server/` and `kvstore/client/`. Within layer 5, `kvstore.gateway` is above `kvstore.local`.
+`kvstore/tls/`, `kvstore/server/` and `kvstore/client/`. Within layer 5, `kvstore.local` is below the others.
 Those that do I/O find the differences between operating systems in `kvstore.system`, which imports only layer 0.
 
     7  chaos · bench · cluster                          fault-injection tests · benchmarks · scripts, example clusters
     6  kvstore.cli · kvstore.testing                    command line and shell · test support for applications
     5  kvstore.local · kvstore.gateway                  real nodes on this machine · Redis protocol, HTTP API, page
+       kvstore.deploy                                   installation on real hosts
     4  kvstore.server · kvstore.client · kvstore.sim    node process: asyncio, gRPC · client · simulated cluster
     3  kvstore.node · kvstore.wire · kvstore.tls        a whole node without I/O · encoding of messages · certificates
     2  kvstore.replication.raft · .multileader · .leaderless · kvstore.txn      protocols, independent of each other

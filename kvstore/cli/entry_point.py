@@ -53,6 +53,7 @@ COMMAND_MODULES = (
     "verbs.alter",
     "verbs.users",
     "verbs.roles",
+    "verbs.deploy",
     "verbs.nodes",
     "verbs.cert",
     "verbs.local",

@@ -118,7 +118,7 @@ The shell (kvstore, or kvstore shell)
 # ── help ─────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 Paint = Callable[[str, str], str]
-SECTIONS = ("data", "inspection and repair", "keyspaces", "users and rights", "nodes", "shell", "general")
+SECTIONS = ("data", "inspection and repair", "keyspaces", "users and rights", "deployment", "nodes", "shell", "general")
 NAME_COLUMNS = 12
 CALL_COLUMNS = 28
 OPTION_COLUMNS = 26

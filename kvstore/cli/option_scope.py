@@ -46,6 +46,7 @@ _COMMANDS: tuple[tuple[Scope, tuple[str, ...]], ...] = (
     (CLUSTER, ("commit", "rollback", "use", "\\d", "\\cl")),
     (CLUSTER | CONNECTING, ("\\c", "\\login")),
     (DISPLAY, ("local up", "local ls", "local rm")),
+    (DISPLAY, ("cluster init", "cluster install", "cluster add-host", "cluster renew")),
 )
 SCOPES = {name: scope for scope, names in _COMMANDS for name in names}
 """The options that have an effect, by command or group of commands. A command without an entry uses no cluster."""

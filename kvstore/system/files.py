@@ -65,6 +65,17 @@ def create_file(file: Path, content: bytes, mode: int) -> None:
         fsync(opened.fileno())
 
 
+def replace_file(file: Path, content: bytes, mode: int, owner: tuple[int, int] | None = None) -> None:
+    """Create or replace a file atomically and durably. `owner` is a user and a group."""
+    with tempfile.TemporaryDirectory(dir=file.parent, prefix=".") as private:
+        new = Path(private, file.name)
+        create_file(new, content, mode)
+        if owner is not None:
+            os.chown(new, *owner)
+        new.replace(file)
+    fsync_folder(file.parent)
+
+
 def copy_permissions(source: Path, target: Path) -> None:
     """Give a file the owner, group and mode of the one that it will replace, so that a service can still use it."""
     facts = source.stat()

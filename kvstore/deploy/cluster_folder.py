@@ -1,0 +1,125 @@
+"""The folder that `kvstore cluster init` writes. Only its owner can read it. Failures raise ConfigError or OSError.
+
+admin/    the CA with its key, the password of root, and a copy of the profile; it belongs on no host
+NODE/     one for each host (`host_folder.py`)
+"""
+
+import os
+import secrets
+import shutil
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from kvstore.core.errors import ConfigError
+from kvstore.deploy.host_folder import (
+    CA_FILE,
+    CERTIFICATE_FILE,
+    CONFIG_FILE,
+    PASSWORD_FILE,
+    UNIT_FILE,
+    HostFolder,
+    config_text,
+    member_for,
+)
+from kvstore.deploy.profile import add_profile, profile_text
+from kvstore.node.config import ClusterConfig, MemberConfig
+from kvstore.node.config.schema import split_address
+from kvstore.server.tls.node_certificates import NodeCertificates
+from kvstore.system.files import create_file, replace_file
+from kvstore.tls.authority import KeyPair, make_node_certificate, read_hosts
+from kvstore.tls.certificate_folder import AUTHORITY, read_authority, write_pairs
+
+ADMIN_FOLDER: Final = "admin"
+PROFILE_FILE: Final = "profile.toml"
+CERTIFICATE_DAYS: Final = 365
+
+
+class ClusterFolder:
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.admin = path / ADMIN_FOLDER
+
+    def create(
+        self, name: str, hosts: Sequence[str], *, port: int, shared_hosts: Sequence[str], authority: KeyPair
+    ) -> None:
+        """Write the folder and the administrator's profile, or nothing."""
+        founders: list[MemberConfig] = []
+        for host in hosts:
+            founders.append(member_for(host, port, {ADMIN_FOLDER, *(founder.id for founder in founders)}))
+        cluster = ClusterConfig(id=name, nodes=tuple(founders))
+        password = f"{secrets.token_urlsafe()}\n".encode()
+        profile = profile_text(name, [founder.client for founder in founders], self.admin)
+        with _new_folder(self.path), _new_folder(self.admin):
+            write_pairs(self.admin, {AUTHORITY: authority})
+            create_file(self.admin / PASSWORD_FILE, password, 0o600)
+            create_file(self.admin / PROFILE_FILE, profile.encode(), 0o644)
+            for founder in founders:
+                folder = self._write_host(founder, cluster, shared_hosts)
+                create_file(folder.path / PASSWORD_FILE, password, 0o600)
+            add_profile(name, profile)
+
+    def hosts(self, names: Sequence[str] = ()) -> list[HostFolder]:
+        """Return the folders of these nodes or hosts, or all. Founders come first, as the others need them to start."""
+        folders = [HostFolder(file.parent) for file in sorted(self.path.glob(f"*/{CONFIG_FILE}"))]
+        if not folders:
+            raise ConfigError(f"{self.path} is no folder that `kvstore cluster init` has written: give the path of one")
+        for name in names:
+            if not any(name in (folder.member.id, folder.host) for folder in folders):
+                raise ConfigError(f"{self.path} has no host {name!r}: `kvstore cluster add-host` adds one")
+        chosen = [folder for folder in folders if not names or folder.member.id in names or folder.host in names]
+        return sorted(chosen, key=lambda folder: not folder.is_founder)
+
+    def add_host(self, host: str) -> HostFolder:
+        """Write the folder of a node that joins the others."""
+        others = self.hosts()
+        model = others[0]
+        member = member_for(host, model.port, {ADMIN_FOLDER, *(other.member.id for other in others)})
+        addresses = tuple(other.member.client for other in others)
+        if member.client in addresses:
+            raise ConfigError(f"{host!r}: the host is in use in this cluster")
+        cluster = ClusterConfig(id=model.config.cluster.id, nodes=(member,), join=addresses)
+        shared_hosts = [name for name in read_hosts(model.path / CERTIFICATE_FILE) if name != model.host]
+        return self._write_host(member, cluster, shared_hosts)
+
+    def renew(self, further_hosts: Sequence[str]) -> None:
+        """Give every host a new key, a certificate with the names of the former one, and the present CA file."""
+        authority = read_authority(self.admin)
+        pairs = {}
+        for folder in self.hosts():
+            hosts = [folder.host, *read_hosts(folder.path / CERTIFICATE_FILE), *further_hosts]
+            pairs[folder.path] = make_node_certificate(authority, folder.member.id, hosts, CERTIFICATE_DAYS)
+        for path, pair in pairs.items():
+            self._write_certificates(path, pair)
+
+    def _write_host(self, member: MemberConfig, cluster: ClusterConfig, shared_hosts: Sequence[str]) -> HostFolder:
+        authority = read_authority(self.admin)
+        host, _ = split_address(member.client)
+        hosts = [host, *shared_hosts, *authority.loopback_hosts]
+        path = self.path / member.id
+        with _new_folder(path):
+            self._write_certificates(path, make_node_certificate(authority, member.id, hosts, CERTIFICATE_DAYS))
+            create_file(path / UNIT_FILE, Path(__file__).with_name(UNIT_FILE).read_bytes(), 0o644)
+            create_file(path / CONFIG_FILE, config_text(member, cluster, shared_hosts).encode(), 0o644)
+            folder = HostFolder(path)
+            if problem := NodeCertificates.load(folder.config).grpc_problem:  # the CA may be a company's
+                raise ConfigError(problem)
+        return folder
+
+    def _write_certificates(self, path: Path, pair: KeyPair) -> None:
+        replace_file(path / CA_FILE, (self.admin / CA_FILE).read_bytes(), 0o644)
+        write_pairs(path, {Path(CERTIFICATE_FILE).stem: pair}, replace=True)
+
+
+@contextmanager
+def _new_folder(path: Path) -> Iterator[None]:
+    """Create a private folder, and remove it again if the block fails."""
+    if os.path.lexists(path):
+        raise ConfigError(f"{path} exists, and nothing was written")
+    path.mkdir(0o700, parents=True)
+    try:
+        yield
+    except BaseException:
+        shutil.rmtree(path)
+        raise

@@ -1,0 +1,38 @@
+"""The administrator's profile in the client's configuration file, by which `kvstore -c NAME` finds the cluster."""
+
+import tomllib
+from collections.abc import Sequence
+from pathlib import Path
+from urllib.parse import quote
+
+from kvstore.client.config import config_path, read_config_file
+from kvstore.core.errors import ConfigError
+from kvstore.deploy.host_folder import CA_FILE, PASSWORD_FILE, toml_value
+
+
+def profile_text(name: str, addresses: Sequence[str], admin: Path) -> str:
+    admin = admin.resolve()
+    url = f"kvs://{','.join(addresses)}/?ca={quote(str(admin / CA_FILE))}"
+    return f"""\
+[profiles.{toml_value(name)}]
+url = {toml_value(url)}
+user = "root"
+password_file = {toml_value(str(admin / PASSWORD_FILE))}
+"""
+
+
+def add_profile(name: str, text: str) -> None:
+    """Append the profile to the file, whose other content stays as it is. Raises ConfigError or OSError."""
+    file = config_path()
+    if name in read_config_file(file).profiles:
+        raise ConfigError(f"{file} has a profile {name} already: choose another name, or remove the profile")
+    if file.exists():
+        text = f"\n{text}"
+        try:
+            tomllib.loads(file.read_text(encoding="utf-8-sig") + text)
+        except tomllib.TOMLDecodeError:
+            raise ConfigError(f"{file} cannot be extended: write its profiles as tables, [profiles.NAME]") from None
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.touch(0o600)
+    with file.open("a", encoding="utf-8") as opened:
+        opened.write(text)

@@ -1,0 +1,52 @@
+"""Packs the running kvstore as a wheel, so that hosts get the same version without access to its repository.
+
+A package index cannot provide it: the name `kvstore` there belongs to another project.
+"""
+
+import csv
+import hashlib
+import io
+import zipfile
+from base64 import urlsafe_b64encode
+from importlib.metadata import distribution
+from pathlib import Path
+from typing import Final
+
+PACKAGES: Final = ("kvstore", "chaos")
+TAG: Final = "py3-none-any"
+
+
+def write_wheel(folder: Path) -> Path:
+    """Return the new file. Raises OSError."""
+    installed = distribution("kvstore")
+    name = f"kvstore-{installed.version}"
+    files = _package_files()
+    for file in ("METADATA", "entry_points.txt", "licenses/LICENSE"):
+        files[f"{name}.dist-info/{file}"] = (installed.read_text(file) or "").encode()
+    files[f"{name}.dist-info/WHEEL"] = f"Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: {TAG}\n".encode()
+    record = f"{name}.dist-info/RECORD"
+    files[record] = _record_of(files) + f"{record},,\n".encode()
+    wheel = folder / f"{name}-{TAG}.whl"
+    with zipfile.ZipFile(wheel, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive:
+        for path, content in files.items():
+            archive.writestr(path, content)
+    return wheel
+
+
+def _package_files() -> dict[str, bytes]:
+    root = Path(__file__).parents[2]
+    return {
+        file.relative_to(root).as_posix(): file.read_bytes()
+        for package in PACKAGES
+        for file in sorted((root / package).rglob("*"))
+        if file.is_file() and "__pycache__" not in file.parts
+    }
+
+
+def _record_of(files: dict[str, bytes]) -> bytes:
+    text = io.StringIO()
+    rows = csv.writer(text, lineterminator="\n")
+    for path, content in files.items():
+        digest = urlsafe_b64encode(hashlib.sha256(content).digest()).decode().rstrip("=")
+        rows.writerow([path, f"sha256={digest}", len(content)])
+    return text.getvalue().encode()
