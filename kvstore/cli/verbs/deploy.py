@@ -254,8 +254,8 @@ _COMMANDS = (
             Option("ca_key", kind=ArgumentType.FILE, metavar="FILE", help="the key of that CA"),
         ),
         examples=(Example("cluster init shop db1 db2 db3 --host lb.example.com"),),
-        about="Each host gets a folder with its configuration, certificates and systemd unit. The folder admin has the\n"
-        "CA and the password of root. Nothing is overwritten, and no host is contacted.",
+        about="Each host gets a folder with its configuration, certificates and systemd unit. The folder admin has\n"
+        "the CA and the password of root. Nothing is overwritten, and no host is contacted.",
     ),
     CliCommand(
         ("cluster", "install"),
@@ -298,8 +298,8 @@ _COMMANDS = (
         arguments=(replace(_FOLDER, help="the folder of this host from `cluster init`"),),
         options=(Option("no_start", kind=ArgumentType.FLAG, help="only install the files"),),
         examples=(Example("node install db1"),),
-        about="As root it creates the account kvstore, /etc/kvstore, /var/lib/kvstore and a systemd service. For other\n"
-        "users all files go to ~/kvstore-node. Without root or systemd, the node runs as a background process.",
+        about="As root it creates the account kvstore, /etc/kvstore, /var/lib/kvstore and a systemd service.\n"
+        "Other users get ~/kvstore-node. Without root or systemd, the node runs as a background process.",
     ),
     CliCommand(("node", "start"), "start the installed node, unless it runs", start, SECTION),
     CliCommand(("node", "stop"), "stop the installed node", stop, SECTION),

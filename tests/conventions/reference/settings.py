@@ -11,7 +11,7 @@ from tests.conventions.reference.markdown import inline, prose
 from tests.conventions.reference.source import fields_of
 
 INTRODUCTION = """\
-A node reads these settings from its TOML file when it starts. [Deploy](../operate/deploy.md) has a complete file.
+A node reads these settings from its TOML file when it starts. [Deploy](../operate/deploy.md) generates such files.
 The settings of a keyspace are options of [`keyspace create`](commands.md#kvstore-keyspace-create).
 
 ```bash

@@ -1,0 +1,92 @@
+"""`cluster init`, `add-host` and `renew`, and the profile. No host is contacted."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from kvstore.client.config import config_path, configured_target
+from kvstore.deploy.host_folder import HostFolder
+from kvstore.server.tls.node_certificates import NodeCertificates
+from tests.support.certificate_files import CompanyPki
+from tests.support.cli.fake_client import CommandLine
+
+
+@pytest.fixture
+def cluster(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    return lambda line, *words: CommandLine(unreachable=True)("cluster", *line.split(), *words)
+
+
+def files():
+    return {file: file.read_bytes() for file in Path().rglob("*") if file.is_file()}
+
+
+def certificates(node):
+    return NodeCertificates.load(HostFolder(Path("shop", node)).config)
+
+
+def test_secrets_are_private_and_never_overwritten(cluster):
+    assert "kvstore cluster install shop" in cluster("init shop db.a.example db.b.example=b fd00::3").text
+    assert {folder.name for folder in Path("shop").iterdir()} == {"admin", "db", "db.b.example", "fd00__3"}
+    written = files()
+    secrets = [file for file in written if file.suffix == ".key" or file.name == "root-password"]
+    assert [file.stat().st_mode & 0o777 for file in secrets] == [0o600] * 8
+    assert "exists" in cluster("init shop db1").err
+    assert "has a profile shop" in cluster("init shop db1 --dir other").err
+    assert "in use" in cluster("add-host shop db.a.example").err
+    assert "has no host" in cluster("install shop db9").err
+    assert files() == written
+
+
+@pytest.mark.parametrize(
+    "words", ["shop a a", "shop admin", "shop me@a", "shop a:1", "shop a --host b:1", "../x a", "shop a --port 65500"]
+)
+def test_mistakes_write_nothing(cluster, words):
+    assert cluster(f"init {words}").code == 2
+    assert list(Path().iterdir()) == []
+
+
+def test_the_profile_is_selected_by_name_and_leaves_others_alone(cluster):
+    config_path().parent.mkdir()
+    config_path().write_bytes(b'\xef\xbb\xbfprofile = "work"\r\n[profiles.work]\r\nurl = "kv://w"\r\nkeyspace = "k"')
+    folder = Path('my "ü" & 100%+#@').absolute()
+    cluster("init shop.eu db1 --dir", str(folder))
+    shop = configured_target("shop.eu")
+    assert str(shop) == "kvs://db1:7401/"
+    assert shop.tls.ca == str(folder / "admin/ca.pem")
+    assert shop.credentials.password_file == str(folder / "admin/root-password")
+    assert str(configured_target()) == "kv://w:7401/k"
+    assert not configured_target("kvs://other").credentials.has_secret
+
+
+def test_added_and_renewed_hosts_keep_shared_names(cluster):
+    cluster("init shop db1 --host lb.example")
+    assert "began alone" in cluster("add-host shop db2").err
+    before = files()
+    cluster("renew shop --host new.example")
+    assert sorted(file.name for file, _ in files().items() - before.items()) == ["node.key"] * 2 + ["node.pem"] * 2
+    names = {name for kind, name in certificates("db2").verify_own()["subjectAltName"] if kind == "DNS"}
+    assert names == {"db2", "lb.example", "new.example", "localhost"}
+
+
+def test_an_intermediate_signs_the_names_that_it_may(cluster, tmp_path):
+    pki = CompanyPki(tmp_path, constraints="nameConstraints=critical,permitted;DNS:corp.example")
+    options = ["--ca", pki.bundle("company.pem", "cluster.pem"), "--ca-key", "cluster.key"]
+    assert "permitted subtree" in cluster("init shop db1.other.example", *options).err
+    assert cluster("init shop db1.corp.example", *options).code == 0
+    assert certificates("db1").authorities == Path("cluster.pem").read_text()
+
+
+def test_the_authority_is_replaced_in_three_steps(cluster):
+    cluster("init shop db1")
+    cluster("init new db1")
+    ca = Path("shop/admin/ca.pem")
+    ca.write_text(ca.read_text() + Path("new/admin/ca.pem").read_text())
+    for next_file in ("ca.key", "ca.pem"):
+        cluster("renew shop")
+        assert certificates("db1").authorities.count("BEGIN") == 2
+        shutil.copy(f"new/admin/{next_file}", "shop/admin")
+    cluster("renew shop")
+    assert certificates("db1").authorities == Path("new/admin/ca.pem").read_text()

@@ -1,0 +1,48 @@
+"""Runs the commands of "Deploy three machines" as a user without root.
+
+All hosts are addresses of loopback in one private network, and a stand-in for ssh gives each its own home folder.
+kvstore is installed there already, because pip would need a package index; test_installation.py installs the wheel.
+"""
+
+import shlex
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.cluster.examples import ExampleRunner, examples_of
+from tests.support.private_system import run_in_private_system
+
+PAGE = Path(__file__).parents[2] / "docs/operate/deploy.md"
+SSH = """#!/bin/sh
+export HOME="$HOME/hosts/$3"
+cd "$HOME" && exec sh -c "$4"
+"""
+AFTERWARDS = """
+cmp shop/db4/node.pem hosts/db4/kvstore-node/node.pem
+ssh -T -- db1 'kvstore node restart'
+kvstore -c shop cluster members -o json
+"""
+
+
+@pytest.mark.cluster
+@pytest.mark.timeout(600)
+def test_the_page_sets_up_four_hosts(tmp_path):
+    shell = ExampleRunner(tmp_path)
+    (tmp_path / "bin/ssh").write_text(SSH)
+    (tmp_path / "bin/ssh").chmod(0o700)
+    steps = PAGE.read_text(encoding="utf-8").partition("## 2.")[2].partition("## Change a setting")[0]
+    script = ""
+    for block in examples_of(steps.replace(" --sudo", "")):
+        script += block.text if block.language == "bash" else f"{shlex.join([sys.executable, '-Pc', block.text])}\n"
+    for number in range(1, 5):
+        script = script.replace(f"db{number}", f"127.0.1.{number}")
+        programs = tmp_path / f"hosts/127.0.1.{number}/kvstore-node/venv/bin"
+        programs.mkdir(parents=True)
+        (programs / "kvstore").symlink_to(tmp_path / "bin/kvstore")
+    script += AFTERWARDS.replace("db", "127.0.1.")
+    user = ["unshare", "--map-user=12000", "--map-group=12000", "bash", "-ec", script]
+    output = run_in_private_system(shell, shlex.join(user))
+    assert "OK  ready: 127.0.1.1, 127.0.1.2, 127.0.1.3" in output
+    assert "b'hello'" in output
+    assert "127.0.1.4" in output.rpartition("the node has started")[2]
