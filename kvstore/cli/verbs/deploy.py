@@ -196,7 +196,7 @@ def install_node(context: Context, parsed: Parsed) -> CliResult:
     context.note(installed)
     result = start(context, parsed)
     if not layout.has_systemd:
-        result.notes.append("it is no systemd service: after a reboot or a crash it needs `kvstore node start`")
+        result.notes.append("systemd does not manage this node: after a reboot or a crash, run `kvstore node start`")
     return result
 
 
@@ -231,7 +231,7 @@ def restart(context: Context, parsed: Parsed) -> CliResult:
 _FOLDER = Argument("dir", ArgumentType.FOLDER, "DIR", help="the folder that `cluster init` has written")
 _SHARED_HOST = Option("host", metavar="HOST", many=True, help="a further name of every node, such as a load balancer")
 _INSTALL = Option("install", kind=ArgumentType.FLAG, help="also install the files, as `cluster install` does")
-_WAIT = Option("wait", kind=ArgumentType.DURATION, default="60s", help="time for the nodes to become ready")
+_WAIT = Option("wait", kind=ArgumentType.DURATION, default=60, help="seconds for the nodes to become ready")
 _SSH_OPTIONS = (
     Option("sudo", kind=ArgumentType.FLAG, help="install a system service, instead of a node of the login user"),
     Option("python", metavar="PROGRAM", default="python3", help="Python 3.11 or later on the hosts"),
