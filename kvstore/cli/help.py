@@ -236,7 +236,7 @@ def _section_entries(registry: Registry, where: Availability, section: str) -> I
             continue
         seen.add(head)
         if head in groups and len(command.path) > 1:
-            yield head, " | ".join(member.path[1] for member in groups[head])
+            yield head, " | ".join(member.path[1] for member in groups[head] if member.section == section)
         else:
             yield command.call if where is Availability.SHELL else head, command.summary
 

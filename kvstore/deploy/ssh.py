@@ -7,7 +7,7 @@ import shlex
 import subprocess
 import tarfile
 from dataclasses import dataclass
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Final
 
 from kvstore.deploy.host_folder import HostFolder
@@ -28,7 +28,7 @@ class SshInstaller:
 
         Copying needs standard input, and so does a password prompt of sudo. They therefore get a connection each.
         """
-        copy = f"/tmp/kvstore-{secrets.token_hex(8)}"
+        copy = PurePosixPath("/tmp", f"kvstore-{secrets.token_hex(8)}")  # root may be unable to read a home on NFS
         unpack = f"mkdir -m 700 {copy} && tar -xmof - -C {copy}"
         if subprocess.run(_ssh(folder.host, unpack), input=self._archive(folder), stdout=_STDERR).returncode:
             return False
