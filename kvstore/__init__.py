@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from kvstore.client.aio.transaction import AsyncTransaction as AsyncTransaction
     from kvstore.client.backup.catalog import list_backups as list_backups
     from kvstore.client.backup.catalog import verify_backups as verify_backups
+    from kvstore.client.backup.prune import prune_backups as prune_backups
     from kvstore.client.deadlines import timeout as timeout
     from kvstore.client.discovery import discover as discover
     from kvstore.client.key_replicas import KeyReplicas as KeyReplicas
@@ -124,6 +125,7 @@ _DEFINED_IN = {
     "connect": "kvstore.client.sync.client",
     "discover": "kvstore.client.discovery",
     "list_backups": "kvstore.client.backup.catalog",
+    "prune_backups": "kvstore.client.backup.prune",
     "verify_backups": "kvstore.client.backup.catalog",
     "merge_function": "kvstore.core.merge_functions.functions",
     "timeout": "kvstore.client.deadlines",

@@ -116,6 +116,22 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} differs from its peers by {{ $value | humanizeDuration }}"
           action: Check the time synchronization of this machine.
+      - alert: KvstoreBackupFails
+        expr: max without (instance) (kvstore_backup_failures) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The scheduled backup has failed {{ $value }} times in a row, last with {{ $labels.reason }}"
+          action: Run `kvstore backup schedule`, which shows the node and the cause.
+      - alert: KvstoreBackupOverdue
+        expr: >-
+          time() - max without (instance) (kvstore_backup_last_success_timestamp_seconds)
+          and min without (instance) (kvstore_backup_overdue) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The scheduled backup is overdue. Last success: {{ if gt $value 1e9 }}never{{ else }}{{ $value | humanizeDuration }} ago{{ end }}"
+          action: Run `kvstore status`, which shows the cause.
       - alert: KvstoreCertificateExpires
         expr: kvstore_tls_expiry_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}

@@ -49,6 +49,7 @@ COMMAND_MODULES = (
     "verbs.recover",
     "verbs.maintenance",
     "verbs.backup",
+    "verbs.backup_schedule",
     "verbs.keyspaces",
     "verbs.alter",
     "verbs.users",

@@ -43,6 +43,7 @@ _COMMANDS: tuple[tuple[Scope, tuple[str, ...]], ...] = (
     (CLUSTER | {"keyspace"}, ("keyspace describe", "explain", "cluster move")),
     (CLUSTER | {"key_format"}, ("grant", "revoke", "role list", "whoami")),
     (CLUSTER, ("status", "top", "cluster", "keyspace", "auth", "user", "token", "role", "local")),
+    (CLUSTER, ("backup schedule",)),
     (CLUSTER, ("commit", "rollback", "use", "\\d", "\\cl")),
     (CLUSTER | CONNECTING, ("\\c", "\\login")),
     (DISPLAY, ("local up", "local ls", "local rm")),

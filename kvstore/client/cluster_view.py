@@ -132,6 +132,8 @@ class ClusterView:
     """Each keyspace with a quota: its name, the largest size that a node has measured, and the quota."""
     lacking_replicas: int = 0
     """Number of partitions with fewer living replicas than their keyspace is to have."""
+    backups: Mapping[str, Any] | None = None
+    """The backup schedule, as in the report of the node that has read it last."""
 
     @property
     def members(self) -> int:
@@ -146,6 +148,7 @@ class ClusterView:
             [TWO_NODES] * (self.members == 2)
             + [lacking] * bool(self.lacking_replicas)
             + list(self.node_warnings)
+            + ([self.backups["warning"]] if self.backups and self.backups["warning"] else [])
             + [
                 f"{name} uses {used / quota:.0%} of its quota" + ": only deletes are accepted" * (used >= quota)
                 for name, used, quota in self.quotas
@@ -195,6 +198,7 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
     nodes = [*(_node(report, committed, answered) for report in reports), *dead]
     moves = [report.get("moves", ()) for report in answered if report["epoch"] == newest["epoch"]]
     quotas = dict(sorted(each for report in answered for each in report.get("quotas", {}).items()))
+    backups = [report["backups"] for report in answered if report.get("backups")]
     return ClusterView(
         cluster=str(newest.get("cluster", "?")),
         healthy=healthy,
@@ -202,6 +206,7 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
         moves=tuple(max(moves, key=lambda each: sum(len(move["waits_for"]) for move in each), default=())),
         quotas=tuple((name, used, quota) for name, (used, quota) in quotas.items()),
         lacking_replicas=int(newest.get("partitions_lacking_replicas", 0)),
+        backups=max(backups, key=lambda each: each["read_ms"], default=None),
         partitions=partitions,
         epoch=int(newest.get("epoch", 0)),
         timeline=int(newest.get("timeline", 0)),

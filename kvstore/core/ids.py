@@ -85,6 +85,11 @@ def timeline_after(timeline: TimelineId) -> TimelineId:
     return TimelineId(timeline & ~0xFF | (timeline & 0xFF) % 0xFF + 1)
 
 
+def origin_of(timeline: int) -> int:
+    """Return the part of a timeline that recoveries do not change."""
+    return timeline >> 8
+
+
 def has_same_origin(timeline: int, other: int) -> bool:
     """Return whether two timelines are of one cluster, before and after any recoveries."""
-    return timeline >> 8 == other >> 8
+    return origin_of(timeline) == origin_of(other)

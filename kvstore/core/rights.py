@@ -16,6 +16,8 @@ from kvstore.core.text_format import quoted
 
 CLUSTER: Final = ""
 """In the place of a keyspace: the cluster with all its keyspaces."""
+BACKUP_SCHEDULE: Final = "kvstore-backup-schedule"
+"""The keyspace of the backup schedule. Changing it needs `admin` on the cluster, as it says where all data is sent."""
 KeyRange = tuple[bytes, bytes]
 """From a key to before another one; an empty end means no end."""
 
@@ -54,6 +56,8 @@ class Rights:
 
     def ranges(self, right: Right, keyspace: str) -> tuple[KeyRange, ...]:
         """Return the allowed keys of a keyspace, as ranges that are sorted and do not touch."""
+        if keyspace == BACKUP_SCHEDULE and right != Right.READ:
+            return self._ranges.get((Right.ADMIN, CLUSTER), ())
         return self._ranges.get((right, CLUSTER)) or self._ranges.get((right, keyspace), ())
 
     def allows(self, right: Right, keyspace: str = CLUSTER, prefix: bytes = b"") -> bool:

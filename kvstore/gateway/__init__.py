@@ -10,6 +10,7 @@ retries, transactions and watches from the client, and the node checks its right
     http/           the HTTP API
     grpc_services/  the gRPC calls for programs in other languages
     page/           the page for browsers
+    backups/        scheduled backups, which also use a client inside the node
 """
 
 import signal

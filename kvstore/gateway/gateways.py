@@ -2,6 +2,7 @@
 
 import grpc
 
+from kvstore.gateway.backups.scheduler import BackupScheduler
 from kvstore.gateway.clients import LocalClients
 from kvstore.gateway.grpc_services.dispatch import GrpcServices
 from kvstore.gateway.http.api import HttpApi
@@ -19,6 +20,7 @@ class Gateways:
         self._listen = listen
         self._http = http
         self.clients = LocalClients(runtime)
+        self._backups = BackupScheduler(runtime, self.clients)
         self.redis: RedisServer | None = None
 
     def add_services(self, server: grpc.aio.Server) -> list[str]:
@@ -27,11 +29,13 @@ class Gateways:
     async def open(self) -> None:
         """Open the gateways. Raises ConfigError naming the port that is taken."""
         self._http.gateway = HttpApi(self._runtime, self._http, self.clients).respond
+        self._backups.start()
         if self._listen.redis:
             self.redis = RedisServer(self._runtime, self.clients, self._listen.redis)
             await self.redis.open()
 
     async def close(self) -> None:
+        await self._backups.close()
         if self.redis is not None:
             await self.redis.close()
         await self.clients.close()

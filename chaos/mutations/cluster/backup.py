@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from chaos.mutations.patching import Rule, replace_with, wrap_with
-from kvstore.client.backup import blocks, pages, take
+from kvstore.client.backup import blocks, pages, retention, take
 from kvstore.client.backup.calls import Calls
 from kvstore.client.backup.copiers import LeaderlessCopier, MultileaderCopier
 from kvstore.client.backup.replay import LeaderlessReplay, LeaderReplay, MultileaderReplay
@@ -162,5 +162,20 @@ RULES = (
         "backup-blocks-are-checked",
         "A block of a backup is used only if it has its checksum.",
         replace_with(blocks, "crc32", lambda data: 0),
+    ),
+    Rule(
+        "prune-keeps-ancestors",
+        "A prune keeps the backups that a kept or running one needs.",
+        replace_with(retention, "_possible_parents", lambda backup, backups: []),
+    ),
+    Rule(
+        "prune-keeps-an-intact-backup",
+        "Only a backup whose whole chain is intact replaces older ones.",
+        replace_with(retention, "restorable", lambda backups: {backup.name for backup in backups}),
+    ),
+    Rule(
+        "prune-removes-children-first",
+        "A prune removes a backup before its parent, so that it can be killed at any time.",
+        wrap_with(retention, "removal_order", lambda order: lambda backups, kept: sorted(order(backups, kept))),
     ),
 )

@@ -14,6 +14,7 @@ from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.registry import CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, DoneResult, Shape, TableResult
 from kvstore.cli.verbs.history import parse_instant
+from kvstore.core.errors import KvError
 from kvstore.core.text_format import format_names
 
 if TYPE_CHECKING:
@@ -24,6 +25,8 @@ TARGET = Argument("target", ArgumentType.FOLDER, help="a folder, or a URL such a
 KEYSPACES = Argument(
     "names", ArgumentType.KEYSPACE, "KEYSPACE", many=True, required=False, help="only these keyspaces (default: all)"
 )
+RATE = Option("rate", kind=ArgumentType.SIZE, help="read at most this many bytes of rows per second")
+OUTAGE_PAUSE_S_MAX = 15.0
 COLUMNS = (
     Column("backup"),
     Column("state"),
@@ -73,8 +76,23 @@ def backup(context: Context, parsed: Parsed) -> CliResult:
             context.note(note)
         context.renderer().show(result)
         context.terminal.flush()
-        result = _take(context, parsed, interval_s)
+        result = _take_next(context, parsed, interval_s)
     return result
+
+
+def _take_next(context: Context, parsed: Parsed, follow_s: float) -> DoneResult:
+    """Take the next backup of --follow. After an outage of the target, complete one as soon as possible."""
+    pause_s = 1.0
+    while True:
+        try:
+            return _take(context, parsed, follow_s)
+        except KvError as error:
+            if not error.facts.get("is_outage"):
+                raise
+            context.warn(f"{error}; trying again in {pause_s:.0f} s")
+        time.sleep(pause_s)
+        pause_s = min(OUTAGE_PAUSE_S_MAX, 2 * pause_s)
+        follow_s = min(follow_s, 1.0)
 
 
 def _take(context: Context, parsed: Parsed, follow_s: float) -> DoneResult:
@@ -83,7 +101,8 @@ def _take(context: Context, parsed: Parsed, follow_s: float) -> DoneResult:
         info = context.client.backup(
             str(parsed.word("target")),
             keyspaces=_keyspaces(context, parsed),
-            incremental=parsed.flag("incremental") or "follow" in parsed,
+            incremental=parsed.flag("incremental") or "follow" in parsed or "full_every" in parsed,
+            full_every=parsed.seconds("full_every") or 0,
             follow=follow_s,
             rate=parsed.number("rate") or 0,
             share=(parsed.number("share") or 0) / 100,
@@ -203,7 +222,8 @@ COMMANDS = (
                 kind=ArgumentType.DURATION,
                 help="keep copying all writes, and complete an incremental backup at least this often",
             ),
-            Option("rate", kind=ArgumentType.SIZE, help="read at most this many bytes of rows per second"),
+            Option("full_every", kind=ArgumentType.DURATION, help="begin a new chain when the present one is this old"),
+            RATE,
             Option(
                 "share",
                 kind=ArgumentType.NUMBER,

@@ -27,6 +27,7 @@ from kvstore.cli.spreadsheets import CsvWriter
 from kvstore.cli.verbs.data import UNRESOLVED
 from kvstore.cli.verbs.history import AS_OF, read_view
 from kvstore.core.errors import KvError
+from kvstore.core.rights import BACKUP_SCHEDULE
 from kvstore.system.files import fsync
 
 FORMATS = ("jsonl", "csv", "parquet")
@@ -143,7 +144,8 @@ def _export(context: Context, parsed: Parsed, form: str, done: ExportProgress, r
     names: list[str | None] = [None]
     if parsed.flag("all_keyspaces"):
         may_be_stale = context.settings.consistency == "follower"  # such an export needs no majority
-        names = [info.name for info in context.client.list_keyspaces(latest=not may_be_stale)]
+        keyspaces = context.client.list_keyspaces(latest=not may_be_stale)
+        names = [info.name for info in keyspaces if info.name != BACKUP_SCHEDULE]
     spaces = {name: read_view(context, parsed, name).space(codec=codecs.stored) for name in names}
     if form == "parquet":
         from kvstore.cli.file_formats.parquet import write_parquet

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from kvstore.cli.context import Context
-from kvstore.cli.formats import format_count, format_time_left, iso_time, json_bytes, local_time, size, wall_ms
+from kvstore.cli.formats import format_count, format_time_left, iso_time, json_bytes, local_time, size, span, wall_ms
 from kvstore.cli.lexer import printable
 from kvstore.cli.parameters import Argument, ArgumentType, Option
 from kvstore.cli.plan_view import state_text
@@ -73,6 +73,8 @@ def status(context: Context, parsed: Parsed) -> CliResult:
         blocks += [StyledLine(), offline_leaders_table(view)]
     if view.moves:
         blocks += [StyledLine(), *map(_move_line, view.moves)]
+    if view.backups and view.backups["target"]:
+        blocks += [StyledLine(), _backups_line(view.backups)]
     if view.warnings:
         blocks += [StyledLine(), *(StyledLine(f"  {warning}", "warn") for warning in view.warnings)]
     if view.problems:
@@ -80,6 +82,14 @@ def status(context: Context, parsed: Parsed) -> CliResult:
     return ReportResult(
         blocks=blocks, document=_document(view, parsed.flag("detail")), exit_code=0 if view.healthy else NOT_HEALTHY
     )
+
+
+def _backups_line(backups: Mapping[str, Any]) -> StyledLine:
+    last = "none yet"
+    if backups["last_success_ms"]:
+        last = f"last success {local_time(backups['last_success_ms'])} on {backups['last_node']}"
+    running = f", running on {backups['running_on']}" if backups["running_on"] else ""
+    return StyledLine(f"  backups to {backups['target']} every {span(backups['every_ms'] / 1000)}: {last}{running}")
 
 
 def _move_line(move: Mapping[str, Any]) -> StyledLine:
@@ -160,6 +170,7 @@ def _document(view: ClusterView, detail: bool) -> dict[str, Any]:
         "problems": [{"node": node, "problem": problem} for node, problem in view.problems],
         "warnings": view.warnings,
         "quotas": [{"keyspace": name, "bytes": used, "quota_bytes": quota} for name, used, quota in view.quotas],
+        "backups": view.backups,
         "moves": list(view.moves),
         "nodes": [_node_document(node) for node in view.nodes],
         "offline_leaders": offline_leaders_document(view),

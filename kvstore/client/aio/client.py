@@ -15,7 +15,7 @@ from kvstore.client import codecs
 from kvstore.client.aio.access_admin import AsyncAccessAdmin
 from kvstore.client.aio.cluster_admin import AsyncClusterAdmin
 from kvstore.client.aio.space import AsyncSpace
-from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
+from kvstore.client.backup.results import BackupInfo, BackupSchedule, Location, ProgressCallback, RestoreResult
 from kvstore.client.config import Target, configured_target, parse_url
 from kvstore.client.deadlines import seconds_of
 from kvstore.client.ignored_options import check_acks_apply, report_unmet_settings
@@ -43,6 +43,7 @@ from kvstore.core.errors import InvalidRequest, KvError, UnknownKeyspace
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.mode_names import MODE_ALIASES
+from kvstore.core.rights import BACKUP_SCHEDULE
 from kvstore.core.text_format import format_names
 from kvstore.placement.nodes import NodeInfo
 from kvstore.tls.certificates import ClientCertificates, FilePath
@@ -410,6 +411,7 @@ class AsyncClient(AsyncSpace[bytes]):
         *,
         keyspaces: Sequence[str] = (),
         incremental: bool = False,
+        full_every: float | str = 0,
         follow: float | str = 0,
         rate: int = 0,
         share: float = 0.05,
@@ -427,14 +429,60 @@ class AsyncClient(AsyncSpace[bytes]):
         second at most (0: no limit), and while clients are busy for that `share` of the time. `progress` is called on
         the client's event loop. `timeout` is how long a partition may be unavailable.
 
+        With `full_every`, an incremental backup begins a new chain if the present one is that old, or is broken.
+
         Raises BackupError, Corruption, Unavailable, UnknownKeyspace or NotYetAvailable. The backup is incomplete then.
         """
         from kvstore.client.backup.take import BackupOptions, take_backup
 
         follow_s = seconds_of(follow, "follow") if follow else 0.0
         names = _check_names(keyspaces)
-        options = BackupOptions(names, incremental, follow_s, rate, share, seconds_of(timeout), progress)
+        full_every_s = seconds_of(full_every, "full_every") if full_every else 0.0
+        options = BackupOptions(names, incremental, follow_s, rate, share, seconds_of(timeout), progress, full_every_s)
         return await take_backup(self._runtime, target, options)
+
+    async def schedule_backups(
+        self,
+        target: Location,
+        *,
+        every: float | str,
+        keep: float | str,
+        full_every: float | str | None = None,
+        rate: int = 0,
+        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+    ) -> BackupSchedule:
+        """Let the nodes back up all keyspaces regularly, and prune the target. This replaces an earlier schedule.
+
+            await db.schedule_backups("s3://backups/kv", every="1h", keep="14d")
+
+        `target` is a URL without credentials, or an absolute path on the hosts of the nodes. The first backup there
+        begins within seconds. Backups are incremental, with a full one after `full_every`: by default a seventh of
+        `keep`, or 500 backups. `rate` is as in `backup`. Raises InvalidRequest, PermissionDenied or NotYetAvailable.
+        """
+        from kvstore.client.backup.schedule import set_schedule, settings_of
+
+        settings = settings_of(target, every, keep, full_every, rate)
+        return await set_schedule(self._runtime, settings, self._deadline(timeout))
+
+    async def backup_schedule(self, *, timeout: float | str | None = None) -> BackupSchedule | None:
+        """Return the backup schedule with its last success and failure; None if the cluster has none.
+
+        print(await db.backup_schedule())
+        """
+        from kvstore.client.backup.schedule import read_schedule
+
+        return await read_schedule(self._runtime, self._deadline(timeout))
+
+    async def remove_backup_schedule(self, *, timeout: float | str | None = None) -> bool:
+        """End scheduled backups, also a running one. Returns whether there was a schedule. Its backups remain.
+
+        await db.remove_backup_schedule()
+        """
+        try:
+            await self.drop_keyspace(BACKUP_SCHEDULE, timeout=timeout)
+        except UnknownKeyspace:
+            return False
+        return True
 
     async def restore(
         self,

@@ -23,4 +23,6 @@ log does not reach back that far, it reads the pages again and stores the rows t
     blocks.py     data files                     targets.py    folders and fsspec URLs
     results.py    what the methods return        loaders.py    writes one partition, in each mode
     access.py     users, roles and tokens        batches.py    one call for many partitions
+    prune.py      removes old backups            retention.py  decides which ones
+    markers.py    announces a running backup     schedule.py   sets the schedule, a value of `schedule_state.py`
 """

@@ -3,10 +3,12 @@
 import re
 from collections.abc import Iterator
 from dataclasses import replace
+from datetime import datetime
 from typing import Final, NamedTuple
 
 from kvstore.client.backup.blocks import check_file, read_block
 from kvstore.client.backup.manifest import FILE_NAME, Block, Manifest, PartitionCopy, read_manifest
+from kvstore.client.backup.markers import SUFFIX
 from kvstore.client.backup.results import BackupInfo, BackupProgress, Location, ProgressCallback, format_stamp, time_of
 from kvstore.client.backup.targets import Target, open_target
 from kvstore.core.errors import BackupError, MissingFile
@@ -24,6 +26,18 @@ def name_of(stamp: int, random_bits: int) -> str:
     return f"{re.sub('[-:]', '', format_stamp(stamp))}-{random_bits:04x}"
 
 
+def began_ms_of(name: str) -> int:
+    """Return the time in the name of a backup. Raises BackupError.
+
+    >>> began_ms_of('19700101T000001.500Z-beef')
+    1500
+    """
+    try:
+        return round(datetime.fromisoformat(name.partition("-")[0]).timestamp() * 1000)
+    except ValueError as error:
+        raise BackupError(f"{name} is named like a backup, but has no valid time: move it out of the target") from error
+
+
 class Layer(NamedTuple):
     """A partition in one backup."""
 
@@ -36,8 +50,12 @@ class Catalog:
 
     def __init__(self, target: Target) -> None:
         self.target = target
-        self.names = [name for name in target.names() if _NAME.fullmatch(name)]
+        listed = target.names()
+        self.names = [name for name in listed if _NAME.fullmatch(name)]
         """Complete or not, oldest first."""
+        stems = (name.removesuffix(SUFFIX) for name in listed if name.endswith(SUFFIX))
+        self.marked = set(filter(_NAME.fullmatch, stems))
+        """The backups with a marker (`markers.py`). They may have no folder yet."""
         self._manifests: dict[str, Manifest] = {}
 
     def check_not_empty(self) -> None:
@@ -145,7 +163,7 @@ def verify_backups(target: Location, backup: str = "", *, progress: ProgressCall
             backup = backup and (infos[name].parent or backup)
     total, done = sum(info.size_bytes for info in infos.values()), 0
     for name in [name for name, info in infos.items() if info.state == "complete"]:
-        for size, problem in _check_files(catalog.target, catalog.get(name)):
+        for size, problem in check_files(catalog.target, catalog.get(name)):
             if problem:
                 infos[name] = replace(infos[name], state="damaged", problems=(*infos[name].problems, problem))
             done += size
@@ -154,7 +172,7 @@ def verify_backups(target: Location, backup: str = "", *, progress: ProgressCall
     return _with_missing_parents(catalog, infos)
 
 
-def _check_files(target: Target, manifest: Manifest) -> Iterator[tuple[int, str]]:
+def check_files(target: Target, manifest: Manifest) -> Iterator[tuple[int, str]]:
     """Yield the size of each data file, and its first problem; "" if it has none."""
     blocks: list[list[Block]] = [[] for _ in manifest.files]
     for keyspace in manifest.keyspaces:

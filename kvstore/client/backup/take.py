@@ -9,15 +9,16 @@ from typing import Final, Literal, NamedTuple
 from kvstore.client.backup.access import read_access
 from kvstore.client.backup.blocks import BlockWriter, check_file_sizes
 from kvstore.client.backup.calls import Calls, Throttle, cancel, run_all, until_first_error
-from kvstore.client.backup.catalog import Catalog, info_of, name_of
+from kvstore.client.backup.catalog import Catalog, began_ms_of, info_of, name_of
 from kvstore.client.backup.copiers import COPIERS, Copier
 from kvstore.client.backup.manifest import Block, KeyspaceCopy, Manifest, PartitionCopy, Setting, write_manifest
+from kvstore.client.backup.markers import marked_as_running
 from kvstore.client.backup.pages import EarlierRows, encode_difference, encode_whole, read_pages
 from kvstore.client.backup.results import BackupInfo, BackupProgress, Location, ProgressCallback
 from kvstore.client.backup.targets import Target, open_target
 from kvstore.client.records import KeyspaceInfo
 from kvstore.client.rpc.connection_pool import fetch_ring
-from kvstore.client.rpc.routing import Route
+from kvstore.client.rpc.routing import ClusterMap, Route
 from kvstore.client.rpc.runtime import ClientRuntime
 from kvstore.client.rpc.scan import FIRST_PAGES_BYTES, PAGE_BYTES_MAX, next_page_bytes
 from kvstore.core.access.state import Access
@@ -32,6 +33,7 @@ from kvstore.core.errors import (
 )
 from kvstore.core.hybrid_clock import AHEAD_MS_MAX, Stamp, last_stamp_at, wall_of
 from kvstore.core.ids import has_same_origin
+from kvstore.core.rights import BACKUP_SCHEDULE
 from kvstore.core.text_format import format_names
 from kvstore.core.watch_groups import WATCH_GROUPS
 from kvstore.v1 import admin_pb2 as pb
@@ -49,6 +51,7 @@ DIFFERENCES_MAX: Final = 30
 """After this many differences a partition is stored whole again, because a restore reads all of them."""
 LOG_BUFFERS_BYTES: Final = 16 << 20
 """Memory for the logs of all partitions; each has 4 KiB to 1 MiB."""
+NEVER_COPIED: Final = (WATCH_GROUPS, BACKUP_SCHEDULE)
 
 
 class BackupOptions(NamedTuple):
@@ -61,6 +64,7 @@ class BackupOptions(NamedTuple):
     share: float
     patience_s: float
     progress: ProgressCallback | None
+    full_every_s: float = 0
 
 
 class PartitionJob:
@@ -102,48 +106,95 @@ async def take_backup(runtime: ClientRuntime, location: Location, options: Backu
         raise InvalidRequest("the share of a backup is above 0 and at most 1, and its rate is not negative")
     if WATCH_GROUPS in options.keyspaces:
         raise InvalidRequest(f"{WATCH_GROUPS} has positions in the logs of this cluster, which no restore can use")
+    if BACKUP_SCHEDULE in options.keyspaces:
+        raise InvalidRequest(f"{BACKUP_SCHEDULE} is never copied: a restored cluster needs a schedule of its own")
     catalog = await to_thread(lambda: Catalog(open_target(location)))
     await runtime.ready(runtime.clock() + options.patience_s, keeps_trying=False)
     throttle = Throttle(runtime.clock, options.bytes_per_s, options.share)
     calls = Calls(runtime, options.patience_s, throttle)
     began = await calls.cluster_time()
     newest = await to_thread(_newest, catalog, options)
-    if newest is not None and newest.cluster != runtime.cluster_map.cluster:
-        raise BackupError(
-            f"{catalog.target} has backups of the cluster {newest.cluster!r}, and this is "
-            f"{runtime.cluster_map.cluster!r}: give each cluster a target of its own"
-        )
+    warnings = []
     if newest is not None:
-        is_ahead = wall_of(Stamp(newest.instant)) > wall_of(Stamp(began)) + AHEAD_MS_MAX
-        if is_ahead and newest.timeline != runtime.cluster_map.timeline:
-            raise BackupError(
-                f"the backup {newest.name} in {catalog.target} is from the future of this cluster's clocks, and a "
-                "restore would take it as the newest: use another target, or move that backup away"
-            )
+        warnings += _check_same_cluster(runtime.cluster_map, catalog.target, newest, began)
         began = max(began, newest.instant + 1)
-    name, timeline = name_of(began, runtime.rng.getrandbits(16)), runtime.cluster_map.timeline
-    parent = newest if options.incremental and newest is not None and newest.timeline == timeline else None
-    run = BackupRun(calls, throttle, catalog, name, parent, options)
-    if newest is not None and not has_same_origin(newest.timeline, timeline):
-        run.warnings.append(
-            "the backup before this one is of another cluster with the same name. Unless this cluster has replaced "
-            "that one, give each a target of its own: a restore takes the newest backup"
+    name = name_of(began, runtime.rng.getrandbits(16))
+    parent = None
+    if options.incremental and newest is not None and newest.timeline == runtime.cluster_map.timeline:
+        parent = await to_thread(_as_parent, catalog, newest, name, options, warnings)
+    ahead_ms = wall_of(Stamp(began)) - runtime.clock() * 1000
+
+    def cluster_ms() -> int:
+        return round(runtime.clock() * 1000 + ahead_ms)
+
+    async with marked_as_running(catalog.target, name, parent.name if parent else "", cluster_ms):
+        if parent is not None and await to_thread(_may_be_pruned, catalog.target, parent, options):
+            parent = None
+        run = BackupRun(calls, throttle, catalog, name, parent, options)
+        run.warnings += warnings
+        return await run.run(began)
+
+
+def _check_same_cluster(cluster_map: ClusterMap, target: Target, newest: Manifest, began: int) -> list[str]:
+    """Raise BackupError if the target belongs to another cluster. Return a warning if it may."""
+    if newest.cluster != cluster_map.cluster:
+        raise BackupError(
+            f"{target} has backups of the cluster {newest.cluster!r}, and this is {cluster_map.cluster!r}: give each "
+            "cluster a target of its own"
         )
-    return await run.run(began)
+    is_ahead = wall_of(Stamp(newest.instant)) > wall_of(Stamp(began)) + AHEAD_MS_MAX
+    if is_ahead and newest.timeline != cluster_map.timeline:
+        raise BackupError(
+            f"the backup {newest.name} in {target} is from the future of this cluster's clocks, and a restore would "
+            "take it as the newest: use another target, or move that backup away"
+        )
+    if has_same_origin(newest.timeline, cluster_map.timeline):
+        return []
+    return [
+        "the backup before this one is of another cluster with the same name. Unless this cluster has replaced that "
+        "one, give each a target of its own: a restore takes the newest backup"
+    ]
 
 
 def _newest(catalog: Catalog, options: BackupOptions) -> Manifest | None:
-    """Return the newest complete backup. Raises BackupError if a file is missing or truncated that is needed."""
+    """Return the newest complete backup. Raises BackupError if it is needed and its manifest cannot be read."""
     try:
-        newest = next(catalog.newest_first(), None)
-        if newest is not None and options.incremental:
-            for manifest in _read_chain(catalog, newest, options):
-                check_file_sizes(catalog.target, manifest)
+        return next(catalog.newest_first(), None)
     except BackupError as error:
         if options.incremental:
-            raise BackupError(f"{error}; take a full backup") from error
+            _check_may_begin_chain(error, options)
+        return None
+
+
+def _as_parent(
+    catalog: Catalog, newest: Manifest, name: str, options: BackupOptions, warnings: list[str]
+) -> Manifest | None:
+    """Return the newest backup, or None if its chain is too old or is broken. Raises BackupError."""
+    chain_ms = began_ms_of(name) - began_ms_of(newest.base or newest.name)
+    if 0 < options.full_every_s * 1000 <= chain_ms:
+        return None
+    try:
+        for manifest in _read_chain(catalog, newest, options):
+            check_file_sizes(catalog.target, manifest)
+    except BackupError as error:
+        _check_may_begin_chain(error, options)
+        warnings.append(f"this is a full backup, because {error}")
         return None
     return newest
+
+
+def _check_may_begin_chain(error: BackupError, options: BackupOptions) -> None:
+    """Raise BackupError unless a full backup may take the place of an incremental one after this error."""
+    if error.facts.get("is_outage"):
+        raise error
+    if not options.full_every_s:
+        raise BackupError(f"{error}; take a full backup") from error
+
+
+def _may_be_pruned(target: Target, parent: Manifest, options: BackupOptions) -> bool:
+    """Return whether another backup has replaced the parent before the marker of this one protected it."""
+    newest = _newest(Catalog(target), options)
+    return newest is None or newest.name != parent.name
 
 
 def _read_chain(catalog: Catalog, manifest: Manifest, options: BackupOptions) -> list[Manifest]:
@@ -163,7 +214,7 @@ def _complete(target: Target, manifest: Manifest, options: BackupOptions) -> Non
         check_file_sizes(target, manifest)
         _read_chain(Catalog(target), manifest, options)  # a new catalog reads the manifests again
     except BackupError as error:
-        raise BackupError(f"the backup {manifest.name} was not completed: {error}") from error
+        raise BackupError(f"the backup {manifest.name} was not completed: {error}", **error.facts) from error
     write_manifest(target, manifest)
 
 
@@ -319,7 +370,7 @@ class BackupRun:
         await fetch_ring(self._runtime, self._runtime.clock() + self._options.patience_s, latest=True)
         if cluster_map.restriction is not None and not self._options.keyspaces:
             raise PermissionDenied("a backup of all keyspaces needs admin on the cluster: name the keyspaces")
-        names = self._options.keyspaces or [name for name in cluster_map.names if name != WATCH_GROUPS]
+        names = self._options.keyspaces or [name for name in cluster_map.names if name not in NEVER_COPIED]
         return {route.info.id: route for route in self._without_incomplete(list(map(cluster_map.route, names)))}
 
     def _without_incomplete(self, routes: list[Route]) -> list[Route]:

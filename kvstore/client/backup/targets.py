@@ -1,6 +1,7 @@
 """Targets: the places where backups are stored. A target has a folder of files for each backup.
 
-All methods block, and raise BackupError with the name of the file.
+All methods block, and raise BackupError with the name of the file. It has the fact `is_outage` unless the file is
+missing.
 """
 
 import os
@@ -38,11 +39,11 @@ class Target(ABC):
         """Return the name of a file for messages."""
         return f"{self}/{path}" if path else str(self)
 
-    def names(self) -> list[str]:
-        """Return the names directly in the target, sorted; none if it does not exist."""
+    def names(self, folder: str = "") -> list[str]:
+        """Return the names directly in the target or in one of its folders, sorted; none if it does not exist."""
         try:
-            with self._translating("", "listed"):
-                return sorted(self._names())
+            with self._translating(folder, "listed"):
+                return sorted(self._names(folder))
         except MissingFile:
             return []
 
@@ -60,6 +61,17 @@ class Target(ABC):
         with self._translating(path, "written"):
             self._write(path, data)
 
+    def remove(self, path: str) -> None:
+        """Remove a file durably, if it exists."""
+        with suppress(MissingFile), self._translating(path, "removed"):
+            self._remove(path)
+
+    def remove_empty_folder(self, path: str) -> None:
+        """Does not raise: most object stores have no folders."""
+        with suppress(BackupError), self._translating(path, "removed"):
+            if not self.names(path):
+                self._remove_folder(path)
+
     @contextmanager
     def _translating(self, path: str, action: str) -> Iterator[None]:
         try:
@@ -68,10 +80,17 @@ class Target(ABC):
             if isinstance(error, FileNotFoundError) and action != "written":
                 raise MissingFile(f"{self.describe(path)} is missing") from error
             cause = getattr(error, "strerror", None) or f"{type(error).__name__}: {error}"
-            raise BackupError(f"{self.describe(path)} cannot be {action}: {self._without_secrets(cause)}") from error
+            message = f"{self.describe(path)} cannot be {action}: {self._without_secrets(cause)}"
+            raise BackupError(message, is_outage=True) from error
 
     @abstractmethod
-    def _names(self) -> list[str]: ...
+    def _names(self, folder: str) -> list[str]: ...
+
+    @abstractmethod
+    def _remove(self, path: str) -> None: ...
+
+    @abstractmethod
+    def _remove_folder(self, path: str) -> None: ...
 
     @abstractmethod
     def _read(self, path: str, start: int, size: int | None) -> bytes: ...
@@ -93,8 +112,16 @@ class FolderTarget(Target):
         except RuntimeError as error:
             raise InvalidRequest(f"{self} begins with an unknown home directory: write ~/FOLDER, or a path") from error
 
-    def _names(self) -> list[str]:
-        return os.listdir(self._root)
+    def _names(self, folder: str) -> list[str]:
+        return os.listdir(self._root / folder)
+
+    def _remove(self, path: str) -> None:
+        file = self._root / path
+        file.unlink()
+        fsync_folder(file.parent)
+
+    def _remove_folder(self, path: str) -> None:
+        (self._root / path).rmdir()
 
     def _read(self, path: str, start: int, size: int | None) -> bytes:
         with (self._root / path).open("rb") as file:
@@ -108,7 +135,8 @@ class FolderTarget(Target):
         final = self._root / path
         partial = final.with_name(f"{final.name}.part")
         created = [folder for folder in final.parents if not folder.exists()]
-        final.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._root.mkdir(parents=True, exist_ok=True)
+        final.parent.mkdir(mode=0o700, exist_ok=True)
         try:
             with partial.open("wb") as file:
                 file.write(data)
@@ -136,13 +164,21 @@ class FsspecTarget(Target):
         try:
             found = fsspec.url_to_fs(location)
         except (ImportError, ValueError, OSError) as error:
-            raise InvalidRequest(f"{self} cannot be opened: {self._without_secrets(str(error))}") from error
+            message = f"{self} cannot be opened: {self._without_secrets(str(error))}"
+            raise InvalidRequest(message, is_outage=isinstance(error, OSError)) from error
         self._files: Any = found[0]
         self._root: str = found[1].rstrip("/")
 
-    def _names(self) -> list[str]:
+    def _names(self, folder: str) -> list[str]:
         self._files.invalidate_cache()
-        return [each.rstrip("/").rpartition("/")[2] for each in self._files.ls(self._root, detail=False)]
+        paths = self._files.ls(f"{self._root}/{folder}" if folder else self._root, detail=False)
+        return [each.rstrip("/").rpartition("/")[2] for each in paths]
+
+    def _remove(self, path: str) -> None:
+        self._files.rm_file(f"{self._root}/{path}")
+
+    def _remove_folder(self, path: str) -> None:
+        self._files.rmdir(f"{self._root}/{path}")
 
     def _read(self, path: str, start: int, size: int | None) -> bytes:
         end = None if size is None else start + size
@@ -162,10 +198,20 @@ class FsspecTarget(Target):
             self._files.pipe_file(final, data)
 
 
-def open_target(location: Location) -> Target:
+def has_secrets(location: str) -> bool:
+    return "://" in location and _SECRETS.search(location) is not None
+
+
+def text_of(location: Location) -> str:
     """Raises InvalidRequest."""
     text = os.fspath(location) if isinstance(location, str | os.PathLike) else ""
     if not text:
         raise InvalidRequest(f"the target of a backup is a folder or a URL such as s3://bucket/path, not {location!r}")
+    return text
+
+
+def open_target(location: Location) -> Target:
+    """Raises InvalidRequest."""
+    text = text_of(location)
     folder = text.removeprefix("file://")
     return FsspecTarget(text) if "://" in folder else FolderTarget(folder)

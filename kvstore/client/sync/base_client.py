@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Self
 
 from kvstore.client.aio.client import AsyncClient
-from kvstore.client.backup.results import BackupInfo, Location, ProgressCallback, RestoreResult
+from kvstore.client.backup.results import BackupInfo, BackupSchedule, Location, ProgressCallback, RestoreResult
 from kvstore.client.options import (
     AcksLevel,
     AsOf,
@@ -226,6 +226,7 @@ class BaseClient(Space[bytes]):
         *,
         keyspaces: Sequence[str] = (),
         incremental: bool = False,
+        full_every: float | str = 0,
         follow: float | str = 0,
         rate: int = 0,
         share: float = 0.05,
@@ -243,6 +244,8 @@ class BaseClient(Space[bytes]):
         second at most (0: no limit), and while clients are busy for that `share` of the time. `progress` is called on
         the client's event loop. `timeout` is how long a partition may be unavailable.
 
+        With `full_every`, an incremental backup begins a new chain if the present one is that old, or is broken.
+
         Raises BackupError, Corruption, Unavailable, UnknownKeyspace or NotYetAvailable. The backup is incomplete then.
         """
         return self._thread.run(
@@ -250,6 +253,7 @@ class BaseClient(Space[bytes]):
                 target,
                 keyspaces=keyspaces,
                 incremental=incremental,
+                full_every=full_every,
                 follow=follow,
                 rate=rate,
                 share=share,
@@ -257,6 +261,44 @@ class BaseClient(Space[bytes]):
                 timeout=timeout,
             )
         )
+
+    def schedule_backups(
+        self,
+        target: Location,
+        *,
+        every: float | str,
+        keep: float | str,
+        full_every: float | str | None = None,
+        rate: int = 0,
+        timeout: float | str = MAINTENANCE_TIMEOUT_S,
+    ) -> BackupSchedule:
+        """Let the nodes back up all keyspaces regularly, and prune the target. This replaces an earlier schedule.
+
+            db.schedule_backups("s3://backups/kv", every="1h", keep="14d")
+
+        `target` is a URL without credentials, or an absolute path on the hosts of the nodes. The first backup there
+        begins within seconds. Backups are incremental, with a full one after `full_every`: by default a seventh of
+        `keep`, or 500 backups. `rate` is as in `backup`. Raises InvalidRequest, PermissionDenied or NotYetAvailable.
+        """
+        return self._thread.run(
+            self._inner.schedule_backups(
+                target, every=every, keep=keep, full_every=full_every, rate=rate, timeout=timeout
+            )
+        )
+
+    def backup_schedule(self, *, timeout: float | str | None = None) -> BackupSchedule | None:
+        """Return the backup schedule with its last success and failure; None if the cluster has none.
+
+        print(db.backup_schedule())
+        """
+        return self._thread.run(self._inner.backup_schedule(timeout=timeout))
+
+    def remove_backup_schedule(self, *, timeout: float | str | None = None) -> bool:
+        """End scheduled backups, also a running one. Returns whether there was a schedule. Its backups remain.
+
+        db.remove_backup_schedule()
+        """
+        return self._thread.run(self._inner.remove_backup_schedule(timeout=timeout))
 
     def restore(
         self,

@@ -2,7 +2,9 @@
 
 from collections.abc import Iterator, Sequence
 
-from kvstore.client.aio.cluster_admin import AsyncClusterAdmin
+from kvstore.client.aio.cluster_admin import (
+    AsyncClusterAdmin,
+)
 from kvstore.client.sync.loop_thread import Handle
 from kvstore.placement.cluster_plan import ClusterPlan
 from kvstore.placement.recovery_plan import RecoveryPlan

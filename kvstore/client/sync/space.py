@@ -13,7 +13,10 @@ from kvstore.client.aio.view import current_record_of, time_limit_of
 from kvstore.client.aio.watch import AsyncWatch
 from kvstore.client.codecs import Codec
 from kvstore.client.key_replicas import KeyReplicas
-from kvstore.client.keys import Key, Token
+from kvstore.client.keys import (
+    Key,
+    Token,
+)
 from kvstore.client.method_hints import takes_no_value, with_method_hints
 from kvstore.client.options import (
     AcksLevel,
@@ -40,7 +43,11 @@ from kvstore.client.sync.space_handle import SpaceHandle
 from kvstore.client.sync.transaction import Transaction
 from kvstore.client.sync.watch import Watch
 from kvstore.client.transactions.attempt import FIRST_ATTEMPT
-from kvstore.core.errors import KvError, PreconditionFailed, TransactionConflict
+from kvstore.core.errors import (
+    KvError,
+    PreconditionFailed,
+    TransactionConflict,
+)
 from kvstore.core.versions import CausalVersion, Version
 from kvstore.placement.ring import KeyLocation
 

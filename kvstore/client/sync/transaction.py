@@ -5,7 +5,11 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar, overload
 
-from kvstore.client.aio.transaction import AsyncTransaction, AsyncTransactionCounter, AsyncTransactionSpace
+from kvstore.client.aio.transaction import (
+    AsyncTransaction,
+    AsyncTransactionCounter,
+    AsyncTransactionSpace,
+)
 from kvstore.client.codecs import Codec
 from kvstore.client.keys import Key
 from kvstore.client.method_hints import with_method_hints

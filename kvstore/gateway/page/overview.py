@@ -98,6 +98,8 @@ class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
     offline_leaders: tuple[OfflineLeaderView, ...]
     moves: Moves | None
     """None if nothing moves, or the plan cannot be read."""
+    backups: Mapping[str, Any] | None
+    """The backup schedule, as in a status report."""
     traffic: list[Traffic]
     """Of the whole cluster, the oldest first."""
     events: list[ClusterEvent]
@@ -146,6 +148,7 @@ class OverviewSource:
             map=partition_map(view),
             offline_leaders=view.offline_leaders,
             moves=moves,
+            backups=view.backups,
             traffic=list(self._traffic),
             events=list(reversed(self._runtime.event_log.recent)),
         )

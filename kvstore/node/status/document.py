@@ -151,6 +151,24 @@ class OfflineLeaderStatus(msgspec.Struct, frozen=True):
     """Time of that message, in ms since 1970; 0: unknown."""
 
 
+class BackupStatus(msgspec.Struct, frozen=True):
+    """The backup schedule of the cluster. Times are in ms since 1970."""
+
+    read_ms: int
+    """When this node read the schedule."""
+    target: str = ""
+    every_ms: int = 0
+    running_on: str = ""
+    last_success_ms: int = 0
+    """0: never."""
+    last_node: str = ""
+    failures: int = 0
+    """Runs in a row that have failed."""
+    failure_code: str = ""
+    is_overdue: bool = False
+    warning: str = ""
+
+
 class NodeStatus(msgspec.Struct, frozen=True):
     """The whole report. `healthy` is this node's own view: it knows of no `problems`."""
 
@@ -202,3 +220,6 @@ class NodeStatus(msgspec.Struct, frozen=True):
     storage_free_bytes: int = 0
     lost_writes: list[Loss] = []
     """The losses that no operator has acknowledged."""
+    takes_backups: bool = False
+    """Whether the node would follow a backup schedule. Embedded and simulated nodes do not."""
+    backups: BackupStatus | None = None

@@ -3,6 +3,8 @@
 It collects figures from most components and changes none. `document.py` explains the fields.
 """
 
+from collections.abc import Callable
+
 from kvstore.core.ids import Instant, NodeId
 from kvstore.core.merge_functions.merger import MergeFunctionRegistry
 from kvstore.node.causal.clock_refusals import ClockRefusals
@@ -16,7 +18,7 @@ from kvstore.node.metadata.leader import MetadataLeader
 from kvstore.node.metadata.level_raise import LevelRaise
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.requests.open_requests import OpenRequests
-from kvstore.node.status.document import MergeFunctionStatus, NodeStatus, PeerStatus
+from kvstore.node.status.document import BackupStatus, MergeFunctionStatus, NodeStatus, PeerStatus
 from kvstore.node.status.health import Health
 from kvstore.node.status.members import members_status, moves_status, partitions_lacking_replicas
 from kvstore.node.status.readiness import Readiness
@@ -82,6 +84,12 @@ class StatusReporter:
         self._call_durations = call_durations
         self.warnings: list[str] = []
         """What an operator should change, though the node is healthy. The server updates them."""
+        self.backup_status: Callable[[], BackupStatus | None] | None = None
+        """Set by the backup scheduler, if the node has one."""
+
+    @property
+    def backups(self) -> BackupStatus | None:
+        return None if self.backup_status is None else self.backup_status()
 
     def report(self, now: Instant) -> NodeStatus:
         ring = self._replicas.ring
@@ -128,6 +136,8 @@ class StatusReporter:
             redis=self._config.listen.redis if self._config.listen is not None else "",
             operations=dict(self._operations),
             call_durations=self._call_durations,
+            takes_backups=self.backup_status is not None,
+            backups=self.backups,
             lost_writes=self._lost_writes.losses,
             storage_free_bytes=max(0, self._disk_space.free_bytes),
         )

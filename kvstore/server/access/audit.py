@@ -6,6 +6,7 @@ The lines go to the log of the node that has received the call, whatever `log.le
 """
 
 import logging
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -15,6 +16,7 @@ from google.protobuf.message import Message
 
 from kvstore.core.access.tokens import TOKEN
 from kvstore.core.errors import KvError, PermissionDenied, Unauthenticated
+from kvstore.core.ids import METADATA_GROUP
 from kvstore.server.access.admin_rules import WITH_KNOWN_RIGHTS
 
 log = logging.getLogger("kvstore.audit")
@@ -24,9 +26,37 @@ client_address: Final = ContextVar("client_address", default="")
 """The address of the client whose call the current task serves. Each listener sets it."""
 UNAUDITED: Final = WITH_KNOWN_RIGHTS | {"backup_page", "backup_log", "backup_logs", "restore_page"}
 """Calls that only read, and the many pages of a backup or a restore. They are logged only if they are refused."""
+REPEATED: Final = frozenset({"backup_mark", "backup_marks", "backup_access"})
+"""A backup that follows the logs makes these calls every second."""
+REPEAT_S: Final = 3_600.0
+REMEMBERED_MAX: Final = 50_000
 HIDDEN_FIELDS: Final = frozenset({"password", "restore", "request", "rows"})
 CHARACTERS_MAX: Final = 120
 ITEMS_MAX: Final = 32
+
+
+class RecentCalls:
+    """The calls of backups that were logged in the present hour, for each connection and partition."""
+
+    def __init__(self) -> None:
+        self._calls: set[tuple[str, str, str, int]] = set()
+        self._since = 0.0
+
+    def is_repeated(self, action: str, request: Message, user: str) -> bool:
+        """Record a call. The mark of the metadata group begins a backup, and never counts as repeated."""
+        group = getattr(request, "group", METADATA_GROUP)
+        if action not in REPEATED or (action == "backup_mark" and group == METADATA_GROUP):
+            return False
+        if time.monotonic() - self._since > REPEAT_S or len(self._calls) > REMEMBERED_MAX:
+            self._since = time.monotonic()
+            self._calls.clear()
+        call = (user, client_address.get(), action, group)
+        is_known = call in self._calls
+        self._calls.add(call)
+        return is_known
+
+
+_recent: Final = RecentCalls()
 
 
 @contextmanager
@@ -36,7 +66,7 @@ def audited(action: str, request: Message, user: str) -> Iterator[None]:
     result = "unknown" if is_change else ""
     try:
         yield
-        result = result and "ok"
+        result = "ok" if is_change and not _recent.is_repeated(action, request, user) else ""
     except (PermissionDenied, Unauthenticated) as error:
         result = error.code
         raise

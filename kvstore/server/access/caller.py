@@ -134,3 +134,12 @@ class Caller:
 
     def __repr__(self) -> str:
         return f"<Caller {self.name or 'anonymous'}>"
+
+
+class NodeCaller(Caller):
+    """The node itself, for work that no client has requested. It has every right, and no credentials lead to it."""
+
+    def _follow(self, access: Access | None) -> None:
+        super()._follow(access)
+        if access is not None:
+            self._rights = ALL_RIGHTS

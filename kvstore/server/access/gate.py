@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.core.access.state import Access, Login
 from kvstore.server.access.authentication import Authenticator, Credentials
-from kvstore.server.access.caller import Caller
+from kvstore.server.access.caller import Caller, NodeCaller
 from kvstore.server.access.fairness import Scheduler
 from kvstore.server.access.guard import Guard
 from kvstore.server.access.limits import Connections, Rates, Refusals
@@ -29,6 +29,7 @@ class Gate:
         self._refusals = refusals = Refusals(runtime.metrics.registry)
         self.anonymous = self._new_caller(None)
         """The caller without credentials. It has every right until authentication is enabled, and none afterwards."""
+        self.node_itself = NodeCaller(None, self.authenticator, runtime.wall, refusals.permission)
         self._callers: dict[Login, Caller] = {}
         self._watchers: dict[Callable[[], None], None] = {}
         self._access: Access | None = None

@@ -4,4 +4,5 @@ logs.py              log file and format
 event_log.py         logs each change of the cluster once
 metrics.py           Prometheus metrics
 keyspace_metrics.py  those with the names of keyspaces
+backup_metrics.py    those of scheduled backups
 """

@@ -32,6 +32,7 @@ from kvstore.node.status.totals import conflicts_status, hints_status, transacti
 from kvstore.placement.nodes import MembershipState
 from kvstore.replication.leaderless.anti_entropy.scheduler import Counts
 from kvstore.replication.leaderless.hedging import HedgingCounts
+from kvstore.server.monitoring.backup_metrics import backup_metrics
 from kvstore.server.monitoring.keyspace_metrics import keyspace_metrics
 
 
@@ -393,6 +394,7 @@ class NodeCollector(Collector):
         for kind, count in node.backups.bytes.items():
             backups.add_metric([kind], count)
         yield backups
+        yield from backup_metrics(node.status.backups)
         yield _gauge("kvstore_requests_open", "Open requests.", node.open_requests.requests_open)
         yield _gauge("kvstore_requests_open_max", "Limit of open requests.", node.config.limits.queue_requests_max)
         yield _gauge("kvstore_request_bytes_open", "Bytes of open requests.", node.open_requests.bytes_open)

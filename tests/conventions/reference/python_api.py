@@ -14,7 +14,7 @@ import kvstore
 import kvstore.client
 import kvstore.client.sync
 import kvstore.testing
-from kvstore.client.backup.results import BackupInfo, BackupProgress, RestoreResult
+from kvstore.client.backup.results import BackupInfo, BackupProgress, BackupSchedule, PruneResult, RestoreResult
 from kvstore.local.embedded import Database
 from tests.conventions.reference.markdown import fenced, inline, prose
 from tests.conventions.reference.source import definition_in, definition_of, fields_of
@@ -31,7 +31,7 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 def blocks() -> Iterator[str]:
     public = {name: getattr(kvstore, name) for name in [*kvstore.__all__, "open", "open_async"]}
     classes = [each for name, each in public.items() if inspect.isclass(each) and not name.startswith("Async")]
-    classes += [BackupInfo, BackupProgress, RestoreResult]
+    classes += [BackupInfo, BackupProgress, BackupSchedule, PruneResult, RestoreResult]
     yield "# Python API"
     yield INTRODUCTION
     yield "## Functions"

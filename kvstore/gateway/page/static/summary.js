@@ -1,7 +1,7 @@
 // The first panel: health and what to do, capacity, and the addresses.
 
 import { h } from "./dom.js";
-import { count, millis, number, size } from "./format.js";
+import { count, duration, millis, number, size } from "./format.js";
 import { copyable, meter, nodeState, sentence, state } from "./widgets.js";
 
 const CHIPS_MAX = 12;
@@ -83,6 +83,20 @@ function figures(cluster) {
     ),
     figure("Operations/s", number(now && now.reads + now.writes), slowest ? `p99 ${millis(slowest)}` : "idle"),
     figure("Disk used", ...capacity(cluster)),
+    cluster.backups?.target && lastBackup(cluster),
+  );
+}
+
+function lastBackup({ backups, at_ms: now }) {
+  const last = backups.last_success_ms
+    ? `${duration(now - backups.last_success_ms)} ago on ${backups.last_node}`
+    : "None yet";
+  const running = backups.running_on ? `, running on ${backups.running_on}` : "";
+  return h(
+    "div.backups",
+    h("dt", "Last backup"),
+    h("dd", state(backups.warning ? "warn" : backups.last_success_ms ? "good" : "idle", last)),
+    h("dd.hint", `every ${duration(backups.every_ms)} to ${backups.target}${running}`),
   );
 }
 
