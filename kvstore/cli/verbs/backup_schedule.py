@@ -31,7 +31,7 @@ def _keep_s(parsed: Parsed) -> float | None:
 
 
 def schedule(context: Context, parsed: Parsed) -> CliResult:
-    target = parsed.word("target")
+    target = next(iter(parsed.words("target")), None)
     has_settings = target is not None or any(name in parsed for name in ("every", "keep", "full_every", "rate"))
     if parsed.flag("remove"):
         if has_settings:

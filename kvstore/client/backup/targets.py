@@ -178,7 +178,10 @@ class FsspecTarget(Target):
         self._files.rm_file(f"{self._root}/{path}")
 
     def _remove_folder(self, path: str) -> None:
-        self._files.rmdir(f"{self._root}/{path}")
+        try:
+            self._files.rmdir(f"{self._root}/{path}")
+        except OSError:  # an S3 server with real folders, such as SeaweedFS, shows them as objects with a final slash
+            self._files.rm_file(f"{self._root}/{path}/")
 
     def _read(self, path: str, start: int, size: int | None) -> bytes:
         end = None if size is None else start + size

@@ -22,6 +22,7 @@ PUBLIC_STATUS: Final = frozenset({
     "requests_open", "bytes_open", "storage_bytes", "storage_bytes_max", "clock_ahead_ms", "peers", "hints", "hedged",
     "scrub", "conflicts", "transactions", "format_level", "unlisted", "keyspaces", "members",
     "partitions_lacking_replicas", "operations", "call_durations", "storage_free_bytes", "redis",
+    "takes_backups",
 })  # fmt: skip
 """The fields of a status report that contain no keys and no names of keyspaces."""
 HIDDEN_PROBLEMS: Final = "it has problems; the right to read the cluster shows them"
@@ -67,6 +68,7 @@ def status_for(caller: Caller, report: bytes) -> bytes:
         "problems": problems_for(caller, whole["problems"]),
         "merge_functions": {},
         "moves": [],
+        "backups": None,
         "lost_writes": [],
         "warnings": [],
         "groups": [each for each in whole["groups"] if not each["keyspace"] or caller.sees(each["keyspace"])],

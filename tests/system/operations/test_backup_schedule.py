@@ -1,0 +1,66 @@
+"""Scheduled backups on real processes with TLS and users, of which one runs a released version and one is killed."""
+
+import psutil
+import pytest
+
+import kvstore
+from chaos.mixed_versions.revisions import checkout, node_command
+from kvstore.local import cluster_files
+from kvstore.local.cluster import ProcessCluster
+from kvstore.local.topology import Topology
+from kvstore.system.processes import facts_of
+from kvstore.tls.certificate_folder import make_certificates
+from tests.support.client.schedules import TIMEOUT_S, eventually
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
+
+RELEASED = "57729df9"
+MODES = ("leader", "multileader", "leaderless")
+ROWS = {b"key%03d" % number: bytes(1_000) for number in range(200)}
+
+
+def restart_with_tls(cluster, folder, released):
+    """Return the URL for root. n2 gets the released version."""
+    make_certificates(folder, {node: [] for node in cluster.nodes}, ["root"], 90)
+    cluster.kill(*cluster.nodes)
+    url = f"kvs{cluster.url[2:]}/?ca={folder}/ca.pem&cert={folder}/client-root.pem&key={folder}/client-root.key"
+    for node in cluster.nodes:
+        with cluster_files.config_file(cluster.folder, node).open("a") as file:
+            own = folder / f"node-{node}"
+            file.write(f'\n[tls]\nca = "{folder}/ca.pem"\ncert = "{own}.pem"\nkey = "{own}.key"\n')
+        cluster.start(node, wait=False, command=released if node == "n2" else None)
+    return url
+
+
+def test_another_node_completes_the_backup_of_a_killed_one(tmp_path):
+    target = tmp_path / "backups"
+    with (
+        checkout(RELEASED) as tree,
+        ProcessCluster.create(Topology.plain(3)) as cluster,
+        kvstore.Client(restart_with_tls(cluster, tmp_path, node_command(tree)), timeout=TIMEOUT_S) as db,
+    ):
+        eventually(lambda: db.status().healthy)
+        for mode in MODES:
+            db.create_keyspace(mode, mode=mode, partitions=2)
+            db.keyspace(mode).put_many(ROWS, **({} if mode == "leader" else {"write": "all"}))
+        db.access.add_user("root", "a long password", roles=["root"])
+        db.access.add_role("writer")
+        db.access.grant("writer", "write", None)
+        db.access.add_user("app", None, roles=["writer"])
+        db.access.enable()
+        with pytest.raises(kvstore.errors.NotYetAvailable, match="upgrade n2 first"):
+            db.schedule_backups(target, every="1h", keep="1d")
+        db.access.delete_user("app")
+
+        db.schedule_backups(target, every="1h", keep="1d", rate=100_000)
+        eventually(lambda: list(target.glob("*.running")))
+        first = db.backup_schedule().running_on
+        (worker,) = psutil.Process(cluster.node(first).process.pid).children()
+        worker.parent().kill()
+        eventually(lambda: (facts := facts_of(worker.pid)) is None or facts.state in "ZX")
+        assert not list(target.glob("*/manifest.json"))
+        assert {first, eventually(lambda: db.backup_schedule().last_node)} == {"n1", "n3"}
+    with kvstore.open(tmp_path / "restored") as db:
+        assert db.restore(target).users == ("root",)
+        assert all(dict(db.keyspace(mode).scan()) == ROWS for mode in MODES)
+        assert db.backup_schedule() is None
