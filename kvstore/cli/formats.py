@@ -18,6 +18,7 @@ from kvstore.cli.lexer import ENCODING, ERRORS, escape, printable
 from kvstore.cli.results import Column, Shape
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.text_format import format_count as format_count
+from kvstore.core.text_format import format_duration, format_size
 
 KEY_FORMATS = ("text", "hex", "base64")
 OUTPUTS = ("table", "raw", "json", "jsonl", "csv")
@@ -189,24 +190,8 @@ def millis(value: float) -> str:
     return f"{value:.0f} ms" if value >= 10 else f"{value:.1f} ms" if value >= 1 else f"{value:.2f} ms"
 
 
-def size(value: int) -> str:
-    """Format a size: 999 B, 4 KiB, 4.1 MiB, 12 GiB. Units are powers of 1024; two digits are shown."""
-    amount = float(value)
-    for unit in ("B", "KiB", "MiB", "GiB"):
-        if amount < 999.5:
-            return f"{amount:.0f} {unit}" if amount >= 9.95 or amount == int(amount) else f"{amount:.1f} {unit}"
-        amount /= 1024
-    return f"{amount:.1f} TiB"
-
-
-def span(seconds: float) -> str:
-    """Format a duration: 4 s, 3 min 20 s, 2 h 5 min, 3 d 4 h."""
-    whole = round(seconds)
-    for big, small, big_name, small_name in ((86400, 3600, "d", "h"), (3600, 60, "h", "min"), (60, 1, "min", "s")):
-        if whole >= big:
-            rest = whole % big // small
-            return f"{whole // big} {big_name}" + (f" {rest} {small_name}" if rest else "")
-    return f"{whole} s"
+size = format_size
+span = format_duration
 
 
 def format_time_left(wall_ms: int) -> str:

@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kvstore.cli.context import Context
@@ -13,7 +14,7 @@ from kvstore.cli.results import Column, Shape, StyledLine, TableResult
 from kvstore.client.cluster_view import natural_order
 
 if TYPE_CHECKING:
-    from kvstore.placement.cluster_plan import ClusterPlan, Member, Move, RunningMove
+    from kvstore.placement.cluster_plan import Advice, ClusterPlan, Member, Move, RunningMove
 
 Block = StyledLine | TableResult
 MOVES_SHOWN_MAX = 20
@@ -145,6 +146,22 @@ def paragraphs(title: str, texts: Sequence[str], style: str, width: int) -> list
     return [StyledLine(), StyledLine(title, style), *map(StyledLine, lines)] if texts else []
 
 
+def notice(title: str, style: str, text: str, command: str, width: int) -> list[Block]:
+    """Return a title with an explanation and a command. The command stays on one line, so that it can be copied."""
+    columns = max(40, min(TEXT_COLUMNS, width))
+    wrap = partial(textwrap.wrap, width=columns, subsequent_indent="    ", break_on_hyphens=False)
+    blocks: list[Block] = [StyledLine(), *(StyledLine(line, style) for line in wrap(title, initial_indent="  "))]
+    blocks += map(StyledLine, wrap(text, initial_indent="    "))
+    if command:
+        blocks.append(StyledLine(f"      {command}", "strong"))
+    return blocks
+
+
+def advice_blocks(advice: Sequence["Advice"], width: int) -> Iterator[Block]:
+    for each in advice:
+        yield from notice(f"advice: {each.text}", "", each.remedy, each.command, width)
+
+
 def plan_blocks(plan: "ClusterPlan", width: int, *, with_all: bool = False) -> list[Block]:
     """Return the changes, their effect on each member, the moves, and what an operator should know before a commit."""
     from kvstore.client.aio.cluster_admin import obstacles
@@ -167,6 +184,7 @@ def plan_blocks(plan: "ClusterPlan", width: int, *, with_all: bool = False) -> l
         *paragraphs("waiting", waiting, "warn", width),
         *paragraphs("less safe until the moves end", plan.less_safe, "warn", width),
         *paragraphs("warnings", [*plan.warnings, *switches], "warn", width),
+        *advice_blocks(() if plan.staged else plan.advice, width),
         *paragraphs("needs --force", plan.needs_force, "bad", width),
         *paragraphs("cannot be committed", plan.refusals, "bad", width),
     ]

@@ -1,11 +1,14 @@
 """Combines the status reports of all nodes: which nodes are up, the state of each partition, replication lag (pure)."""
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kvstore.core.text_format import format_count
+import msgspec
+
+from kvstore.core.text_format import format_count, format_duration, format_names
+from kvstore.placement.cluster_plan import Advice
 
 METADATA_GROUP = 0
 LEADER = "leader"
@@ -17,6 +20,8 @@ CLUSTER = "(cluster)"
 NO_ANSWER = "does not answer"
 """The problem of a node that sent no report, although no other node considers it down."""
 QUOTA_WARNING = 0.9
+UNUSED_BYTES_MIN = 96 << 20
+"""Compaction is advised if the files exceed twice the data by this. The journal and the reserve take less."""
 TWO_NODES = "a cluster of two nodes tolerates no failure, because its majority is both: add a third one"
 
 _NUMBERS = re.compile(r"(\d+)", re.ASCII)
@@ -58,6 +63,32 @@ class NodeView:
     membership: str = "up"
     """Its state in the metadata: joining, up, leaving or dead."""
     is_drained: bool = False
+    files: int | None = None
+    """The size of its files, of which `disk` bytes are in use."""
+    is_cut_off: bool = False
+    """Whether it is DOWN for its peers, but answers the client."""
+
+
+@dataclass(frozen=True, slots=True)
+class OutageView:
+    """A member that sent no report, and that other nodes consider down."""
+
+    node: str
+    down_ms: int | None
+    """Time since its last message; None if that came before the start of all reporting nodes."""
+    due_in_s: int | None = None
+    """Time until it is replaced automatically."""
+    obstacle: str = "the metadata group has no leader that could do it"
+    """Why it is not."""
+    command: str = ""
+    """Replaces it by hand."""
+
+    @property
+    def outlook(self) -> str:
+        """What will happen, as a sentence."""
+        if self.due_in_s is None:
+            return f"It will not be replaced automatically: {self.obstacle}."
+        return f"Unless it returns, it will be declared dead and replaced in {format_duration(self.due_in_s)}."
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +165,8 @@ class ClusterView:
     """Number of partitions with fewer living replicas than their keyspace is to have."""
     backups: Mapping[str, Any] | None = None
     """The backup schedule, as in the report of the node that has read it last."""
+    outages: tuple[OutageView, ...] = ()
+    advice: tuple[Advice, ...] = ()
 
     @property
     def members(self) -> int:
@@ -208,6 +241,8 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
         lacking_replicas=int(newest.get("partitions_lacking_replicas", 0)),
         backups=max(backups, key=lambda each: each["read_ms"], default=None),
         partitions=partitions,
+        outages=tuple(_outages(nodes, answered)),
+        advice=(*msgspec.convert(newest.get("advice", ()), tuple[Advice, ...]), *_compaction_advice(nodes)),
         epoch=int(newest.get("epoch", 0)),
         timeline=int(newest.get("timeline", 0)),
         offline_leaders=tuple(_offline_leaders(answered)),
@@ -216,6 +251,30 @@ def combine_reports(reports: Sequence[Report], healthy: bool) -> ClusterView:
         keyspaces=newest.get("keyspaces")
         or len({each.keyspace for each in partitions if each.group != METADATA_GROUP}),
     )
+
+
+def _outages(nodes: Iterable[NodeView], answered: Sequence[Report]) -> Iterator[OutageView]:
+    outlooks = {each["node"]: each for report in answered for each in report.get("replacements", ())}
+    for name in sorted((node.id for node in nodes if node.state == "DOWN"), key=natural_order):
+        seen = [report["peers"][name] for report in answered if name in report.get("peers", ())]
+        silences = [peer.get("heard_ms_ago") for peer in seen if not peer["up"]]
+        if not silences:
+            continue
+        down_ms = min((ms for ms in silences if ms is not None), default=None)
+        if outlook := outlooks.get(name):
+            yield OutageView(name, down_ms, outlook["due_in_s"], outlook["obstacle"], outlook["command"])
+        else:
+            yield OutageView(name, down_ms)
+
+
+def _compaction_advice(nodes: Iterable[NodeView]) -> Iterator[Advice]:
+    bloated = (node.id for node in nodes if (node.files or 0) > 2 * (node.disk or 0) + UNUSED_BYTES_MIN)
+    if names := sorted(bloated, key=natural_order):
+        yield Advice(
+            f"the files of {format_names(names)} are much larger than the data",
+            "Later writes reuse the space. To give it back to the file system:",
+            f"kvstore node compact {' '.join(names)}",
+        )
 
 
 def _as_member(node: NodeView, members: Mapping[str, Any]) -> NodeView:
@@ -231,7 +290,7 @@ def natural_order(name: str) -> tuple[tuple[bool, int, str], ...]:
 def _node(report: Report, committed: Mapping[int, int], answered: Sequence[Report]) -> NodeView:
     name, problems = str(report.get("node", "?")), tuple(map(str, report.get("problems", ())))
     if "groups" not in report:
-        return NodeView(name, "DOWN", problems=problems)
+        return NodeView(name, "DOWN", problems=problems, is_cut_off=report.get("cut_off", False))
     # the log positions of other modes cannot be compared between replicas
     led = [group for group in report["groups"] if _has_leader_mode(group)]
     lags = [committed.get(group["group"], 0) - group["applied"] for group in led]
@@ -245,6 +304,7 @@ def _node(report: Report, committed: Mapping[int, int], answered: Sequence[Repor
         lag=max([0, *lags]),
         open=max(0, report["requests_open"] - 1),
         disk=report["storage_bytes"],
+        files=report.get("storage_file_bytes"),
         disk_max=report["storage_bytes_max"],
         hints=_hints(report),
         suspicion=max([0.0, *(_suspicion(other, name) for other in answered)]),

@@ -126,3 +126,23 @@ def bytes_from(text: str) -> int:
         raise ValueError(f"{text!r} is not a size such as 4096, 512k, 64KiB or 1.5MiB")
     unit: int = (1000 if suffix == "b" else 1024) ** " kmgt".index(prefix or " ")
     return round(float(found[1]) * unit) if "." in found[1] else int(found[1]) * unit
+
+
+def format_size(value: int) -> str:
+    """Format a size: 999 B, 4 KiB, 4.1 MiB, 12 GiB. Units are powers of 1024; two digits are shown."""
+    amount = float(value)
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if amount < 999.5:
+            return f"{amount:.0f} {unit}" if amount >= 9.95 or amount == int(amount) else f"{amount:.1f} {unit}"
+        amount /= 1024
+    return f"{amount:.1f} TiB"
+
+
+def format_duration(seconds: float) -> str:
+    """Format a duration: 4 s, 3 min 20 s, 2 h 5 min, 3 d 4 h."""
+    whole = round(seconds)
+    for big, small, big_name, small_name in ((86400, 3600, "d", "h"), (3600, 60, "h", "min"), (60, 1, "min", "s")):
+        if whole >= big:
+            rest = whole % big // small
+            return f"{whole // big} {big_name}" + (f" {rest} {small_name}" if rest else "")
+    return f"{whole} s"

@@ -4,7 +4,7 @@ name = "demo"                                                     # optional
 ports = {client = 7400, http = 7500, peer = 7600, redis = 7300}   # node i listens on base + i; 0: any free port
 nodes = [{id = "n1", zone = "z1"}, {id = "n2", zone = "z2"}]
 
-[raft]                # and leaderless, multileader, merge, storage, limits, log, testing
+[raft]                # and leaderless, multileader, merge, storage, limits, replacement, log, testing
 heartbeat_ms = 50
 """
 
@@ -31,7 +31,7 @@ from kvstore.node.config.schema import (
 )
 from kvstore.server.config_file import read_text
 
-SETTINGS = ("raft", "leaderless", "multileader", "merge", "storage", "limits", "auth", "log", "testing")
+SETTINGS = ("raft", "leaderless", "multileader", "merge", "storage", "limits", "replacement", "auth", "log", "testing")
 PLAIN_ZONES = ("z1", "z2", "z3")
 BasePort = Annotated[int, Meta(ge=0, le=65_535 - MEMBERS_MAX)]
 

@@ -48,6 +48,7 @@ from kvstore.node.members.identity import Identity
 from kvstore.node.members.keyspace_sizes import KeyspaceSizes
 from kvstore.node.members.member_tracker import MemberTracker, create_liveness
 from kvstore.node.members.node_reports import NodeReporter
+from kvstore.node.members.outages import OutageTimer
 from kvstore.node.members.position_reports import PositionReports
 from kvstore.node.members.report_sender import ReportSender
 from kvstore.node.metadata.leader import MetadataLeader
@@ -455,6 +456,7 @@ class Node:
             write_admission=self.write_admission,
             usage=self.usage,
             operations=self.operations,
+            may_be_replaced=self.config.replacement.is_enabled,
         )
         self.reads = ReadRouter(
             me=self.me,
@@ -511,6 +513,12 @@ class Node:
 
     def _build_heartbeat_work(self) -> None:
         sizes = KeyspaceSizes(self.me, self.engine, self.replicas)
+        outages = OutageTimer(
+            self.liveness,
+            lambda: self.readiness.has_its_data,
+            self.config.replacement.after_s,
+            self.config.raft.heartbeat_ms,
+        )
         change_reporter = ChangeReporter(
             self.me, self.replicas, self._report_sender, self.flush_scheduler, self.feed_copies
         )
@@ -523,6 +531,7 @@ class Node:
             ledger_hand_over=self.ledger_hand_over,
             usage=self.usage,
             sizes=sizes,
+            outages=outages,
         )
         self._health_checks = HealthChecks(
             liveness=self.liveness,

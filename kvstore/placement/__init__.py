@@ -28,11 +28,13 @@ changes.
     balancing.py         quotas, the planner's table, and the choice of preferred leaders
     cluster_plan.py      staged changes of the cluster, and the plan that operators see
     failure_domains.py   machines and zones; the fair share of each node
+    disk_room.py         how much more data a plan may put on each node
     target_layout.py     the nodes that each partition should have after a change of the cluster
     target_load.py       exchanges in that layout that balance the operations
     target_leaders.py    the preferred leaders of that layout
     move_plan.py         the tasks that lead there; the voters of group 0
     plan_review.py       what refuses a plan, what it loses, and what is less safe
+    keyspace_advice.py   the keyspaces that the cluster has outgrown
     hand_over.py         the stages in which a partition moves to another group
     spreading.py         when a busy keyspace spreads over several groups
     guarantees.py        what a keyspace's settings guarantee, for `kvstore explain`

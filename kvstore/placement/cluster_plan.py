@@ -165,6 +165,15 @@ class RunningMove(msgspec.Struct, frozen=True, kw_only=True):
     can_cancel: bool = False
 
 
+class Advice(msgspec.Struct, frozen=True):
+    """Something that an operator could improve in a healthy cluster."""
+
+    text: str
+    remedy: str
+    """A sentence that introduces the command."""
+    command: str
+
+
 class ClusterPlan(msgspec.Struct, frozen=True, kw_only=True):
     """The members, the staged and committed changes, and the moves that remain if the staged ones are committed."""
 
@@ -190,6 +199,8 @@ class ClusterPlan(msgspec.Struct, frozen=True, kw_only=True):
     """What tolerates fewer failures than usual until the moves end."""
     warnings: tuple[str, ...] = ()
     """What is weak in the result, such as a cluster of two."""
+    advice: tuple[Advice, ...] = ()
+    """The keyspaces that the cluster has outgrown."""
     needs_force: tuple[str, ...] = ()
     """What a commit gives up. It is refused without `force`."""
     refusals: tuple[str, ...] = ()

@@ -9,16 +9,17 @@ groups. A group that the plan creates has a negative number until it exists.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 from itertools import pairwise, product
 from typing import Final
 
 from kvstore.core.ids import METADATA_GROUP, GroupId, NodeId
+from kvstore.placement.disk_room import DiskRoom
 from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.ring import Ring
 from kvstore.placement.ring_plan import single_partitions
-from kvstore.placement.target_layout import PARTITION_BYTES, Bundle, Goal, Item, final_replicas, plan_layout
+from kvstore.placement.target_layout import Bundle, Goal, Item, bytes_of, final_replicas, plan_layout
 from kvstore.placement.target_leaders import LeaderChoice
 from kvstore.placement.target_load import balance_load
 
@@ -83,16 +84,17 @@ class MovePlan:
     tasks: tuple[Task, ...]
     bundles: tuple[Bundle, ...]
     voters: Row
-
-
-def bytes_of(items: Iterable[Item]) -> int:
-    return sum(item.cost - PARTITION_BYTES for item in items)
+    passed_over: frozenset[NodeId] = frozenset()
+    """The nodes that would get more if their disks had room."""
+    shortfalls: dict[NodeId, int] = field(default_factory=dict)
+    """The bytes by which moves that have no other target exceed the room of a node."""
 
 
 def plan_cluster(ring: Ring, goal: Goal) -> MovePlan:
     """Plan the tasks that follow the changes in progress. The same input gives the same plan."""
     domains = FailureDomains(ring.nodes.values())
-    bundles = balance_load(ring, goal, domains, plan_layout(ring, goal, domains))
+    room = DiskRoom(ring, goal.room, goal.sizes)
+    bundles = balance_load(ring, goal, domains, plan_layout(ring, goal, domains, room), room)
     leaders = LeaderChoice(ring, goal, bundles)
     leaders.choose()
     tasks = _Tasks(ring, goal, domains)
@@ -100,7 +102,7 @@ def plan_cluster(ring: Ring, goal: Goal) -> MovePlan:
     voters = _target_voters(before, goal.receivers(ring), goal, domains)
     tasks.change(METADATA_GROUP, before, voters, ())
     tasks.place(bundles, leaders.merged)
-    return MovePlan(tuple(tasks.tasks), tuple(bundles), voters)
+    return MovePlan(tuple(tasks.tasks), tuple(bundles), voters, frozenset(room.passed_over), room.shortfalls())
 
 
 def voters_for(nodes: int) -> int:

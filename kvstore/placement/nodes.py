@@ -32,7 +32,7 @@ class MembershipState(StrEnum):
     JOINING = "joining"  # known, follows the cluster's metadata, holds no replicas yet
     UP = "up"  # holds replicas and gets new ones
     LEAVING = "leaving"  # its replicas are being moved away; it still serves them
-    DEAD = "dead"  # lost for good, by the operator's word; its replicas are being replaced
+    DEAD = "dead"  # declared lost for good; its replicas are being replaced
     GONE = "gone"  # holds nothing, and never will again under this incarnation
 
 

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 from kvstore.core.ids import METADATA_GROUP, GroupId, KeyspaceId, NodeId
-from kvstore.core.text_format import format_names
+from kvstore.core.text_format import format_names, format_size
 from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.keyspaces import Keyspace, Partition, majority_of
 from kvstore.placement.move_plan import MovePlan
@@ -13,6 +13,7 @@ from kvstore.placement.nodes import MembershipState
 from kvstore.placement.ring import Ring
 from kvstore.placement.target_layout import Goal
 
+MORE_ROOM: Final = "free disk space there, raise storage.map_bytes_max, or add a node"
 LINES_MAX: Final = 10
 """A list of findings has this many lines, and one that counts the others."""
 
@@ -46,6 +47,24 @@ def too_few_nodes(ring: Ring, goal: Goal) -> list[str]:
             if count > len(nodes)
         )
     )
+
+
+def too_little_room(goal: Goal, plan: MovePlan) -> list[str]:
+    """Return the nodes whose disks cannot take the replicas that have no other place."""
+    return [no_room(node, goal.room[node] + excess, goal.room[node]) for node, excess in plan.shortfalls.items()]
+
+
+def no_room(node: NodeId, needed_bytes: int, room_bytes: int) -> str:
+    return f"{node} would get {format_size(needed_bytes)}, but has room for {format_size(room_bytes)}: {MORE_ROOM}"
+
+
+def limited_by_room(goal: Goal, plan: MovePlan) -> list[str]:
+    """Return the nodes that get less than they would with more room."""
+    return [
+        f"{node} gets less than its share, because it has room for {format_size(goal.room[node])} more: {MORE_ROOM}"
+        for node in sorted(goal.room)
+        if node in plan.passed_over and node not in plan.shortfalls
+    ]
 
 
 def _by_keyspace(findings: Iterable[tuple[Keyspace, Partition, str]]) -> Iterator[str]:

@@ -9,15 +9,19 @@ Bundles of one kind and one number of replicas form a *pool*, in which each node
 copied than the latter gain. A partition costs the mean size of its keyspace's partitions, plus `PARTITION_BYTES`. Moves
 take from all keyspaces alike: keys are hashed, so a node that has its share of each keyspace has its share of the load.
 `target_load.py` corrects the layout where that is not so.
+
+A node gets only what its disk has room for (`disk_room.py`). If a replica must move and fits nowhere, the layout has
+it all the same, as a *shortfall*: such a plan cannot be committed, and such a move does not begin.
 """
 
 from collections import Counter
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import product
 from typing import Final, NamedTuple
 
 from kvstore.core.ids import GroupId, KeyspaceId, NodeId
+from kvstore.placement.disk_room import DiskRoom
 from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.nodes import MembershipState
 from kvstore.placement.ring import Ring
@@ -54,6 +58,8 @@ class Goal:
     """Mean bytes of a partition."""
     load: Mapping[KeyspaceId, float] = field(default_factory=dict)
     """Operations per second."""
+    room: Mapping[NodeId, int] = field(default_factory=dict)
+    """The bytes that each node can still take."""
 
     def partition_rates(self, ring: Ring) -> dict[KeyspaceId, float]:
         """Return the operations per second of one partition of each keyspace that has any."""
@@ -102,6 +108,19 @@ class Bundle:
                 credit -= item.cost
         return chosen or ordered[-1:]
 
+    def copied_to(self, node: NodeId, items: list[Item] | None = None) -> int:
+        """Return the bytes that a node has to receive for a replica of these partitions, or of all."""
+        return 0 if node in self.before else bytes_of(items or self.items)
+
+    def choose_within(self, size_bytes: float) -> list[Item]:
+        """Return partitions with less than this size together; perhaps none."""
+        chosen = []
+        for item in sorted(self.items, key=lambda item: -item.cost):
+            if bytes_of([item]) < size_bytes:
+                chosen.append(item)
+                size_bytes -= bytes_of([item])
+        return chosen
+
     def split_off(self, items: list[Item]) -> "Bundle":
         """Move some of the partitions to a new bundle with the same nodes."""
         part, taken = Bundle(self.origin, self.is_shared, self.before, list(self.row), items), set(items)
@@ -111,6 +130,10 @@ class Bundle:
 
 def _cost_of(items: list[Item]) -> int:
     return sum(item.cost for item in items)
+
+
+def bytes_of(items: Iterable[Item]) -> int:
+    return sum(item.cost - PARTITION_BYTES for item in items)
 
 
 def final_replicas(ring: Ring) -> dict[GroupId, tuple[NodeId, ...]]:
@@ -137,7 +160,7 @@ def present_bundles(ring: Ring, goal: Goal) -> dict[tuple[bool, int], list[Bundl
     return pools
 
 
-def plan_layout(ring: Ring, goal: Goal, domains: FailureDomains) -> list[Bundle]:
+def plan_layout(ring: Ring, goal: Goal, domains: FailureDomains, room: DiskRoom) -> list[Bundle]:
     """Return the bundles of the target.
 
     A pool with more replicas than there are nodes gets a replica on each. While a node is leaving, it only gains
@@ -151,7 +174,7 @@ def plan_layout(ring: Ring, goal: Goal, domains: FailureDomains) -> list[Bundle]
             total.update(dict.fromkeys(bundle.row, bundle.cost))
     for (_, count), bundles in sorted(pools.items()):
         if count <= len(receivers) or (receivers and not is_leaving):
-            pool = _Pool(ring, goal, domains, bundles, min(count, len(receivers)), total)
+            pool = _Pool(ring, goal, domains, bundles, min(count, len(receivers)), total, room)
             pool.repair()
             if goal.balance:
                 pool.spread_over_domains()
@@ -186,8 +209,16 @@ class _Pool:
     """Changes the bundles of one pool in place. `total` is the cost on each node in all pools."""
 
     def __init__(
-        self, ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle], count: int, total: Counter[NodeId]
+        self,
+        ring: Ring,
+        goal: Goal,
+        domains: FailureDomains,
+        bundles: list[Bundle],
+        count: int,
+        total: Counter[NodeId],
+        room: DiskRoom,
     ) -> None:
+        self._room = room
         self._ring, self._goal, self._overlap = ring, goal, domains.overlap
         self._bundles, self._count, self._total = bundles, count, total
         self._nodes = goal.receivers(ring)
@@ -215,6 +246,7 @@ class _Pool:
                 self._count_in(bundle, node, sign)
                 self._total[node] += sign * bundle.cost
                 self._copies[node] += sign * bundle.cost
+                self._room.take(node, sign * bundle.copied_to(node))
 
     def _excess(self, node: NodeId) -> float:
         return self._load[node] - self._share[node]
@@ -243,6 +275,12 @@ class _Pool:
         is_whole = bundle.cost <= amount + slack or amount <= 0 or not self._can_split(bundle)
         return bundle if is_whole else self._part(bundle, bundle.choose(amount))
 
+    def _within_room(self, bundle: Bundle, items: list[Item], node: NodeId) -> list[Item]:
+        """Return these partitions of a bundle if a node has room for them; otherwise fewer, or none."""
+        if self._room.admits(node, bundle.copied_to(node, items)):
+            return items
+        return bundle.choose_within(self._room.left(node)) if self._can_split(bundle) else []
+
     # ── moves that are necessary ─────────────────────────────────────────────────────────────────────────────────
 
     def repair(self) -> None:
@@ -255,9 +293,11 @@ class _Pool:
         return next((node for node in bundle.row if node not in self._share), None)
 
     def _candidates(self, bundle: Bundle) -> list[NodeId]:
-        """Return the nodes that can join a bundle with the least overlap."""
+        """Return the nodes that can join a bundle with the least overlap, among those with room if there are any."""
         staying = [node for node in bundle.row if node in self._share]
-        overlaps = {node: self._overlap([*staying, node]) for node in self._nodes if node not in staying}
+        others = [node for node in self._nodes if node not in staying]
+        with_room = [node for node in others if self._within_room(bundle, bundle.items, node)]
+        overlaps = {node: self._overlap([*staying, node]) for node in with_room or others}
         least = min(overlaps.values(), default=None)
         return [node for node, overlap in overlaps.items() if overlap == least]
 
@@ -272,14 +312,20 @@ class _Pool:
             leaving = max(choices, key=self._fullness)
             amount = self._excess(leaving) if len(choices) > 1 else bundle.cost
             self._move(self._fitting(bundle, amount, TOLERANCE * self._share[leaving]), leaving, None)
-        elif successor in self._share and successor not in bundle.row:
+        elif successor in self._share and self._can_take(successor, bundle):
             self._move(bundle, leaving, successor)
         else:
             choices = self._candidates(bundle)
             half_unit = min(item.cost for item in bundle.items) / 2
             arriving = min(choices, key=lambda node: self._fullness(node, half_unit))
             amount = -self._excess(arriving) if len(choices) > 1 else bundle.cost
-            self._move(self._fitting(bundle, amount, TOLERANCE * self._share[arriving]), leaving, arriving)
+            part = self._fitting(bundle, amount, TOLERANCE * self._share[arriving])
+            items = self._within_room(part, part.items, arriving)
+            if items or part is bundle:  # otherwise the next round chooses a node for the part
+                self._move(self._part(part, items or part.items), leaving, arriving)
+
+    def _can_take(self, node: NodeId, bundle: Bundle) -> bool:
+        return node not in bundle.row and self._room.admits(node, bundle.copied_to(node))
 
     # ── moves for safety and balance ─────────────────────────────────────────────────────────────────────────────
 
@@ -293,10 +339,10 @@ class _Pool:
 
     def _safest_swaps(self, bundle: Bundle) -> list[tuple[NodeId, NodeId]]:
         row = set(bundle.row)
+        takers = [node for node in self._nodes if node not in row and bundle.copied_to(node) < self._room.left(node)]
         overlaps = {
             (leaving, arriving): self._overlap(row - {leaving} | {arriving})
-            for leaving, arriving in product(bundle.row, self._nodes)
-            if arriving not in row
+            for leaving, arriving in product(bundle.row, takers)
         }
         least = min(overlaps.values(), default=self._overlap(row))
         return [swap for swap, overlap in overlaps.items() if overlap == least < self._overlap(row)]
@@ -358,7 +404,8 @@ class _Pool:
             items = bundle.choose(amount) if bundle.cost > fitting and self._can_split(bundle) else bundle.items
             if _cost_of(items) < least and self._can_split(bundle):
                 items = [max(bundle.items, key=lambda item: item.cost)]
-            if (least <= _cost_of(items) or surplus(bundle) > 0) and _cost_of(items) < limit:
+            is_useful = (least <= _cost_of(items) or surplus(bundle) > 0) and _cost_of(items) < limit
+            if is_useful and (items := self._within_room(bundle, items, taker)) and _cost_of(items) < limit:
                 self._move(self._part(bundle, items), giver, taker)
                 return True
         return False

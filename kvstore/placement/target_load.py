@@ -11,6 +11,7 @@ from itertools import filterfalse, product
 from typing import Final, NamedTuple
 
 from kvstore.core.ids import NodeId
+from kvstore.placement.disk_room import DiskRoom
 from kvstore.placement.failure_domains import FailureDomains
 from kvstore.placement.ring import Ring
 from kvstore.placement.target_layout import (
@@ -54,20 +55,23 @@ class _Pool:
         return abs(self.excess[node] + gained) <= max(self._slack[node], abs(self.excess[node]))
 
 
-def balance_load(ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle]) -> list[Bundle]:
+def balance_load(
+    ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle], room: DiskRoom
+) -> list[Bundle]:
     """Return the bundles after the exchanges. There are none if the layout needs other copies, as for a join."""
     if not goal.balance or sum(goal.load.values()) < BUSY_OPERATIONS or ring.changes:
         return bundles
     nodes = set(goal.receivers(ring))
     if not all(set(bundle.before) == set(bundle.row) <= nodes for bundle in bundles):
         return bundles
-    return _Exchanges(ring, goal, domains, bundles).run()
+    return _Exchanges(ring, goal, domains, bundles, room).run()
 
 
 class _Exchanges:
     """Changes bundles in place, and splits those of shared groups."""
 
-    def __init__(self, ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle]) -> None:
+    def __init__(self, ring: Ring, goal: Goal, domains: FailureDomains, bundles: list[Bundle], room: DiskRoom) -> None:
+        self._room = room
         self._nodes, self._rates, self._overlap = goal.receivers(ring), goal.partition_rates(ring), domains.overlap
         self._level_max = 1 + max(LOAD_TOLERANCE, goal.tolerance)
         self._load: defaultdict[NodeId, float] = defaultdict(float)
@@ -116,13 +120,21 @@ class _Exchanges:
             for idle in self._returns(pool, busy, giver, taker):
                 cost, rate = (busy.cost - idle.cost, busy.rate - idle.rate) if idle else (busy.cost, busy.rate)
                 is_balanced = pool.stays_balanced(giver, -cost) and pool.stays_balanced(taker, cost)
-                if is_balanced and self._is_better(giver, taker, rate):
+                if (
+                    is_balanced
+                    and self._is_better(giver, taker, rate)
+                    and self._fits(busy, taker)
+                    and self._fits(idle, giver)
+                ):
                     self._move(pool, busy, giver, taker)
                     if idle:
                         self._move(pool, idle, taker, giver)
                     join_equal_bundles(pool.bundles)
                     return True
         return False
+
+    def _fits(self, part: _Part | None, node: NodeId) -> bool:
+        return part is None or self._room.admits(node, part.bundle.copied_to(node, part.items))
 
     def _returns(self, pool: _Pool, busy: _Part, giver: NodeId, taker: NodeId) -> Iterator[_Part | None]:
         """Yield what the giver could get for a part: nothing first, then parts with ever more operations."""
@@ -175,6 +187,7 @@ class _Exchanges:
         for node, sign in ((giver, -1), (taker, 1)):
             pool.excess[node] += sign * part.cost
             self._load[node] += sign * part.rate
+            self._room.take(node, sign * bundle.copied_to(node))
 
 
 def _distinct(parts: Iterable[_Part]) -> Iterable[_Part]:

@@ -15,6 +15,7 @@ from kvstore.node.config import (
     MultileaderConfig,
     NodeConfig,
     RaftConfig,
+    ReplacementConfig,
     SelfConfig,
     StorageConfig,
 )
@@ -80,6 +81,7 @@ class SimSettings:
     leaderless: LeaderlessConfig = field(default_factory=LeaderlessConfig)
     multileader: MultileaderConfig = field(default_factory=MultileaderConfig)
     limits: LimitsConfig = field(default_factory=LimitsConfig)
+    replacement: ReplacementConfig = field(default_factory=ReplacementConfig)
     network: NetworkFaults = field(default_factory=NetworkFaults)
     codec: bool = False
     """Encode and decode every frame, instead of passing messages by reference."""
@@ -373,4 +375,5 @@ def config_of(settings: SimSettings, names: list[NodeId], name: NodeId) -> NodeC
         leaderless=settings.leaderless,
         multileader=settings.multileader,
         limits=settings.limits,
+        replacement=settings.replacement,
     )

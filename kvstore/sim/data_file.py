@@ -50,6 +50,7 @@ class DataFile(_WithoutJournal[MemoryEngine]):
         super().__init__(engine, {})
         self.commit, self.close, self.allocate = engine.commit, engine.close, engine.allocate
         self.size_bytes, self.free_bytes = engine.size_bytes, engine.free_bytes
+        self.folder_bytes = engine.folder_bytes
         self.is_full, self.is_exhausted = engine.is_full, engine.is_exhausted
 
     def snapshot(self) -> Snapshot:

@@ -135,6 +135,10 @@ class Engine(Reader, Protocol):
         """
         ...
 
+    def folder_bytes(self) -> int:
+        """Return the size of the engine's files and of the journal beside them, with the space that is unused."""
+        ...
+
     def free_bytes(self) -> int:
         """Return how much the data may still grow before the engine is full; negative if it is over the limit."""
         ...

@@ -127,6 +127,9 @@ class MemoryEngine:
     def size_bytes(self) -> int:
         return self._size_bytes
 
+    def folder_bytes(self) -> int:
+        return self._size_bytes
+
     def free_bytes(self) -> int:
         return UNLIMITED_BYTES if self.size_bytes_max is None else self.size_bytes_max - self._size_bytes
 

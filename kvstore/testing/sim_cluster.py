@@ -110,7 +110,7 @@ class InlineLoop:
             self._loop.run(self._last())
 
 
-SETTINGS: Final = ("raft", "storage", "leaderless", "multileader", "limits")
+SETTINGS: Final = ("raft", "storage", "leaderless", "multileader", "limits", "replacement")
 POLL_INTERVAL_S: Final = 0.01
 """Interval between checks while waiting for nodes."""
 READY_TIMEOUT_S: Final = 60.0

@@ -13,7 +13,11 @@ from pathlib import Path
 from typing import Protocol
 
 SCRIPTS = Path(__file__).parents[1] / "scripts"
-STAGES = {"raft": "tests.support.raft.script_runner", "multileader": "tests.support.multileader.script_runner"}
+STAGES = {
+    "raft": "tests.support.raft.script_runner",
+    "multileader": "tests.support.multileader.script_runner",
+    "replacement": "tests.support.node.replacement_script",
+}
 """The module whose `ScriptRunner` runs the scripts of each folder."""
 
 

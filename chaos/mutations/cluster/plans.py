@@ -12,6 +12,7 @@ from kvstore.node.metadata.plan_actions import Commit
 from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_tasks import TaskList
 from kvstore.placement import target_load
+from kvstore.placement.disk_room import DiskRoom
 from kvstore.placement.failure_domains import FailureDomains, Overlap
 from kvstore.placement.nodes import MembershipState
 
@@ -109,6 +110,16 @@ RULES = (
         "moves-respect-machines",
         "Moves do not put two replicas of a partition on one machine while other machines have none.",
         wrap_with(FailureDomains, "overlap", _only_zones),
+    ),
+    Rule(
+        "plans-fit-disks",
+        "A plan puts no more on a node than its disk has room for.",
+        replace_with(DiskRoom, "admits", return_true),
+    ),
+    Rule(
+        "moves-wait-for-room",
+        "A move does not begin if the disk has filled up since the plan.",
+        replace_with(TaskList, "_lack_of_room", _nothing_found),
     ),
     Rule(
         "balancing-ignores-noise",

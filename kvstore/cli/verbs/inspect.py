@@ -6,16 +6,26 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+import msgspec
+
 from kvstore.cli.context import Context
 from kvstore.cli.formats import format_count, format_time_left, iso_time, json_bytes, local_time, size, span, wall_ms
 from kvstore.cli.lexer import printable
 from kvstore.cli.parameters import Argument, ArgumentType, Option
-from kvstore.cli.plan_view import state_text
+from kvstore.cli.plan_view import Block, advice_blocks, notice, state_text
 from kvstore.cli.registry import Availability, CliCommand, Example, Parsed
 from kvstore.cli.results import CliResult, Column, ReplicasCell, ReportResult, Shape, StyledLine, TableResult
 from kvstore.cli.verbs.data import read_info, sibling_document, sibling_table
 from kvstore.cli.verbs.maintenance import offline_leaders_document, offline_leaders_table
-from kvstore.client.cluster_view import ALL_TO_ALL, LEADER, ClusterView, NodeView, PartitionView, combine_reports
+from kvstore.client.cluster_view import (
+    ALL_TO_ALL,
+    LEADER,
+    ClusterView,
+    NodeView,
+    OutageView,
+    PartitionView,
+    combine_reports,
+)
 from kvstore.core.errors import NotFound
 
 NOT_HEALTHY = 5
@@ -31,7 +41,7 @@ NODE_COLUMNS = (
     Column("replicas", Shape.NUMBER),
     Column("lag", Shape.NUMBER),
     Column("requests", Shape.NUMBER),
-    Column("disk", Shape.SIZE),
+    Column("disk", Shape.SIZE, title="data"),
 )
 SUSPICION_SHOWN_MIN = 1.0
 """Suspicion (φ) from which it is displayed. At 1, one suspicion in ten is wrong."""
@@ -57,10 +67,12 @@ def view_cluster(context: Context) -> ClusterView:
 
 
 def _problem_lines(view: ClusterView) -> list[StyledLine]:
-    """Return a line for each problem, with all nodes that have it."""
+    """Return a line for each problem, with all nodes that have it. Outages have blocks of their own."""
     nodes: dict[str, list[str]] = {}
+    outages = {f"{each.node} is down" for each in view.outages}
     for node, problem in view.problems:
-        nodes.setdefault(problem, []).append(node)
+        if problem not in outages:
+            nodes.setdefault(problem, []).append(node)
     return [StyledLine(f"  {', '.join(names)}: {problem}", "warn") for problem, names in nodes.items()]
 
 
@@ -77,8 +89,10 @@ def status(context: Context, parsed: Parsed) -> CliResult:
         blocks += [StyledLine(), _backups_line(view.backups)]
     if view.warnings:
         blocks += [StyledLine(), *(StyledLine(f"  {warning}", "warn") for warning in view.warnings)]
-    if view.problems:
-        blocks += [StyledLine(), *_problem_lines(view)]
+    if problems := _problem_lines(view):
+        blocks += [StyledLine(), *problems]
+    blocks += _outage_blocks(view, context.terminal.width)
+    blocks += advice_blocks(view.advice, context.terminal.width)
     return ReportResult(
         blocks=blocks, document=_document(view, parsed.flag("detail")), exit_code=0 if view.healthy else NOT_HEALTHY
     )
@@ -92,6 +106,28 @@ def _backups_line(backups: Mapping[str, Any]) -> StyledLine:
     return StyledLine(f"  backups to {backups['target']} every {span(backups['every_ms'] / 1000)}: {last}{running}")
 
 
+def _outage_blocks(view: ClusterView, width: int) -> Iterator[Block]:
+    cut_off = {node.id for node in view.nodes if node.is_cut_off}
+    for outage in view.outages:
+        if outage.node in cut_off:
+            title = f"{outage.node} is cut off from its peers, {_last_contact(outage)}"
+            text = f"It answers this client, so check the network between the peer addresses. {outage.outlook}"
+            yield from notice(title, "warn", text, "", width)
+        else:
+            title = f"{outage.node} is down, {_last_contact(outage)}"
+            by_hand = " If it is lost for good, replace it now:" if outage.command else ""
+            yield from notice(title, "warn", outage.outlook + by_hand, outage.command, width)
+
+
+def _last_contact(outage: OutageView) -> str:
+    if outage.down_ms is None:
+        return "not seen since the other nodes started"
+    seconds = outage.down_ms / 1000
+    return (
+        f"last seen {span(seconds)} ago ({time.strftime('%Y-%m-%d %H:%M:%S', time.localtime(time.time() - seconds))})"
+    )
+
+
 def _move_line(move: Mapping[str, Any]) -> StyledLine:
     waits = f" ({', '.join(move['waits_for'])})" if move["waits_for"] else ""
     return StyledLine(
@@ -100,6 +136,8 @@ def _move_line(move: Mapping[str, Any]) -> StyledLine:
 
 
 def _state(node: NodeView) -> str:
+    if node.is_cut_off:
+        return "cut off"
     if node.state not in ("up", "DOWN") and node.membership == "up":
         return node.state
     return state_text(node.membership, is_up=node.state != "DOWN", is_drained=node.is_drained)
@@ -122,13 +160,15 @@ def _headline(view: ClusterView) -> StyledLine:
 
 def node_table(view: ClusterView) -> TableResult:
     rows = [
-        (n.id, _state(n), n.zone, n.leads, n.replicas, n.lag, n.open, n.disk, n.hints, n.suspicion) for n in view.nodes
+        (n.id, _state(n), n.zone, n.leads, n.replicas, n.lag, n.open, n.disk, n.files, n.hints, n.suspicion)
+        for n in view.nodes
     ]
+    files = Column("files", Shape.SIZE, format_for_display=any(node.files for node in view.nodes))
     hints = Column("hints", Shape.NUMBER, format_for_display=view.hints > 0)
     suspicion = Column(
         "suspicion", Shape.NUMBER, format_for_display=any(node.suspicion >= SUSPICION_SHOWN_MIN for node in view.nodes)
     )
-    columns = (*NODE_COLUMNS, hints, suspicion)
+    columns = (*NODE_COLUMNS, files, hints, suspicion)
     return TableResult(columns=columns, rows=rows, one="node", many="nodes")
 
 
@@ -169,6 +209,8 @@ def _document(view: ClusterView, detail: bool) -> dict[str, Any]:
         "hints": view.hints,
         "problems": [{"node": node, "problem": problem} for node, problem in view.problems],
         "warnings": view.warnings,
+        "outages": msgspec.to_builtins(list(view.outages)),
+        "advice": msgspec.to_builtins(list(view.advice)),
         "quotas": [{"keyspace": name, "bytes": used, "quota_bytes": quota} for name, used, quota in view.quotas],
         "backups": view.backups,
         "moves": list(view.moves),

@@ -1,14 +1,12 @@
 """AsyncClient: the asyncio client of a cluster. `Client` runs it on a thread."""
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from os import fspath
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Self, TypeVar
 
-import msgspec
 from google.protobuf.message import Message
 
 from kvstore.client import codecs
@@ -36,10 +34,11 @@ from kvstore.client.options import (
 )
 from kvstore.client.records import ClusterStatus, KeyspaceInfo
 from kvstore.client.results import MAINTENANCE_TIMEOUT_S, Explanation, RepairResult, ScrubResult
-from kvstore.client.rpc.connection_pool import call_admin, call_node, fetch_ring, find_route, pin_drop
+from kvstore.client.rpc.connection_pool import call_admin, fetch_ring, find_route, pin_drop
 from kvstore.client.rpc.runtime import ClientRuntime
+from kvstore.client.rpc.status_reports import fetch_reports
 from kvstore.client.rpc.transport import NetworkTransport, Transport
-from kvstore.core.errors import InvalidRequest, KvError, UnknownKeyspace
+from kvstore.core.errors import InvalidRequest, UnknownKeyspace
 from kvstore.core.format_levels import Feature, require_level
 from kvstore.core.log_entries import GROUPS_LEVEL
 from kvstore.core.mode_names import MODE_ALIASES
@@ -51,8 +50,6 @@ from kvstore.tls.credentials import Authorization, ClientCredentials
 from kvstore.v1 import admin_pb2
 
 T = TypeVar("T")
-SECOND_STATUS_S: Final = 2.0
-"""Seconds for the report of a second node, which may have stopped just now."""
 
 
 def create_transport(address: str, tls: ClientCertificates | None = None) -> Transport:
@@ -542,18 +539,7 @@ class AsyncClient(AsyncSpace[bytes]):
         status = await db.status()
         print(status.healthy)
         """
-        request = admin_pb2.StatusRequest(whole_cluster=whole_cluster)
-        deadline = self._deadline(timeout)
-        reports = _reports_of(await call_admin(self._runtime, request, deadline, repeatable=True))
-        silent = [report["node"] for report in reports if "groups" not in report]
-        peers = reports[0].get("peers", {})
-        if len(silent) > 1 and (senders := [name for name in silent if peers.get(name, {}).get("up")]):
-            with suppress(KvError):  # the asked node gets their heartbeats, so the fault may be its own
-                until = min(deadline, self._runtime.clock() + SECOND_STATUS_S)
-                others = _reports_of(await call_node(self._runtime, senders[0], request, until))
-                if sum("groups" not in report for report in others) < len(silent):
-                    reports = others
-        return ClusterStatus(reports)
+        return ClusterStatus(await fetch_reports(self._runtime, self._deadline(timeout), whole_cluster=whole_cluster))
 
     async def repair(
         self,
@@ -636,10 +622,6 @@ class AsyncClient(AsyncSpace[bytes]):
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._target}{' (closed)' if self._runtime.closed else ''}>"
-
-
-def _reports_of(reply: admin_pb2.StatusReply) -> tuple[dict[str, Any], ...]:
-    return tuple(msgspec.json.decode(node, type=dict[str, Any]) for node in reply.nodes_json)
 
 
 def _check_names(names: Sequence[str]) -> list[str]:

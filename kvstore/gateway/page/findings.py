@@ -37,6 +37,14 @@ class Health(StrEnum):
     """This node cannot serve some keyspaces."""
 
 
+class OutageNote(msgspec.Struct, frozen=True):
+    """How long a node has been down, if that is known, and what will happen to it."""
+
+    node: str
+    down_ms: int | None
+    outlook: str
+
+
 class Finding(msgspec.Struct, frozen=True):
     """One problem. `health` is what it makes of the cluster: a warning leaves it healthy."""
 
@@ -46,6 +54,9 @@ class Finding(msgspec.Struct, frozen=True):
     command: str = ""
     last_resort: str = ""
     """A command for machines that are lost for good. The page offers it last, and without a button to copy it."""
+    outages: tuple[OutageNote, ...] = ()
+    is_advice: bool = False
+    """Whether nothing is wrong, but something could be better."""
 
 
 class LocalNodes(NamedTuple):
@@ -75,11 +86,13 @@ def findings_of(view: ClusterView, unserved: Sequence[str], local: LocalNodes | 
             if problem not in explained and not (down and "no leader" in problem):
                 found.append(_advised(Health.DEGRADED, f"{node.id}: {problem}"))
     found += [_advised(Health.HEALTHY, warning) for warning in view.warnings]
+    found += [Finding(Health.HEALTHY, each.text, each.remedy, each.command, is_advice=True) for each in view.advice]
     return found[:FINDINGS_MAX]
 
 
 def _advised(health: Health, text: str) -> Finding:
-    return Finding(health, text, *next((advice for part, advice in ADVICE.items() if part in text), ()))
+    advice, command = next((remedy for part, remedy in ADVICE.items() if part in text), ("", ""))
+    return Finding(health, text, advice, command)
 
 
 def _unavailable(view: ClusterView, unserved: Sequence[str]) -> Iterator[Finding]:
@@ -104,11 +117,13 @@ def _down(view: ClusterView, down: Sequence[str], local: LocalNodes | None) -> I
     if 2 * len(down) < view.members:
         if view.under_replicated:
             text += f": {format_count(view.under_replicated, 'partition')} short of a replica"
-        last_resort = f"kvstore cluster replace {down[0]} NEW"
+        commands = (each.command for each in view.outages if each.command)
+        last_resort = next(commands, f"kvstore cluster replace {down[0]} NEW")
     else:
         advice = f"This node reaches no majority. {advice}"
         last_resort = f"kvstore cluster recover {' '.join(down)} --dry-run"
-    yield Finding(Health.DEGRADED, text, advice, command, "" if is_cut_off else last_resort)
+    notes = tuple(OutageNote(each.node, each.down_ms, each.outlook) for each in view.outages[:NAMES_MAX])
+    yield Finding(Health.DEGRADED, text, advice, command, "" if is_cut_off else last_resort, notes)
 
 
 def _harmless_remedy(down: Sequence[str], local: LocalNodes | None) -> tuple[str, str]:

@@ -45,6 +45,7 @@ from kvstore.node.config.sections import (
     MergeConfig,
     MultileaderConfig,
     RaftConfig,
+    ReplacementConfig,
     SelfConfig,
     StorageConfig,
     TestingConfig,
@@ -72,6 +73,7 @@ __all__ = [
     "MultileaderConfig",
     "NodeConfig",
     "RaftConfig",
+    "ReplacementConfig",
     "SelfConfig",
     "StorageConfig",
     "TestingConfig",
@@ -103,6 +105,7 @@ class NodeConfig:
     limits: LimitsConfig = field(default_factory=LimitsConfig)
     leaderless: LeaderlessConfig = field(default_factory=LeaderlessConfig)
     multileader: MultileaderConfig = field(default_factory=MultileaderConfig)
+    replacement: ReplacementConfig = field(default_factory=ReplacementConfig)
     conflicts: ConflictsConfig = field(default_factory=ConflictsConfig)
     merge: MergeConfig = field(default_factory=MergeConfig)
     auth: AuthConfig = field(default_factory=AuthConfig)

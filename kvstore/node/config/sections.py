@@ -379,6 +379,23 @@ class MultileaderConfig(Section):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ReplacementConfig(Section):
+    """`[replacement]`: lets the cluster replace a lost node by itself. All nodes need it."""
+
+    TABLE: ClassVar[str] = "replacement"
+    after_s: Annotated[int, Meta(ge=0, le=365 * 86_400)] = 0
+    """A node that is down for this time is declared dead if that is safe, and the others take its replicas; 0: never.
+
+    Choose more than a reboot takes. While this is set, a write that asks for one replica waits for two, unless the
+    write quorum of its keyspace is 1.
+    """
+
+    @property
+    def is_enabled(self) -> bool:
+        return self.after_s > 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ConflictsConfig(Section):
     """`[conflicts]`: the ledger of values that conflicts dropped."""
 

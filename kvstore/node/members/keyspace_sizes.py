@@ -12,9 +12,11 @@ from operator import itemgetter
 from typing import Final
 
 from kvstore.core.ids import KeyspaceId, NodeId
+from kvstore.node.config import MIB
 from kvstore.node.metadata.state import Metadata, is_changing
 from kvstore.node.replicas.registry import Replicas
 from kvstore.node.storage.row_sizes import SCAN_ROWS, continue_pass, measure_rows
+from kvstore.placement.disk_room import DiskUsage
 from kvstore.placement.keyspaces import Keyspace
 from kvstore.storage.engine import Engine
 from kvstore.storage.keys import HISTORY, VALUE
@@ -38,6 +40,8 @@ class KeyspaceSizes:
         self._replicas = replicas
         self.partition_bytes: dict[KeyspaceId, int] = {}
         """The result of the last pass: the mean size of a partition, for the largest keyspaces."""
+        self._row_bytes = 0
+        """The size of all replicas on this node, by the same estimate."""
         self._pass: Iterator[tuple[int, int]] | None = None
         self._slices = 0
         self._is_hurried = False
@@ -64,6 +68,12 @@ class KeyspaceSizes:
                 self._pause = PAUSE_FACTOR * self._slices
                 return
 
+    def disk_usage(self) -> DiskUsage:
+        """Return the state of the disk, rounded down so that not every write causes a new report."""
+        free_bytes = max(0, self._engine.free_bytes())
+        used_bytes = self._engine.size_bytes()
+        return DiskUsage(free_bytes - free_bytes % MIB, used_bytes - used_bytes % MIB, self._row_bytes)
+
     def _needs_new_pass(self, metadata: Metadata) -> bool:
         if _plan_identity(metadata) != self._measured_for:
             return True
@@ -75,6 +85,7 @@ class KeyspaceSizes:
     def _read_all(self, metadata: Metadata) -> Iterator[tuple[int, int]]:
         """Measure all keyspaces. Yield the rows and bytes of each scan, between which no reader is open."""
         sizes: dict[KeyspaceId, int] = {}
+        row_bytes = 0
         for keyspace in metadata.keyspaces:
             rows = size = partitions = 0
             for data_id in islice(self._data_ids(keyspace), SAMPLE_PARTITIONS):
@@ -87,7 +98,9 @@ class KeyspaceSizes:
                     break
             if size:
                 sizes[keyspace.id] = size // partitions
+                row_bytes += sizes[keyspace.id] * sum(self._me in each.replicas for each in keyspace.partitions)
             yield 1, 0  # even a keyspace without rows here uses up some of the slice
+        self._row_bytes = row_bytes
         self.partition_bytes = dict(nlargest(REPORTED_SIZES_MAX, sizes.items(), key=itemgetter(1)))
 
     def _data_ids(self, keyspace: Keyspace) -> Iterator[int]:

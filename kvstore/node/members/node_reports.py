@@ -1,8 +1,8 @@
-"""Reports the sizes and the load of this node's keyspaces to the leader of the metadata group.
+"""Reports this node's free disk space, and the sizes and load of its keyspaces, to the leader of the metadata group.
 
 That leader plans moves of replicas with them. A report also says what the node still keeps for others, hints and
 entries of the conflict ledger, because it must not leave the cluster before these are handed over. A node reports after
-every measurement of its CPU, and each second while the cluster changes.
+every measurement of its CPU, and each second while the cluster changes or an outage may lead to a replacement.
 """
 
 from typing import Final
@@ -14,6 +14,7 @@ from kvstore.node.causal.ledger_hand_over import LedgerHandOver
 from kvstore.node.config import NodeConfig
 from kvstore.node.effects import CpuMeasured
 from kvstore.node.members.keyspace_sizes import KeyspaceSizes
+from kvstore.node.members.outages import OutageTimer
 from kvstore.node.members.report_sender import ReportSender
 from kvstore.node.metadata.state import is_changing
 from kvstore.node.replicas.registry import Replicas
@@ -41,6 +42,7 @@ class NodeReporter:
         ledger_hand_over: LedgerHandOver,
         usage: UsageCounter,
         sizes: KeyspaceSizes,
+        outages: OutageTimer,
     ) -> None:
         self._me = me
         self._config = config
@@ -50,6 +52,7 @@ class NodeReporter:
         self._ledger_hand_over = ledger_hand_over
         self._usage = usage
         self._sizes = sizes
+        self._outages = outages
         self._load: dict[KeyspaceId, float] = {}
         """Operations per second, as a moving average."""
         self._has_usage = False
@@ -78,11 +81,13 @@ class NodeReporter:
         """Go on measuring, and send a report if one is due."""
         now = out.now.monotonic
         metadata = self._replicas.metadata
-        if metadata.level < GROUPS_LEVEL or not (is_changing(metadata) or self._has_usage):
+        outage = self._outages.on_heartbeat(now, metadata.keyspaces)
+        is_urgent = is_changing(metadata) or outage is not None or self._last.outage is not None
+        if metadata.level < GROUPS_LEVEL or not (is_urgent or self._has_usage):
             return
         self._sizes.measure(metadata)
         me = next((each for each in metadata.nodes if each.id == self._me), None)
-        if me is None or not (is_changing(metadata) or self._is_due):
+        if me is None or not (is_urgent or self._is_due):
             return
         report = NodeReport(
             self._me,
@@ -92,6 +97,8 @@ class NodeReporter:
             is_leaving=me.standing is MembershipState.LEAVING,
             hint_stores=sum(1 for _ in self._replicas.hint_stores),
             ledger_entries=0 if self._ledger_hand_over.is_complete else self._ledger.entries,
+            disk=self._sizes.disk_usage(),
+            outage=outage,
         )
         if not self._is_due and now < self._report_at and report == self._last:
             return

@@ -8,7 +8,7 @@ joined and have no data yet.
 `PlanCoordinator` calls `command_for`; `plan_commit` also serves the preview. All functions are pure.
 """
 
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple, assert_never
 
 from msgspec.structs import replace
@@ -39,9 +39,13 @@ from kvstore.placement.cluster_plan import (
     StagedChange,
 )
 from kvstore.placement.keyspaces import check_settings
+from kvstore.placement.move_plan import plan_cluster
 from kvstore.placement.nodes import MembershipState, NodeInfo, check_node
-from kvstore.placement.plan_review import holders, losses, too_few_nodes
+from kvstore.placement.plan_review import holders, losses, too_few_nodes, too_little_room
 from kvstore.placement.target_layout import Goal
+
+Measure = Callable[[PlanState], Goal]
+"""Returns the goal of a plan, with the sizes and the free disk space that the nodes have last reported."""
 
 
 class Commit(NamedTuple):
@@ -53,7 +57,7 @@ class Commit(NamedTuple):
     needs_force: list[str]
 
 
-def command_for(metadata: Metadata, action: PlanAction, down: Collection[NodeId]) -> SetPlan:
+def command_for(metadata: Metadata, action: PlanAction, down: Collection[NodeId], measure: Measure) -> SetPlan:
     """Return the command for an action. `down` are the members that do not respond. Raises InvalidRequest."""
     plan = metadata.plan
     assert not isinstance(action, ShowPlan), "it changes nothing"
@@ -63,7 +67,7 @@ def command_for(metadata: Metadata, action: PlanAction, down: Collection[NodeId]
             others = (each for each in plan.staged if _subject(each) != _subject(change))
             return SetPlan(plan if change in plan.staged else plan.with_staged((*others, change)))
         case CommitPlan():
-            return _checked_commit(metadata, action, down) if plan.staged else SetPlan(plan)
+            return _checked_commit(metadata, action, down, measure) if plan.staged else SetPlan(plan)
         case ClearPlan():
             return SetPlan(plan.with_staged(()))
         case PauseMoves(paused=paused):
@@ -167,12 +171,13 @@ def _drained(metadata: Metadata, action: DrainNode) -> NodeInfo:
 # ── commit ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-def _checked_commit(metadata: Metadata, action: CommitPlan, down: Collection[NodeId]) -> SetPlan:
+def _checked_commit(metadata: Metadata, action: CommitPlan, down: Collection[NodeId], measure: Measure) -> SetPlan:
     if action.version not in (0, metadata.plan.version):
         raise InvalidRequest("the staged changes have changed since the plan was shown: review `cluster plan` again")
     commit = plan_commit(metadata, down)
-    if commit.refusals:
-        raise InvalidRequest(f"nothing was committed: {'; '.join(commit.refusals)}")
+    goal = measure(commit.result.plan)
+    if refusals := commit.refusals or too_little_room(goal, plan_cluster(commit.result.ring(), goal)):
+        raise InvalidRequest(f"nothing was committed: {'; '.join(refusals)}")
     if commit.needs_force and not action.force:
         raise InvalidRequest(f"nothing was committed; use --force to accept this: {'; '.join(commit.needs_force)}")
     return commit.command

@@ -2,8 +2,8 @@
 
 The *plan* holds the changes that operators have asked for, such as that a node leaves. `MetadataLeader` passes
 requests, reports and heartbeats here. The decisions are made by pure code: `command_for` for an operator's action,
-`PlanExecutor` for the next move, `show_plan` for the display. This module tells it which nodes are down, proposes its
-commands, and tracks the progress of the changes of replicas that carry the moves out.
+`PlanExecutor` for the next move, `AutoReplacement` for lost nodes, `show_plan` for the display. This module tells it
+which nodes are down, proposes its commands, and tracks the changes of replicas that carry the moves out.
 """
 
 from dataclasses import dataclass
@@ -21,6 +21,7 @@ from kvstore.node.metadata.group import MetadataGroup
 from kvstore.node.metadata.plan_actions import command_for
 from kvstore.node.metadata.plan_executor import PlanExecutor
 from kvstore.node.metadata.plan_view import MoveProgress, show_plan
+from kvstore.node.metadata.replacement import AutoReplacement, Outlook
 from kvstore.node.metadata.replica_changes import ChangeCoordinator
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import NodeReport, PlanRequest
@@ -46,6 +47,14 @@ class _RunningChange(NamedTuple):
     copied_bytes: int
 
 
+class _Leadership(NamedTuple):
+    """What begins anew with each term as leader."""
+
+    term: Term
+    executor: PlanExecutor
+    replacement: AutoReplacement
+
+
 class PlanCoordinator:
     """Does nothing unless this node leads group 0."""
 
@@ -53,8 +62,9 @@ class PlanCoordinator:
         self._bytes_per_s = config.raft.move_bytes_per_s
         self._liveness = liveness
         self._changes = changes
-        self._executor: PlanExecutor | None = None
-        self._executor_term = Term(0)
+        self._replaces_nodes = config.replacement.is_enabled
+        self._leadership: _Leadership | None = None
+        self._proposed_dead: set[NodeId] = set()
         self._running: dict[int, _RunningChange] = {}
         """The changes in progress, by their numbers."""
         self.total = MoveCounts()
@@ -62,51 +72,58 @@ class PlanCoordinator:
         self._recent = MoveCounts()
         """The moves since the cluster last had nothing to do."""
 
-    def _executor_of(self, now: Millis, group: MetadataGroup) -> PlanExecutor:
-        """Return the executor of the present term. Each term as leader begins with a new one."""
-        if self._executor is None or self._executor_term != group.raft.term:
-            self._executor = PlanExecutor(now)
-            self._executor_term = group.raft.term
+    def _leadership_of(self, now: Millis, group: MetadataGroup) -> _Leadership:
+        if self._leadership is None or self._leadership.term != group.raft.term:
+            executor = PlanExecutor(now)
+            replacement = AutoReplacement(executor.goal, is_enabled=self._replaces_nodes)
+            self._leadership = _Leadership(group.raft.term, executor, replacement)
             self._running = {}
             self._recent = MoveCounts()
-        return self._executor
+        return self._leadership
 
     def on_request(self, out: StepOutput, handle: int, group: MetadataGroup, request: PlanRequest) -> None:
         """Answer a request. Raises InvalidRequest, NotYetAvailable or Unavailable."""
         metadata = group.metadata
         now = out.now.monotonic
         down = [node.id for node in metadata.nodes if node.is_member and self._liveness.is_down(node.id)]
+        executor = self._leadership_of(now, group).executor
         if isinstance(request.action, ShowPlan):
             self._follow_changes(now, metadata)
             progress = {
                 change.number: MoveProgress(copied, (now - since) / 1000, self._changes.waits_for(metadata, change))
                 for change, since, copied in self._running.values()
             }
-            plan = show_plan(metadata, self._executor_of(now, group), down, progress, self._bytes_per_s)
+            plan = show_plan(metadata, executor, down, progress, self._bytes_per_s)
             plan = replace(plan, moves_done=self._recent.moves, bytes_done=self._recent.bytes)
             out.reply(handle, AdminResult(msgspec.json.encode(plan)))
         else:
             require_level(Feature.PLANS, metadata.level)
             group.check_idle()
-            group.propose(out, handle, command_for(metadata, request.action, down))
+            group.propose(out, handle, command_for(metadata, request.action, down, executor.goal))
 
     def on_report(self, out: StepOutput, group: MetadataGroup, report: NodeReport) -> None:
-        self._executor_of(out.now.monotonic, group).reports[NodeId(report.node)] = report
+        leadership = self._leadership_of(out.now.monotonic, group)
+        leadership.executor.reports[NodeId(report.node)] = report
+        leadership.replacement.on_report(out.now.monotonic, NodeId(report.node), report.outage)
 
     def on_heartbeat(self, out: StepOutput, group: MetadataGroup) -> bool:
-        """Propose the next command of the executor. Return whether there was one."""
+        """Propose the next command of the plan. Return whether there was one."""
         metadata = group.metadata
         now = out.now.monotonic
         liveness = self._liveness
         if not group.raft.is_leader or metadata.level < GROUPS_LEVEL:
-            self._executor = None
+            self._leadership = None
             return False
-        executor = self._executor_of(now, group)
+        leadership = self._leadership_of(now, group)
         self._follow_changes(now, metadata)
         if not group.can_propose:
             return False
         others = (node.id for node in metadata.nodes if node.is_member and node.id != liveness.identity.me)
-        command = executor.step(now, metadata, [name for name in others if not liveness.is_up(name)])
+        down = [name for name in others if not liveness.is_up(name)]
+        removal = leadership.replacement.step(now, metadata, down)
+        if removal is not None:
+            self._proposed_dead.update(node.id for node in removal.nodes)
+        command = removal or leadership.executor.step(now, metadata, down)
         if command is not None:
             group.propose(out, NO_HANDLE, command)
         return command is not None
@@ -128,9 +145,18 @@ class PlanCoordinator:
                 counts.moves += not change.is_cancelled and bool(change.arriving or change.leaving)
                 counts.bytes += copied
 
+    @property
+    def outlooks(self) -> list[Outlook]:
+        """What happens to the members that are down."""
+        return self._leadership.replacement.outlooks if self._leadership else []
+
+    def replaced(self, metadata: Metadata) -> list[NodeId]:
+        """Return the nodes that this one has declared dead without an operator, since its start."""
+        return [node.id for node in metadata.nodes if node.id in self._proposed_dead and not node.is_member]
+
     def pending(self, metadata: Metadata) -> MoveCounts:
         """Return the moves of the present plan that have not ended, and the estimate of their bytes."""
-        executor = self._executor
+        executor = self._leadership.executor if self._leadership else None
         tasks = executor.tasks.tasks if executor and executor.tasks and metadata.plan.activity else ()
         moves = [task for task in tasks if isinstance(task, ChangeMembers) and (task.arriving or task.leaving)]
         return MoveCounts(len(moves), sum(task.copied_bytes for task in moves))

@@ -31,6 +31,7 @@ from kvstore.node.metadata.plan_tasks import OutdatedPlanError, TaskList
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import NodeReport
 from kvstore.placement.cluster_plan import Rebalance, Replace
+from kvstore.placement.disk_room import room_on
 from kvstore.placement.move_plan import ChangeMembers, fragile_groups, plan_cluster, voters_for
 from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.plan_review import holders, too_few_nodes
@@ -68,13 +69,14 @@ class PlanExecutor:
         self._uneven_checks = 0
 
     def goal(self, plan: PlanState) -> Goal:
-        """Return the goal of a plan, with the sizes and the load of the last reports."""
+        """Return the goal of a plan, with the sizes, the load and the free disk space of the last reports."""
         sizes: dict[KeyspaceId, int] = {}
         load: dict[KeyspaceId, float] = {}
         for report in self.reports.values():
             sizes.update({number: max(size, sizes.get(number, 0)) for number, size in report.sizes.items()})
             load.update({number: rate + load.get(number, 0.0) for number, rate in report.load.items()})
-        return replace_fields(goal_of(plan), sizes=sizes, load=load)
+        disks = {node: report.disk for node, report in self.reports.items() if report.disk is not None}
+        return replace_fields(goal_of(plan), sizes=sizes, load=load, room=room_on(disks))
 
     def step(self, now: Millis, metadata: Metadata, down: Collection[NodeId]) -> Change | None:
         """Return the next command, which has to be applied before the next call. `down`: members that are not up."""
@@ -214,7 +216,7 @@ class PlanExecutor:
         if metadata.hand_over is not None or now < self._plan_at or (silent and now < self._began_at + REPORTS_WAIT_MS):
             return False
         goal = self.goal(metadata.plan)
-        self.tasks = TaskList(plan_cluster(metadata.ring(), goal), goal)
+        self.tasks = TaskList(plan_cluster(metadata.ring(), goal), goal, self.goal)
         self._planned_for = _planning_inputs(metadata)
         return True
 

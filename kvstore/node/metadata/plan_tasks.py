@@ -20,11 +20,13 @@ from kvstore.node.metadata.commands.hand_overs import BeginHandOver
 from kvstore.node.metadata.commands.keyspaces import CreateGroups
 from kvstore.node.metadata.commands.plans import DropGroup
 from kvstore.node.metadata.commands.replicas import BeginChange
+from kvstore.node.metadata.plan_actions import Measure
 from kvstore.node.metadata.state import Metadata
+from kvstore.placement.disk_room import DiskRoom
 from kvstore.placement.keyspaces import majority_of
 from kvstore.placement.move_plan import AddGroup, ChangeMembers, HandPartitions, MovePlan, RemoveGroup, Task
 from kvstore.placement.nodes import MembershipState
-from kvstore.placement.plan_review import describe_group
+from kvstore.placement.plan_review import describe_group, no_room
 from kvstore.placement.replica_change import KIND_OF_MODE, Kind, change_of
 from kvstore.placement.ring import Ring
 from kvstore.placement.target_layout import Goal
@@ -32,6 +34,8 @@ from kvstore.placement.target_layout import Goal
 MOVES_PER_NODE_MAX: Final = 2
 """Copies that one node receives or sends at a time."""
 HAND_OVER_RETRY_MS: Final = 2_000
+ROOM_WAIT_MS: Final = 10_000
+"""If a move has lacked room for this long, a new plan looks for another target."""
 
 
 class OutdatedPlanError(Exception):
@@ -41,7 +45,9 @@ class OutdatedPlanError(Exception):
 class TaskList:
     """Gives the commands of one plan."""
 
-    def __init__(self, plan: MovePlan, goal: Goal) -> None:
+    def __init__(self, plan: MovePlan, goal: Goal, measure: Measure) -> None:
+        self._measure = measure
+        self._lacks_room_since: Millis | None = None
         self.plan = plan
         self._goal = goal
         self.tasks = list(plan.tasks)
@@ -108,13 +114,31 @@ class TaskList:
                     return None
                 self._check_size(task, ring)
                 command = BeginChange(task.group, task.after)
-                obstacle = unsafe_because(ring, task, down) or _refusal(metadata, command)
+                obstacle = (
+                    unsafe_because(ring, task, down)
+                    or self._lack_of_room(now, task, metadata)
+                    or _refusal(metadata, command)
+                )
                 partitions = [item.partition for item in task.items] if obstacle else ()
                 # If all its partitions were dropped, a new plan removes the group instead of waiting.
                 _expect(not partitions or any(map(ring.place_of, partitions)))
                 return None if self._waits(ring, task.group, partitions, obstacle) else command
             case RemoveGroup():
                 return DropGroup(task.group)
+
+    def _lack_of_room(self, now: Millis, task: ChangeMembers, metadata: Metadata) -> str:
+        """Return why the disk of the new replica cannot take it now; empty if it can. Raises OutdatedPlanError."""
+        if task.arriving is None:
+            return ""
+        goal = self._measure(metadata.plan)
+        needed_bytes = sum(goal.sizes.get(item.keyspace, 0) for item in task.items)
+        room_bytes = DiskRoom(metadata.ring(), goal.room, goal.sizes).left(task.arriving)
+        if needed_bytes <= room_bytes:
+            return ""
+        if self._lacks_room_since is None or metadata.changes:
+            self._lacks_room_since = now
+        _expect(now < self._lacks_room_since + ROOM_WAIT_MS)
+        return no_room(task.arriving, needed_bytes, int(room_bytes))
 
     def _waits(self, ring: Ring, group: GroupId, partitions: Collection[GroupId], obstacle: str) -> bool:
         """Return whether there is an obstacle, and record it for the operator."""

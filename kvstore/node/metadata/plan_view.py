@@ -8,6 +8,7 @@ copy.
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace as replace_fields
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -19,11 +20,12 @@ from kvstore.node.metadata.plan_state import Activity
 from kvstore.node.metadata.state import Metadata
 from kvstore.placement import plan_review
 from kvstore.placement.cluster_plan import ClusterPlan, Member, Move, RunningMove
-from kvstore.placement.move_plan import ChangeMembers, HandPartitions, MovePlan, Task, bytes_of, plan_cluster
+from kvstore.placement.keyspace_advice import keyspace_advice
+from kvstore.placement.move_plan import ChangeMembers, HandPartitions, MovePlan, Task, plan_cluster
 from kvstore.placement.nodes import MembershipState
 from kvstore.placement.replica_change import ReplicaChange
 from kvstore.placement.ring import Ring
-from kvstore.placement.target_layout import Bundle, Item, present_bundles
+from kvstore.placement.target_layout import Bundle, Goal, Item, bytes_of, present_bundles
 
 MOVE_SECONDS: Final = 1.0
 HAND_OVER_SECONDS: Final = 0.4
@@ -63,7 +65,7 @@ def show_plan(
         target = plan_cluster(ring, goal)
         tasks = target.tasks
     else:
-        target = MovePlan((), tuple(present), ring.voters)
+        target = MovePlan((), tuple(present), ring.voters, _passed_over(ring, goal, present))
         tasks = ()
     begun = {(change.group, change.after) for change in metadata.changes if not change.is_cancelled}
     changes = [task for task in tasks if isinstance(task, ChangeMembers) and (task.group, task.after) not in begun]
@@ -87,14 +89,23 @@ def show_plan(
         bytes=left.total(),
         seconds=copy_seconds + steps * MOVE_SECONDS + hand_overs * HAND_OVER_SECONDS,
         less_safe=plan_review.less_safe(ring, down) + plan_review.less_safe_in_moves(ring, moving),
-        warnings=tuple(plan_review.warnings(ring, goal, target)),
+        warnings=(*plan_review.warnings(ring, goal, target), *plan_review.limited_by_room(goal, target)),
+        advice=keyspace_advice(ring),
         needs_force=tuple(commit.needs_force) if commit else (),
-        refusals=tuple(commit.refusals) if commit else (),
+        refusals=tuple(commit.refusals or plan_review.too_little_room(goal, target)) if commit else (),
         waits_for=plan_review.shortened_list([*executor.waits_for, *waiting]),
         is_paused=state.is_paused,
         is_balancing=state.is_balancing,
         is_settled=not (state.activity or will_balance or is_joining or metadata.changes),
     )
+
+
+def _passed_over(ring: Ring, goal: Goal, present: Iterable[Bundle]) -> frozenset[NodeId]:
+    """Return the nodes of a settled cluster to which balancing would give more if they had room."""
+    all_bytes = sum(bytes_of(bundle.items) for bundle in present)
+    if all(room >= all_bytes for room in goal.room.values()):
+        return frozenset()
+    return plan_cluster(ring, replace_fields(goal, balance=True)).passed_over
 
 
 def _bytes_left(moves: Iterable[Move], running: Iterable[RunningMove]) -> Counter[str]:

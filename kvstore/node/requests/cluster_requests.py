@@ -12,6 +12,7 @@ from kvstore.core.access.actions import AccessAction
 from kvstore.core.ids import METADATA_GROUP, GroupId, Incarnation, KeyspaceId, NodeId
 from kvstore.core.log_entries import LogPosition
 from kvstore.placement.cluster_plan import PlanAction
+from kvstore.placement.disk_room import DiskUsage
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import NodeInfo
 from kvstore.placement.recovery_plan import Inventory
@@ -117,6 +118,18 @@ class AddressReport(msgspec.Struct, frozen=True, gc=False):
     group: GroupId = METADATA_GROUP
 
 
+class Outage(msgspec.Struct, frozen=True, gc=False):
+    """What a node knows of the only peer that it does not reach (`members/outages.py`)."""
+
+    peer: str
+    due_in_s: int
+    """Seconds until it agrees that the peer is lost."""
+    has_its_data: bool = True
+    """Whether it is sure to have all writes that it has acknowledged together with the peer."""
+    replicated: tuple[KeyspaceId, ...] = ()
+    """Altered keyspaces whose write quorum was above one well before the outage."""
+
+
 class NodeReport(msgspec.Struct, frozen=True, gc=False):
     """What the planner needs to know of `node` (`node_reports.py`). It ignores the answer."""
 
@@ -132,6 +145,9 @@ class NodeReport(msgspec.Struct, frozen=True, gc=False):
     ledger_entries: int = 0
     """The size of its conflict ledger; 0 if other nodes have all entries."""
     group: GroupId = METADATA_GROUP
+    disk: DiskUsage | None = None
+    """None if its release does not report it."""
+    outage: Outage | None = None
 
 
 class BackupMarkRequest(msgspec.Struct, frozen=True, gc=False):

@@ -34,6 +34,7 @@ from kvstore.node.requests.redirects import Redirects
 from kvstore.node.requests.validation import check_transaction, check_write
 from kvstore.node.step_output import StepOutput
 from kvstore.node.storage.write_admission import WriteAdmission
+from kvstore.placement.keyspaces import Settings
 from kvstore.placement.spreading import UsageCounter
 from kvstore.txn.coordinator import Coordinator
 from kvstore.txn.locks import TransactionId
@@ -54,6 +55,7 @@ class WriteRouter:
         write_admission: WriteAdmission,
         usage: UsageCounter,
         operations: dict[str, int],
+        may_be_replaced: bool,
     ) -> None:
         self._replicas = replicas
         self._open_requests = open_requests
@@ -64,6 +66,7 @@ class WriteRouter:
         self._write_admission = write_admission
         self._usage = usage
         self._operations = operations
+        self._may_be_replaced = may_be_replaced
 
     def write(self, out: StepOutput, handle: int, request: WriteRequest, forwarded: bool) -> None:
         """Route a write. If that raises KvError, nothing was done."""
@@ -102,6 +105,8 @@ class WriteRouter:
             return
         else:
             assert isinstance(batch, PLAIN_BATCHES), "`check_write` refuses transactions in this mode"
+            if self._may_be_replaced and len(place.partition.replicas) > 1:
+                request = _with_second_copy(request, place.keyspace.settings)
             partition.write(out, handle, request, batch, self._open_requests.deadline_of(handle))
             self._replicas.touch(partition.group)
         count = len(batch)
@@ -178,3 +183,14 @@ class WriteRouter:
         self._replicas.gathering.commands += len(batch.transactions)
         self._operations["write"] += joint.stamps
         self._usage.operations[keyspace] += len(batch.transactions)
+
+
+def _with_second_copy(request: WriteRequest, settings: Settings) -> WriteRequest:
+    """Let a write that asks for one disk wait for two, unless that is the default of its keyspace.
+
+    The cluster sees only that default when it decides to replace this node (`metadata/replacement.py`).
+    """
+    asks_for_leader = settings.mode == "multileader" and request.acks == Acks.LEADER and not request.write_quorum
+    if settings.w > 1 and (request.write_quorum == 1 or asks_for_leader):
+        return msgspec.structs.replace(request, write_quorum=2)
+    return request

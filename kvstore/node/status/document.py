@@ -7,9 +7,11 @@ interface.
 import msgspec
 
 from kvstore.node.metadata.level_raise import LevelStatus
+from kvstore.node.metadata.replacement import Outlook
 from kvstore.node.status.members import MemberStatus, MoveStatus
 from kvstore.node.storage.lost_writes import Loss
 from kvstore.node.storage.scrubber import ScrubStatus
+from kvstore.placement.cluster_plan import Advice
 from kvstore.replication.leaderless.hedging import HedgingCounts
 from kvstore.replication.leaderless.staleness import StalenessCounts
 
@@ -223,3 +225,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     takes_backups: bool = False
     """Whether the node would follow a backup schedule. Embedded and simulated nodes do not."""
     backups: BackupStatus | None = None
+    storage_file_bytes: int = 0
+    """The size of the data file and the journal. `storage_bytes` of it are in use."""
+    replacements: list[Outlook] = []
+    """What happens to the members that are down. Only the leader of the metadata group knows that."""
+    advice: tuple[Advice, ...] = ()

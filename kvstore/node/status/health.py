@@ -19,14 +19,13 @@ from kvstore.node.replicas.registry import Replicas
 from kvstore.node.status.members import incomplete_keyspaces_problems, lost_partitions_problems
 from kvstore.node.status.readiness import counted_replicas
 from kvstore.node.storage.disk_health import DiskHealth
-from kvstore.node.storage.disk_space import NEARLY_FULL_BYTES, DiskSpace
+from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.node.storage.lost_writes import LostWrites
+from kvstore.placement.disk_room import margin_bytes
 from kvstore.replication.raft.leader import ProgressState
 from kvstore.storage.engine import Engine
 from kvstore.storage.group_metadata import BEHIND
 
-NEARLY_FULL_PART = 10
-"""A disk is nearly full if less than `NEARLY_FULL_BYTES` are free, or less than this part of its capacity."""
 RECOVERY_ADVICE = "keep the other nodes running, or run kvstore cluster recover if their disks are lost, too"
 STALLED_DISK = "the disk has stalled, so other nodes lead where they can; check the device and its load"
 
@@ -159,7 +158,7 @@ def disk_space_problem(disk_space: DiskSpace, engine: Engine) -> str | None:
     free_bytes = disk_space.free_bytes
     if disk_space.is_full:
         return "the disk is full or the storage limit is reached: only deletes are accepted"
-    if free_bytes < max(NEARLY_FULL_BYTES, (engine.size_bytes() + free_bytes) // NEARLY_FULL_PART):
+    if free_bytes < margin_bytes(engine.size_bytes() + free_bytes):
         return f"the disk is nearly full: {max(0, free_bytes) >> 20} MiB are left, then only deletes are accepted"
     return None
 

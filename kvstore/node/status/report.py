@@ -28,6 +28,7 @@ from kvstore.node.storage.disk_space import DiskSpace
 from kvstore.node.storage.lost_writes import LostWrites
 from kvstore.node.storage.quota_meter import QuotaMeter
 from kvstore.node.storage.scrubber import Scrubber
+from kvstore.placement.keyspace_advice import keyspace_advice
 from kvstore.storage.engine import Engine
 
 
@@ -140,6 +141,9 @@ class StatusReporter:
             backups=self.backups,
             lost_writes=self._lost_writes.losses,
             storage_free_bytes=max(0, self._disk_space.free_bytes),
+            storage_file_bytes=self._engine.folder_bytes(),
+            replacements=self._metadata_leader.plans.outlooks,
+            advice=keyspace_advice(ring) if ring is not None else (),
         )
 
     def _peers(self, now: Instant) -> dict[str, PeerStatus]:

@@ -32,7 +32,6 @@ from kvstore.replication.raft.messages import AppendRequest
 from kvstore.storage.engine import Engine
 
 UNLIMITED: Final = 1 << 60
-NEARLY_FULL_BYTES: Final = 64 << 20
 WRITES_PER_BYTE: Final = 2
 """Each byte is written twice: in its log entry and as a row."""
 

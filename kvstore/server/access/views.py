@@ -21,8 +21,8 @@ PUBLIC_STATUS: Final = frozenset({
     "node", "cluster", "timeline", "zone", "incarnation", "founded", "ready", "healthy", "epoch", "leads", "replicas",
     "requests_open", "bytes_open", "storage_bytes", "storage_bytes_max", "clock_ahead_ms", "peers", "hints", "hedged",
     "scrub", "conflicts", "transactions", "format_level", "unlisted", "keyspaces", "members",
-    "partitions_lacking_replicas", "operations", "call_durations", "storage_free_bytes", "redis",
     "takes_backups",
+    "partitions_lacking_replicas", "operations", "call_durations", "storage_free_bytes", "storage_file_bytes", "redis",
 })  # fmt: skip
 """The fields of a status report that contain no keys and no names of keyspaces."""
 HIDDEN_PROBLEMS: Final = "it has problems; the right to read the cluster shows them"
@@ -71,6 +71,8 @@ def status_for(caller: Caller, report: bytes) -> bytes:
         "backups": None,
         "lost_writes": [],
         "warnings": [],
+        "replacements": [],
+        "advice": [],
         "groups": [each for each in whole["groups"] if not each["keyspace"] or caller.sees(each["keyspace"])],
         "quotas": {name: usage for name, usage in whole.get("quotas", {}).items() if caller.sees(name)},
         "outside": [each for each in whole.get("outside", ()) if caller.allows(Right.READ, each["keyspace"])],

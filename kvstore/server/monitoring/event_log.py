@@ -3,12 +3,15 @@ keys with many siblings. The latest ones stay in memory, for the page.
 """
 
 import logging
+import re
 import time
 from collections import deque
+from collections.abc import Iterable
 from logging import INFO, WARNING
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvstore.core.text_format import format_names, quoted
+from kvstore.core.text_format import format_duration, format_names, quoted
+from kvstore.node.metadata.replacement import Outlook
 from kvstore.node.status.health import STALLED_DISK, disk_space_problem
 from kvstore.node.status.members import moves_status
 from kvstore.placement.keyspace_table import KeyspaceTable
@@ -19,6 +22,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("kvstore.server.cluster")
 
 RECENT_EVENTS_MAX: Final = 100
+_FIGURES: Final = re.compile(r"\b[\d.]+")
 
 
 class ClusterEvent(NamedTuple):
@@ -50,6 +54,8 @@ class ClusterEventLog:
         self._metadata_damage = ""
         self._keyspaces: KeyspaceTable | None = None
         self._moves: dict[int, str] = {}
+        self._obstacles: dict[str, str] = {}
+        self._replaced: set[str] = set()
         self.recent: deque[ClusterEvent] = deque(maxlen=RECENT_EVENTS_MAX)
 
     def _log(self, level: int, text: str, *values: object) -> None:
@@ -91,6 +97,25 @@ class ClusterEventLog:
             move = moves[group]
             self._moves[group] = move.what
             self._log(INFO, "%s moves from %s to %s", move.what, " ".join(move.before), " ".join(move.after))
+
+    def log_outlooks(self, outlooks: list[Outlook]) -> None:
+        """Log when nodes that are down will be replaced, or why not. Other figures in a reason are no news."""
+        known = self._obstacles
+        self._obstacles = {each.node: _FIGURES.sub("", each.obstacle) for each in outlooks}
+        for each in outlooks:
+            if known.get(each.node) == self._obstacles[each.node]:
+                continue
+            if each.due_in_s is None:
+                self._log(WARNING, "%s will not be replaced automatically: %s", each.node, each.obstacle)
+            else:
+                self._log(
+                    WARNING, "%s will be replaced in %s, unless it returns", each.node, format_duration(each.due_in_s)
+                )
+
+    def log_replaced(self, nodes: Iterable[str]) -> None:
+        for name in sorted(set(nodes) - self._replaced):
+            self._replaced.add(name)
+            self._log(WARNING, "%s was down for replacement.after_s and is declared dead; its replicas move", name)
 
     def log_leaderships(self, node: "Node") -> None:
         """Log the number of groups that this node leads. Called periodically only, as an election changes it many

@@ -245,6 +245,12 @@ def plan_metrics(node: "Node") -> Iterator[Metric]:
     yield GaugeMetricFamily("kvstore_move_pending_bytes", "Estimate of what these moves copy.", value=pending.bytes)
     yield CounterMetricFamily("kvstore_moves", "Moves of replicas that have ended.", value=ended.moves)
     yield CounterMetricFamily("kvstore_moved_bytes", "Bytes that these moves copied.", value=ended.bytes)
+    replaced = len(coordinator.replaced(metadata))
+    yield CounterMetricFamily("kvstore_replacements", "Lost nodes that were replaced automatically.", value=replaced)
+    blocked = sum(bool(each.obstacle) for each in coordinator.outlooks) if node.config.replacement.is_enabled else 0
+    yield GaugeMetricFamily(
+        "kvstore_replacements_blocked", "Nodes that are down, and unsafe to replace.", value=blocked
+    )
 
 
 if TYPE_CHECKING:
@@ -402,6 +408,7 @@ class NodeCollector(Collector):
         yield _gauge("kvstore_watchers", "Feed requests that wait for changes.", len(node.feeds))
         yield CounterMetricFamily("kvstore_events", "Changes sent to watch clients.", value=node.feeds.changes_sent)
         yield _gauge("kvstore_storage_bytes", "Disk used by the data.", node.engine.size_bytes())
+        yield _gauge("kvstore_storage_file_bytes", "Size of the data file and the journal.", node.engine.folder_bytes())
         free_bytes = max(0, node.disk_space.free_bytes)  # negative while the reserve is in use
         yield _gauge("kvstore_storage_free_bytes", "Free space; at 0 only deletes are accepted.", free_bytes)
         yield CounterMetricFamily(

@@ -13,7 +13,14 @@ import lmdb
 from kvstore.core.errors import Corruption, KvError, OutcomeUnknown, StorageFull, Unavailable
 from kvstore.core.ids import Millis
 from kvstore.storage.engine import DiskBatch, Row, check_row_key
-from kvstore.storage.lmdb_engine.environment import DATA_FILE, file_bytes, free_pages, make_folder, open_environment
+from kvstore.storage.lmdb_engine.environment import (
+    DATA_FILE,
+    file_bytes,
+    folder_bytes,
+    free_pages,
+    make_folder,
+    open_environment,
+)
 from kvstore.storage.lmdb_engine.file_space import FileSpace
 from kvstore.storage.lmdb_engine.readahead import Readahead
 from kvstore.storage.lmdb_engine.split_rows import has_dead_pieces, has_split_rows, needs_consecutive_pages
@@ -456,6 +463,9 @@ class LmdbEngine:
     def file_bytes(self) -> int:
         """Return the size of the data file."""
         return file_bytes(self.path)
+
+    def folder_bytes(self) -> int:
+        return folder_bytes(self.path)
 
     def close(self) -> None:
         """Close the environment. The writer must have stopped: LMDB would wait forever for its open transaction."""

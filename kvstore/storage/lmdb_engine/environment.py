@@ -15,7 +15,7 @@ pages, so `free_pages` reads it, in the format of LMDB 0.9 on 64-bit machines:
 import mmap
 import os
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from errno import ENOSPC
 from pathlib import Path
 from struct import iter_unpack, unpack_from
@@ -108,6 +108,15 @@ def file_bytes(path: Path) -> int:
         return os.stat(path / DATA_FILE).st_size
     except FileNotFoundError:
         return 0
+
+
+def folder_bytes(path: Path) -> int:
+    """Return the size of the files in a folder, as far as they can be found."""
+    total = 0
+    with suppress(OSError):
+        for file in path.iterdir():
+            total += file.stat().st_size if file.is_file() else 0
+    return total
 
 
 # ── free pages ────────────────────────────────────────────────────────────────────────────────────────────────────────

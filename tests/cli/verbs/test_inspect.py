@@ -19,7 +19,7 @@ def kvstore() -> CommandLine:
 STATUS = """\
 fake: healthy   3 of 3 nodes up · 1 keyspace, 1 partition
 
-node  state  zone  leads  replicas  lag  requests   disk
+node  state  zone  leads  replicas  lag  requests   data
 n1    up     z1        1         1    0         0  4 KiB
 n2    up     z2        0         1    0         0  4 KiB
 n3    up     z3        0         1    2         0  4 KiB

@@ -21,6 +21,7 @@ from kvstore.node.metadata.plan_view import show_plan
 from kvstore.node.metadata.state import Metadata
 from kvstore.node.requests.cluster_requests import NodeReport
 from kvstore.placement.cluster_plan import CommitPlan, StageChange
+from kvstore.placement.disk_room import NEARLY_FULL_BYTES, DiskUsage
 from kvstore.placement.keyspaces import Settings
 from kvstore.placement.nodes import MembershipState, NodeInfo
 from kvstore.placement.replica_change import Kind
@@ -33,6 +34,8 @@ class ModelCluster:
         self.rng, self.zones, self.now = Random(seed), zones, 0
         self.metadata, self.executor = Metadata(), PlanExecutor(0)
         self.down, self.sizes, self.load, self.hint_stores = set(), {}, {}, 0
+        self.room = {}
+        """The bytes that nodes with a small disk can hold."""
         self.copied, self.begun = Counter(), []
         """Bytes that each node received, and the changes."""
         founders = tuple(self._node(number) for number in range(1, nodes + 1)) if isinstance(nodes, int) else nodes
@@ -60,7 +63,7 @@ class ModelCluster:
         return node.id
 
     def act(self, action):
-        self.apply(command_for(self.metadata, action, self.down))
+        self.apply(command_for(self.metadata, action, self.down, self.executor.goal))
 
     def commit(self, *changes, force=False):
         for change in changes:
@@ -132,7 +135,12 @@ class ModelCluster:
         for node in up:
             load = self.load if node is up[0] else {}
             is_leaving = node.standing is MembershipState.LEAVING
-            self.executor.reports[node.id] = NodeReport(node.id, self.sizes, load, 0, is_leaving, self.hint_stores)
+            disk = None
+            if node.id in self.room:
+                disk = DiskUsage(free_bytes=NEARLY_FULL_BYTES + self.room[node.id] - self.held()[node.id])
+            self.executor.reports[node.id] = NodeReport(
+                node.id, self.sizes, load, 0, is_leaving, self.hint_stores, disk=disk
+            )
 
     def step(self, ms=500):
         self.now += ms

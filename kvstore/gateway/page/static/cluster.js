@@ -32,7 +32,8 @@ function nodes(overview, colours) {
     ["Write p99", "number wide"],
     ["Lag", "number"],
     ["Hints", "number wide"],
-    ["Disk", "number wide"],
+    ["Data", "number wide"],
+    ["Files", "number wide"],
   ];
   const backlog = (value) => h("span", { class: value ? "behind" : "muted" }, number(value));
   const row = ({ view, traffic }) => [
@@ -51,6 +52,7 @@ function nodes(overview, colours) {
     backlog(view.lag),
     backlog(view.state === "DOWN" ? null : view.hints),
     size(view.disk),
+    size(view.files),
   ];
   return card("Nodes", "kvstore status", table("Nodes", columns, overview.cluster.nodes.map(row)));
 }

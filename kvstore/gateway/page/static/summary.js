@@ -1,7 +1,7 @@
 // The first panel: health and what to do, capacity, and the addresses.
 
 import { h } from "./dom.js";
-import { count, duration, millis, number, size } from "./format.js";
+import { count, duration, millis, number, size, time } from "./format.js";
 import { copyable, meter, nodeState, sentence, state } from "./widgets.js";
 
 const CHIPS_MAX = 12;
@@ -56,14 +56,23 @@ function verdict({ cluster, faults }, isLost) {
 }
 
 function findings(cluster) {
-  const item = ({ health, text, advice, command, last_resort: lastResort }) => {
-    const tone = health === "unavailable" ? "bad" : "warn";
+  const outage = ({ node, down_ms: downMs, outlook }) => {
+    const seen =
+      downMs === null
+        ? "has not been seen since the other nodes started"
+        : `was last seen ${duration(downMs)} ago, at ${time(cluster.at_ms - downMs)}`;
+    return h("p", `${node} ${seen}. ${outlook}`);
+  };
+  const item = ({ health, text, advice, command, last_resort: lastResort, outages, is_advice: isAdvice }) => {
+    const severity = health === "unavailable" ? "bad" : "warn";
+    const tone = isAdvice ? "idle" : severity;
     return h(
       "li.notice",
       { class: tone },
       state(tone, text),
       advice && h("p", sentence(advice)),
       command && copyable(command, "command"),
+      outages.map(outage),
       lastResort && h("p.hint", "Only if a machine is lost for good: ", h("code", lastResort)),
     );
   };

@@ -1,0 +1,33 @@
+"""Advice about keyspaces that a cluster has outgrown."""
+
+from kvstore.core.watch_groups import WATCH_GROUPS
+from kvstore.placement.cluster_plan import SetReplicas
+from tests.support.node.model_cluster import ModelCluster
+
+
+def grow(cluster):
+    cluster.join()
+    cluster.settle()
+    return cluster.show().advice
+
+
+def test_more_replicas_are_advised_from_three_nodes_on():
+    cluster = ModelCluster(1)
+    cluster.create("default")
+    assert grow(cluster) == ()
+    (advice,) = grow(cluster)
+    assert advice.text == "keyspace default has only 1 replica, although the cluster has 3 nodes"
+    assert advice.command == "kvstore keyspace alter default -n 3"
+    cluster.commit(SetReplicas("default", 3))
+    assert cluster.show().advice == ()
+
+
+def test_keyspaces_that_cannot_use_a_new_node_are_named_together():
+    cluster = ModelCluster(3)
+    cluster.create("default")
+    cluster.create(WATCH_GROUPS, partitions=1)
+    cluster.create("carts", mode="leaderless", partitions=1)
+    cluster.create("notes", mode="multileader", partitions=1)
+    assert cluster.show().advice == ()
+    (advice,) = grow(cluster)
+    assert advice.text == "keyspace carts has 1 partition, and can use only 3 of 4 nodes (likewise notes)"
