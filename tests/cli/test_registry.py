@@ -78,7 +78,7 @@ def test_the_overview_lists_every_command_once(where: Availability) -> None:
     text = help_module.overview(REGISTRY, where)
     for command in REGISTRY.at(where):
         entry = f"\n  {command.call if where is Availability.SHELL and len(command.path) == 1 else command.path[0]} "
-        section = text.partition(f"\n\n{command.section}")[2].partition("\n\n")[0]
+        section = f"\n{text}".partition(f"\n\n{command.section}")[2].partition("\n\n")[0]
         assert section.count(entry) == 1, command.name
         if len(command.path) == 1:
             assert command.summary in text
