@@ -1,8 +1,11 @@
 """The runner of one session or transaction. It keeps two threads from changing that object at the same time."""
 
 import threading
+import time
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from contextvars import Context
+from os import getpid
+from typing import Any, Final, TypeVar
 
 from kvstore.client.aio.session import AsyncSession
 from kvstore.client.aio.transaction import AsyncTransaction
@@ -12,6 +15,7 @@ from kvstore.client.transactions.attempt import Attempt
 from kvstore.core.errors import KvError
 
 T = TypeVar("T")
+_POLL_S: Final = 0.001
 
 
 def exclusive(kind: Callable[[Any, Runner], T], inner: AsyncSession[Any] | AsyncTransaction[Any], runner: Runner) -> T:
@@ -27,6 +31,9 @@ class ExclusiveRunner:
     """Makes direct calls while all calls of its object are direct, and come from one thread.
 
     After any other call the object stays on the event loop, where a scan, a watch or a timer may keep using it.
+
+    The owner sets `_busy_process` and then reads `_stays_on_loop`; other threads do the reverse. So one of them always
+    notices the other. A lock would stay locked in a forked child.
     """
 
     def __init__(self, shared: LoopThread, attempt: Attempt | None) -> None:
@@ -35,30 +42,37 @@ class ExclusiveRunner:
         self._owner = 0
         """The id of the thread that made the first call."""
         self._stays_on_loop = False
-        self._direct_call = threading.RLock()
-        """Held during a direct call. The event loop never waits for it."""
+        self._busy_process = 0
+        """The process id while a call runs on the owner's thread, else 0."""
 
     def run_direct(self, work: Coroutine[Any, Any, T]) -> T:
-        with self._direct_call:
-            if self._may_begin_here():
-                try:
-                    return self.shared.run_direct(work)
-                except BaseException as error:
-                    if not isinstance(error, KvError):  # after Ctrl-C the loop may still run the call
-                        self._stays_on_loop = True
-                    raise
-        return self.run(work)
+        thread = threading.get_ident()
+        self._owner = self._owner or thread
+        if self._owner != thread or self._busy_process:  # the latter in a signal handler
+            return self.run(work)
+        try:
+            self._busy_process = getpid()
+            if self._attempt is not None and not self._attempt.takes_no_locks():
+                self._stays_on_loop = True
+            if self._stays_on_loop:
+                return self._leave_thread(work, None)
+            return self.shared.run_direct(work, self._leave_thread)
+        except BaseException as error:
+            if not isinstance(error, KvError):  # after Ctrl-C the loop may still run the call
+                self._stays_on_loop = True
+            raise
+        finally:
+            self._busy_process = 0
 
-    def _may_begin_here(self) -> bool:
-        self._owner = self._owner or threading.get_ident()
-        if self._owner != threading.get_ident() or self._stays_on_loop:
-            return False
-        return self._attempt is None or self._attempt.takes_no_locks()
+    def _leave_thread(self, work: Coroutine[Any, Any, T], context: Context | None) -> T:
+        """Continue the owner's call on the loop. It may take long there, so other threads must not wait for it."""
+        self._busy_process = 0
+        return self.shared.run(work, context)
 
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         self._stays_on_loop = True
-        with self._direct_call:
-            pass  # the direct call of another thread has ended
+        while self._busy_process == getpid() and self._owner != threading.get_ident():
+            time.sleep(_POLL_S)
         return self.shared.run(work)
 
     def post(self, work: Callable[[], None]) -> None:

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, copy_context
 from threading import Lock, Thread, current_thread, get_ident
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar
 from weakref import WeakSet, finalize
 
 from kvstore.client.green_threads import GreenLoopThread, green_library
@@ -22,6 +22,7 @@ from kvstore.system.processes import call_in_forked_child
 
 T = TypeVar("T")
 Last = Callable[[], Coroutine[Any, Any, None]]
+RunOnLoop = Callable[[Coroutine[Any, Any, T], Context | None], T]
 COLLECTED_S_MAX = 3.0
 """Seconds for which the finalizer of a client waits for its loop. It waits, so that the folder of an embedded database
 can be opened again; but the collector may run it while its thread holds a lock of gRPC that the loop needs.
@@ -83,8 +84,12 @@ class _CoroutineCall(Generic[T]):
         self.done = new_lock()
         self.done.acquire()
 
-    def start(self) -> None:
-        self._task = asyncio.get_running_loop().create_task(self._work, context=self._context)
+    @property
+    def has_started(self) -> bool:
+        return self._task is not None
+
+    def start(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._task = loop.create_task(self._work, context=self._context)
         self._task.add_done_callback(self._on_done)
 
     def _on_done(self, task: "asyncio.Task[T]") -> None:
@@ -122,6 +127,7 @@ class _RunningLoop:
     def __init__(self, last: Last) -> None:
         self._last = last
         self._first_stop = Lock()
+        self._is_ending = False
         self._ended = Future[None]()
         # These must fit the kind of the thread. gevent and eventlet may replace them before or after this moment.
         self.new_lock = threading.Lock
@@ -150,9 +156,29 @@ class _RunningLoop:
         self.loop.close()
         _running.discard(self)
 
+    def run_call(self, call: _CoroutineCall[T]) -> None:
+        """Start a call and wait for its end. It does not start if another thread has begun to end the loop."""
+        try:
+            self.loop.call_soon_threadsafe(self._start, call)
+        except RuntimeError:
+            if not self.loop.is_closed():
+                raise
+            return
+        if self._is_ending:  # the loop may have run its last callback
+            self.thread.join(None)
+        else:
+            call.done.acquire()
+
+    def _start(self, call: _CoroutineCall[T]) -> None:
+        if self._is_ending:  # the loop might stop before the task has ended
+            call.done.release()
+        else:
+            call.start(self.loop)
+
     def begin_stop(self) -> None:
         """Let the loop end, without waiting for it. Idempotent."""
         if self._first_stop.acquire(blocking=False):
+            self._is_ending = True
             self._ended = asyncio.run_coroutine_threadsafe(_end(self._last), self.loop)
 
     def stop(self, wait_s: float | None = None) -> None:
@@ -199,26 +225,29 @@ class LoopThread:
                 self._finalizer.atexit = False  # `stop_all` does that, in an order that applications can know
             return self._running
 
-    def run_direct(self, work: Coroutine[Any, Any, T]) -> T:
+    def run_direct(self, work: Coroutine[Any, Any, T], run_on_loop: RunOnLoop[T] | None = None) -> T:
         """Like `run`, but begin on this thread if no other one makes such a call. Concurrent calls are faster on the
-        loop, where they share messages.
+        loop, where they share messages. `run_on_loop` is called in place of `run` if the loop is needed.
         """
-        running, calls = self._running, self._single_calls
+        run_on_loop = run_on_loop or self.run
+        running = self._running
         if running is None or self._stopped or not running.has_direct_calls or running.get_ident() == running.thread_id:
-            return self.run(work)
+            return run_on_loop(work, None)
+        calls = self._single_calls
         is_alone = False
         try:
             calls[work] = None
             is_alone = len(calls) == 1
-            return self._begin_here(work) if is_alone else self.run(work)
+            return self._begin_here(work, run_on_loop) if is_alone else run_on_loop(work, None)
         finally:  # it calls no function, so no signal handler runs in it
             if is_alone:
                 self._runtime.operation_ids.direct_first = NO_NUMBER
             del calls[work]
 
-    def _begin_here(self, work: Coroutine[Any, Any, T]) -> T:
+    def _begin_here(self, work: Coroutine[Any, Any, T], run_on_loop: RunOnLoop[T]) -> T:
         """Run a coroutine until it returns. If it suspends itself instead, the loop continues it."""
-        direct_calls, context = self._runtime.direct_calls, copy_context()
+        direct_calls = self._runtime.direct_calls
+        context = copy_context()
         try:
             direct_calls.thread = get_ident()
             awaited = context.run(work.send, None)
@@ -230,7 +259,7 @@ class LoopThread:
         finally:
             direct_calls.thread = 0
         assert awaited is None, "a direct call moves to the loop before it waits for a future"
-        return self.run(work, context)
+        return run_on_loop(work, context)
 
     def run(self, work: Coroutine[Any, Any, T], context: Context | None = None) -> T:
         """Run a coroutine on the loop and return its result; Ctrl-C cancels it. It gets the caller's context variables,
@@ -241,18 +270,15 @@ class LoopThread:
             if running.get_ident() == running.thread_id:
                 raise RuntimeError("a synchronous client cannot be used on its own event loop")
         except BaseException as error:
-            if context is not None:  # it raises OutcomeUnknown instead if it has sent a write
-                with suppress(StopIteration):
-                    context.run(work.throw, error)
-            work.close()
-            raise
+            _refuse(work, context, error)
         call = _CoroutineCall(work, running.new_lock, context)
         try:
-            running.loop.call_soon_threadsafe(call.start)
-            call.done.acquire()  # a signal handler may raise here
+            running.run_call(call)  # a signal handler may raise here
         except BaseException:
             self.post(call.cancel)
             raise
+        if not call.has_started:
+            _refuse(work, context, _error_for_caller(ClientClosed()))
         try:
             return call.result()
         except KvError as error:
@@ -320,6 +346,15 @@ def _error_for_caller(error: KvError) -> BaseException:
     or retry in a loop. Python aborts if such a thread is writing to stderr at the end.
     """
     return SystemExit() if _is_exiting and current_thread().daemon else without_internals(error)
+
+
+def _refuse(work: Coroutine[Any, Any, Any], context: Context | None, error: BaseException) -> NoReturn:
+    """End a coroutine that the loop will not run. If it has sent a write in `context`, it raises OutcomeUnknown."""
+    if context is not None:
+        with suppress(StopIteration):
+            context.run(work.throw, error)
+    work.close()
+    raise error
 
 
 async def _end(last: Last) -> None:

@@ -133,7 +133,7 @@ def test_an_interrupt_before_the_first_step_of_a_call_leaves_no_lock(cluster, me
         tx = db.transaction(strategy="pessimistic")
         await tx.put("a", b"1")
         call = _CoroutineCall(getattr(tx, method)())
-        call.start()
+        call.start(asyncio.get_running_loop())
         call.cancel()
         await db.put("a", b"free", timeout=2)
 

@@ -16,6 +16,7 @@ from kvstore.client.rpc import direct_channel
 from kvstore.client.rpc.direct_channel import SocketChannel
 from kvstore.client.rpc.grpc_transport import GrpcTransport
 from kvstore.client.rpc.in_flight_limit import OPERATIONS_MAX
+from kvstore.client.sync import loop_thread
 from kvstore.client.sync.client import Client
 from kvstore.core.errors import ClientClosed, DeadlineExceeded, OutcomeUnknown, PreconditionFailed
 from kvstore.local.process import wait_until
@@ -244,6 +245,62 @@ def test_a_forked_child_has_a_channel_of_its_own(db):
             os._exit(1)
     assert os.waitpid(child, 0)[1] == 0 and db.get("child") == b"1"
     until_direct(lambda: db.get("key"))
+
+
+@pytest.mark.parametrize("is_sent", [False, True])
+@pytest.mark.parametrize("loop_state", ["stopped", "closed"])
+def test_close_overtakes_a_call_on_its_way_to_the_loop(client, db, monkeypatch, is_sent, loop_state):
+    def close_first(*arguments):
+        running.begin_stop()
+        assert wait_until(lambda: not running.thread.is_alive(), 30)
+        return create_call(*arguments)
+
+    running, create_call = client._thread._running, loop_thread._CoroutineCall
+    if loop_state == "stopped":
+        monkeypatch.setattr(running, "_close", lambda: None)
+    monkeypatch.setattr(loop_thread, "_CoroutineCall", close_first)
+    in_next_wait(monkeypatch, lambda _: None)
+    with pytest.raises(OutcomeUnknown if is_sent else ClientClosed):
+        db.put("key", b"1") if is_sent else db.put_many({"key": b"1"})
+    monkeypatch.undo()
+    running._close()
+
+
+def test_a_second_thread_of_a_session_waits_only_until_the_call_is_on_the_loop(db, monkeypatch):
+    def begin_other_call(_):
+        others.append(thread.submit(session.get, "other"))
+        with pytest.raises(TimeoutError):
+            others[0].result(0.1)
+
+    def run_after_other_call(runner, work, context=None):
+        if context is not None:
+            assert others[0].result(30) is None
+        return run(runner, work, context)
+
+    session, others, run = db.session(), [], loop_thread.LoopThread.run
+    in_next_wait(monkeypatch, begin_other_call)
+    monkeypatch.setattr(loop_thread.LoopThread, "run", run_after_other_call)
+    with ThreadPoolExecutor(1) as thread:
+        session.put("key", b"1")
+    assert others
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_child_can_use_a_session_that_another_thread_used_during_the_fork(db, monkeypatch):
+    session, is_forked = db.session(), threading.Event()
+    sockets = in_next_wait(monkeypatch, lambda _: is_forked.wait(30))
+    with ThreadPoolExecutor(1) as thread:
+        thread.submit(session.put, "key", b"1")
+        assert wait_until(lambda: bool(sockets), 30)
+        if not (child := os.fork()):
+            try:
+                signal.alarm(30)
+                session.put("child", b"1")
+                os._exit(0)
+            finally:
+                os._exit(1)
+        is_forked.set()
+    assert os.waitpid(child, 0)[1] == 0 and db.get("child") == b"1"
 
 
 def test_without_a_framed_connection_calls_use_the_loop(cluster, monkeypatch):
