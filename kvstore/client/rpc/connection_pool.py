@@ -273,6 +273,8 @@ class ConnectionPool:
         if errors and (all(one.is_refused for one in down) or is_only_error):
             return errors[0]
         reasons = "; ".join(with_address(one.address, one.error) for one in down if one.error is not None)
+        dialled = [one for one in self._by_address.values() if one.state is ConnectionState.CONNECTING]
+        reasons = reasons or "; ".join(f"{one.address}: no response yet" for one in dialled)
         remedy = "" if self._cluster_map.is_known else f". {FIRST_STEPS}"
         return NotConnected(f"no node could be reached ({reasons or 'none is known'}); nothing was sent{remedy}")
 

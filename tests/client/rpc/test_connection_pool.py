@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.core.errors import KvError, NotReady, NotYetAvailable, Overloaded
+from kvstore.core.errors import KvError, NotConnected, NotReady, NotYetAvailable, Overloaded
 from tests.support.client.fake_cluster import FakeTransport
 from tests.support.client.virtual_client import play
 
@@ -55,4 +55,13 @@ def test_a_node_that_is_too_busy_for_logins_is_dialled_less_and_less_often():
             node.refusal = None
         await db.put("key", b"value", timeout=17)
 
+    play(scenario)
+
+
+def test_a_call_that_ends_before_any_welcome_names_the_dialled_addresses(monkeypatch):
+    async def scenario(cluster, db):
+        with pytest.raises(NotConnected, match=": no response yet"):
+            await db.get("key", timeout=0.5)
+
+    monkeypatch.setattr(FakeTransport, "open", lambda *_: None)
     play(scenario)
