@@ -108,7 +108,7 @@ def run(config: NodeConfig, frontend: FrontendFactory | None = None) -> int:
 def _within_file_limit(config: NodeConfig) -> NodeConfig:
     """Lower `limits.connections_max`, so that clients cannot take the files that connections to peers need."""
     files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    per_session = 5 if config.tls.is_enabled else 3  # gRPC, framed and direct connection, and both ends of the relay
+    per_session = 4 if config.tls.is_enabled else 2  # gRPC and framed connection, and both ends of the relay
     fitting = max(1, (files - FILES_RESERVED) // per_session)
     if fitting >= config.limits.connections_max:
         return config
@@ -209,7 +209,7 @@ class Listeners:
         self._calls = RunningCalls()
         self._setting_root: asyncio.Task[None] | None = None
         strangers = runtime.gate.connections.strangers
-        self.framed = FramedEndpoint(strangers)
+        self.framed = FramedEndpoint(runtime.gate.connections)
         self._relay = GrpcRelay(runtime.tls, strangers) if runtime.tls.is_enabled else None
         self.fault_injector = _create_fault_injector(runtime)
         self._grpc = grpc.aio.server(

@@ -19,7 +19,7 @@ from traceback import walk_tb
 from typing import Any, Final, NamedTuple
 
 from kvstore.client.rpc.transport import WAIT_S
-from kvstore.core.errors import KvError, NotConnected
+from kvstore.core.errors import KvError, NotConnected, Overloaded
 from kvstore.system.sockets import set_tcp_options
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.wire.session_frames import RESPONSE_BYTES_MAX, SessionFrameReader, encode_session_frame
@@ -29,7 +29,7 @@ OPEN_AFTER_CALLS: Final = 4
 CONNECT_S_MAX: Final = 5.0
 """Seconds for the framed endpoint to accept a connection and send its greeting."""
 RECONNECT_S: Final = 5.0
-"""Seconds after a failure to connect in which no other attempt is made."""
+"""Seconds after a failure to connect, or a dismissal by the node, in which no attempt is made."""
 IDLE_S: Final = 1.0
 """After this many seconds without a call, the socket is checked before it is used: a proxy may have closed it."""
 STALLED_S: Final = 1.0
@@ -85,12 +85,28 @@ class SocketChannel:
             owned.send(request)
             reply = owned.wait_for_reply()
         except BaseException:  # also Ctrl-C, after which a part of a frame may be missing
-            owned.socket.close()
+            self._discard(owned)
             raise
-        (self._unanswered if reply is None else self._idle).append(owned)
+        if reply is None:
+            self._unanswered.append(owned)
+        else:
+            self._put_back(owned)
         if self._is_closed:
             self._close_unowned()
         return reply
+
+    # --- on the thread that owns the socket ---------------------------------------------------------------------------
+
+    def _put_back(self, owned: "_Socket") -> None:
+        if owned.is_dismissed:
+            self._discard(owned)
+        else:
+            self._idle.append(owned)
+
+    def _discard(self, owned: "_Socket") -> None:
+        owned.socket.close()
+        if owned.is_dismissed:
+            self._retry_at = monotonic() + RECONNECT_S
 
     # --- on the event loop --------------------------------------------------------------------------------------------
 
@@ -119,7 +135,8 @@ class SocketChannel:
             self._task = asyncio.create_task(self._read_late_reply())
 
     async def _read_late_reply(self) -> None:
-        owned, reply = self._unanswered.pop(), None
+        owned = self._unanswered.pop()
+        reply = None
         deadline = asyncio.timeout(owned.left_s)
         try:
             async with deadline:
@@ -128,7 +145,7 @@ class SocketChannel:
             if not deadline.expired():  # otherwise the dispatcher ends the call, and a later one connects again
                 self._on_lost(error if isinstance(error, KvError) else NotConnected("the connection was closed"))
         else:
-            self._idle.append(owned)
+            self._put_back(owned)
             self._on_reply(reply)
         finally:
             self._advanced_at = -inf
@@ -169,6 +186,8 @@ class _Socket:
         self._call = pb.Call()
         """The call that was sent last."""
         self._sent_at = -inf
+        self.is_dismissed = False
+        """Whether the node has announced that it closes the connection."""
 
     @classmethod
     async def connect(cls, endpoint: DirectEndpoint) -> "_Socket":
@@ -232,8 +251,15 @@ class _Socket:
                         message if len(answers) == 1 else pb.SessionReply(replies=[answer], clock_ms=message.clock_ms)
                     )
             if message.HasField("refused"):
-                return message
+                return self._on_refusal(message)
         return None
+
+    def _on_refusal(self, message: pb.SessionReply) -> pb.SessionReply:
+        """Overloaded ends only this connection, and the node has not executed the call. Others end the session."""
+        self.is_dismissed = True
+        if message.refused.code != Overloaded.code:
+            return message
+        return pb.SessionReply(replies=[pb.Reply(id=self._call.id, failure=message.refused)], clock_ms=message.clock_ms)
 
     def _check_open(self) -> None:
         self.socket.setblocking(False)
@@ -242,7 +268,8 @@ class _Socket:
         except (BlockingIOError, SSLWantReadError):
             self.socket.settimeout(WAIT_S)
         else:
-            raise ConnectionError("the node has ended the session")
+            self.is_dismissed = True
+            raise ConnectionError("the node is closing it")
 
     def wait_for_reply(self) -> pb.SessionReply | None:
         """Return the reply; None if it is late or the connection has failed, which the next `receive` then reports."""

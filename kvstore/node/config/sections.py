@@ -318,7 +318,8 @@ class LimitsConfig(Section):
     """Bytes of the operations that wait or are in progress."""
     connections_max: Annotated[int, Meta(ge=1, le=1_000_000)] = 10_000
     """Connections of clients, in all protocols together. A node raises its limit of open files to the hard limit, and
-    lowers this setting to less than half of that, with TLS a quarter.
+    lowers this setting to less than half of that, with TLS a quarter. The direct connection of a synchronous client
+    takes a free place, and gives it up for another client.
     """
     host_connections_max: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
     """Connections of one host; 0: no limit."""

@@ -129,6 +129,8 @@ class Connections:
         self.strangers = Strangers(limits.host_strangers_max, anonymous, refusals)
         self.without_login: dict[Connection, float] = {}
         """Since when each has had no user, the oldest first."""
+        self._optional: dict[Callable[[], None], None] = {}
+        """The functions that close the optional connections, the oldest first."""
         self.by_protocol: Counter[str] = Counter()
         self.by_user: Counter[str] = Counter()
         self.by_host: Counter[str] = Counter()
@@ -157,7 +159,21 @@ class Connections:
         user = self.add_to_user(caller) if caller is not None else ""
         self.by_protocol[protocol] += 1
         self.by_host[host] += 1
+        self._dismiss_optional()
         return Connection(self, protocol, address, user, abort)
+
+    def add_optional(self, dismiss: Callable[[], None]) -> None:
+        """Lend a free place to a connection that its client can do without. `dismiss` is called when there is none."""
+        self._optional[dismiss] = None
+        self._dismiss_optional()
+
+    def remove_optional(self, dismiss: Callable[[], None]) -> None:
+        self._optional.pop(dismiss, None)
+
+    def _dismiss_optional(self) -> None:
+        while self._optional and self.by_protocol.total() + len(self._optional) > self._connections_max:
+            dismiss, _ = self._optional.popitem()
+            dismiss()
 
     def _make_room(self) -> bool:
         """Close the connection that has lacked a required login for the longest time. Return False if there is none."""

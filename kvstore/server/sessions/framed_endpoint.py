@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final, cast
 
 from kvstore.core.errors import KvError, Overloaded
-from kvstore.server.access.limits import Strangers
+from kvstore.server.access.limits import Connections
 from kvstore.server.sessions.session import ServerSession
 from kvstore.server.tls.listener import TlsListener, bind_all
 from kvstore.server.tls.node_tls import NodeTls
@@ -30,8 +30,8 @@ connection, and that message might be lost.
 class FramedEndpoint:
     """The listening sockets, their connections, and the tickets that are valid."""
 
-    def __init__(self, strangers: Strangers) -> None:
-        self.strangers = strangers
+    def __init__(self, limits: Connections) -> None:
+        self.limits = limits
         self.port = 0
         """The port on which it listens; 0 if it is not open."""
         self.greeting = secrets.token_bytes(TOKEN_BYTES)
@@ -78,9 +78,12 @@ class FramedEndpoint:
         self._sessions.pop(offer.ticket, None)
         del self._direct_sessions[offer.direct_ticket]
 
+    def is_direct(self, ticket: bytes) -> bool:
+        return ticket in self._direct_sessions
+
     def admit(self, ticket: bytes, connection: "FramedConnection") -> ServerSession | None:
         """Give a connection to the session of its ticket. Return the session that reads it; None if there is none."""
-        if ticket in self._direct_sessions:
+        if self.is_direct(ticket):
             return self._direct_sessions[ticket].open_direct(connection)
         session = self._sessions.pop(ticket, None)
         if session is not None:
@@ -109,13 +112,17 @@ class FramedConnection(asyncio.Protocol):
         self._session: ServerSession | None = None
         self._is_blocked = False
         self._is_closed = False
+        self._is_direct = False
+        self._is_dismissed = False
+        self._open_call: int | None = None
+        """The id of the unanswered call of a direct connection, which carries one at a time."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are not subclasses
         self._abort_timer = asyncio.get_running_loop().call_later(TICKET_S_MAX, self.abort)
         self._address = origin_of(transport).address
         try:
-            self._endpoint.strangers.add("framed", self._address, self.abort)
+            self._endpoint.limits.strangers.add("framed", self._address, self.abort)
         except Overloaded:
             self.abort()
             return
@@ -129,7 +136,8 @@ class FramedConnection(asyncio.Protocol):
         self._reader.buffer.clear()  # the session may outlive the connection
         self._abort_timer.cancel()
         self._endpoint.connections.discard(self)
-        self._endpoint.strangers.remove("framed", self._address)
+        self._endpoint.limits.remove_optional(self._dismiss)
+        self._endpoint.limits.strangers.remove("framed", self._address)
         session, self._session = self._session, None  # a cycle would wait for one of the rare full collections
         if session is not None:
             session.close()
@@ -147,10 +155,19 @@ class FramedConnection(asyncio.Protocol):
         if ticket is None:
             return
         self._abort_timer.cancel()
-        self._endpoint.strangers.remove("framed", self._address)
+        self._endpoint.limits.strangers.remove("framed", self._address)
         self._session = self._endpoint.admit(ticket, self)
         if self._session is None:
             self.abort()
+        elif self._endpoint.is_direct(ticket):
+            self._is_direct = True
+            self._endpoint.limits.add_optional(self._dismiss)
+
+    def _dismiss(self) -> None:
+        """End a direct connection between two calls, so that its client knows that the later one was not executed."""
+        self._is_dismissed = True
+        if self._session is not None and self._open_call is None:
+            self._session.end(Overloaded("the node has no room for a direct connection; nothing was done"))
 
     def _pass_requests(self) -> None:
         """Pass the complete messages to the session. Stop reading if it takes none now."""
@@ -168,6 +185,8 @@ class FramedConnection(asyncio.Protocol):
                 return
             if request is None:
                 return
+            if self._is_direct and (calls := request.calls):
+                self._open_call = calls[-1].id
             session.receive(request)
             if reader.buffer and not self._is_closed and not all(call.HasField("write") for call in request.calls):
                 # Replies to reads may be large: the step must produce them before the limits can be checked.
@@ -186,6 +205,10 @@ class FramedConnection(asyncio.Protocol):
 
     def write(self, message: pb.SessionReply) -> None:
         self._transport.write(encode_session_frame(message))
+        if self._open_call is not None and self._open_call in [reply.id for reply in message.replies[:]]:
+            self._open_call = None
+            if self._is_dismissed:
+                asyncio.get_running_loop().call_soon(self._dismiss)  # the session is still inside its flush
 
     def pause_writing(self) -> None:
         self._is_blocked = True

@@ -322,7 +322,11 @@ class ServerSession:
         ring = self._runtime.client_ring if self._must_send_ring and self._caller.rights is not NO_RIGHTS else None
         if not self._replies and ring is None and self._welcome is None:
             refusal, self._refusal = self._refusal, None
-            return None if refusal is None else pb.SessionReply(refused=encode_failure(Failure.of(refusal)))
+            if refusal is None:
+                return None
+            return pb.SessionReply(
+                refused=encode_failure(Failure.of(refusal)), clock_ms=self._runtime.clock.monotonic()
+            )
         message = pb.SessionReply(clock_ms=self._runtime.clock.monotonic())
         if self._welcome is not None:
             message.welcome.CopyFrom(self._welcome)

@@ -13,16 +13,16 @@ from kvstore.server import main
 from tests.support.server.real_nodes import running_cluster, until
 
 
-@pytest.mark.parametrize(("files", "connections"), [(64, 1), (1_024, 309), (1 << 20, 10_000)])
+@pytest.mark.parametrize(("files", "connections"), [(64, 1), (1_024, 464), (1 << 20, 10_000)])
 def test_clients_cannot_take_the_files_of_the_node(monkeypatch, files, connections):
     monkeypatch.setattr(resource, "getrlimit", lambda _: (files, files))
     assert main._within_file_limit(NodeConfig.single("data")).limits.connections_max == connections
 
 
-def test_a_session_with_tls_counts_as_five_files(monkeypatch):
+def test_a_session_with_tls_counts_as_four_files(monkeypatch):
     monkeypatch.setattr(resource, "getrlimit", lambda _: (1_024, 1_024))
     config = replace(NodeConfig.single("data"), tls=TlsConfig(ca="ca", cert="cert", key="key"))
-    assert main._within_file_limit(config).limits.connections_max == 185
+    assert main._within_file_limit(config).limits.connections_max == 232
 
 
 @pytest.mark.parametrize("started", [1, 2])

@@ -5,16 +5,18 @@ import asyncio
 import pytest
 
 import kvstore
+from kvstore.client.rpc import direct_channel
 from kvstore.core.access.actions import AlterRole, DeleteUser
 from kvstore.core.errors import DeadlineExceeded, PermissionDenied, Unauthenticated
 from kvstore.node import config
 from kvstore.server.sessions.framed_endpoint import FramedEndpoint
+from kvstore.server.sessions.session import ServerSession
 from kvstore.v1 import kv_pb2 as pb
 from kvstore.v1.testing_pb2 import Faults, Weather
 from kvstore.wire.session_frames import TOKEN_BYTES, encode_session_frame
 from tests.support.client.direct_calls import until_direct
 from tests.support.server.locked_cluster import PASSWORD, add_user, change, lock, may
-from tests.support.server.real_nodes import RawFramedSession, get, running_cluster
+from tests.support.server.real_nodes import RawFramedSession, get, running_cluster, until
 
 
 async def test_it_counts_as_one_connection_with_its_session_and_loses_its_rights(tmp_path):
@@ -61,6 +63,50 @@ async def test_a_session_has_one_at_a_time_and_none_after_its_end(tmp_path):
         assert await second.read() == await (await connect()).read() == b""
         for writer in writers:
             writer.close()
+
+
+@pytest.mark.parametrize("moment", ["long before a call", "just before a call", "during a call"])
+async def test_it_gives_its_place_to_another_client_and_leaves_no_write_in_doubt(tmp_path, monkeypatch, moment):
+    def fill_the_node():
+        while connections.by_protocol.total() < 5:
+            others.append(connections.open("redis", "127.0.0.1:1"))
+
+    def receive_and_fill(session, request):
+        receive(session, request)
+        fill_the_node()
+
+    receive, others = ServerSession.receive, []
+    monkeypatch.setattr(direct_channel, "IDLE_S", 0 if moment == "long before a call" else 1e9)
+    monkeypatch.setattr(direct_channel, "RECONNECT_S", 1e9)
+    async with running_cluster(tmp_path, 1, limits=config.LimitsConfig(connections_max=5)) as cluster:
+        connections = cluster.one.gate.connections
+        db = kvstore.Client(cluster.members[0].client, timeout=30)
+        try:
+            await asyncio.to_thread(db.create_keyspace, "siblings", mode="leaderless", partitions=1)
+            space = db.keyspace("siblings")
+            await asyncio.to_thread(until_direct, lambda: space.get("key"))
+            (connection,) = db._inner._runtime.pool.connections
+            transport = connection.transport
+            failures = []
+            monkeypatch.setattr(connection, "on_answered", lambda _, answer: failures.append(answer.failure.code))
+            if moment == "during a call":
+                monkeypatch.setattr(ServerSession, "receive", receive_and_fill)
+            else:
+                fill_the_node()
+                await asyncio.sleep(0.01)  # the loop writes the dismissal
+            for number in range(10):
+                assert not (await asyncio.to_thread(space.write, f"{number}", b"1")).receipt.repeated
+            assert bool(failures[0]) == (moment == "just before a call")
+            await until(lambda: len(cluster.listeners["n1"].framed.connections) == 1, "the direct connection is closed")
+            assert connection.transport is transport
+            assert b"kvstore_direct_connections_total 1.0" in cluster.one.metrics.text()
+
+            monkeypatch.undo()
+            others.pop().close()
+            connection.direct_channel._retry_at = 0
+            await asyncio.to_thread(until_direct, lambda: space.get("key"))
+        finally:
+            await asyncio.to_thread(db.close)
 
 
 async def test_injected_faults_reach_it(tmp_path):
