@@ -62,6 +62,8 @@ class Receipt:
     """The same, of the partition that was read."""
     repaired_nodes: tuple[str, ...] = ()
     """The replicas that `repaired` counts; empty if a node of an older version served the read."""
+    position: bytes = field(default=b"", repr=False)
+    """Multileader: the encoded version vector of the leader that served the request."""
 
     @classmethod
     def of(cls, receipt: pb.Receipt, repeated: bool = False) -> "Receipt":
@@ -84,6 +86,7 @@ class Receipt:
             receipt.covers_keyspace,
             receipt.covers_partition,
             tuple(receipt.repaired_nodes) if receipt.repaired else (),
+            receipt.position,
         )
 
 

@@ -78,6 +78,18 @@ def decode_value(known: bytes | None) -> Row | None:
     return None if only.value is None else StoredValue(only.stamp, only.value)
 
 
+def decode_rows(
+    route: Route, encoded: bytes, decode: Callable[[bytes | None], Row | None] = decode_siblings
+) -> Sequence[Row | None]:
+    """Decode the response to a read. Without a single leader, `decode` decodes each row. Raises MalformedFrame."""
+    try:
+        if not route.is_causal:
+            return _ROWS.decode(encoded)
+        return list(map(decode_merged if route.info.merges else decode, _SIBLINGS.decode(encoded)))
+    except msgspec.DecodeError as error:
+        raise MalformedFrame(f"invalid response to a read: {error}") from error
+
+
 def reads_may_span(route: Route, mode: ReadMode) -> bool:
     """Return whether one call may have reads of several partitions: only those that need the leader, outside of
     sessions.
@@ -139,15 +151,7 @@ class ReadCall(KeysBatch):
         session, encoded = self.mode.session, reply.versions
         if session is not None:
             decode = decode_siblings
-        rows: Sequence[Row | None]
-        try:
-            if self.route.is_causal:
-                decode = decode_merged if self.route.info.merges else decode
-                rows = list(map(decode, _SIBLINGS.decode(encoded)))
-            else:
-                rows = _ROWS.decode(encoded)
-        except msgspec.DecodeError as error:
-            raise MalformedFrame(f"invalid response to a read: {error}") from error
+        rows = decode_rows(self.route, encoded, decode)
         if len(rows) != len(self.keys):
             raise MalformedFrame(f"{len(rows)} values for {len(self.keys)} keys")
         if rows:  # the lock of a range has none

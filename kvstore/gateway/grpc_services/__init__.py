@@ -8,6 +8,7 @@ These calls use the client of the caller:
 
     space.py           a keyspace of the client with the options of a request
     reads.py           Get, GetMany, Scan, History, Outcome
+    direct_get.py      the first attempt of a Get, which skips the client for speed
     put_many.py        PutMany
     watch.py           Watch
     unread_replies.py  limits the memory of replies that are not read

@@ -11,6 +11,7 @@ from kvstore.core.errors import InvalidRequest, RequestTooLarge
 from kvstore.core.ids import ClientId, OperationId
 from kvstore.core.rights import Right
 from kvstore.gateway.grpc_services.call import Call
+from kvstore.gateway.grpc_services.direct_get import get_directly
 from kvstore.gateway.grpc_services.records import PART_BYTES, encode_read_receipt, encode_record, split_messages
 from kvstore.gateway.grpc_services.space import CallSpace
 from kvstore.v1 import kv_pb2 as pb
@@ -23,9 +24,14 @@ _OUTCOMES: Final = {
     Verdict.REFUSED: pb.OutcomeReply.OUTCOME_REFUSED,
     Verdict.NOT_SEEN: pb.OutcomeReply.OUTCOME_NOT_SEEN,
 }
+_Read = pb.GetRequest | pb.GetManyRequest | pb.ScanRequest
 
 
-def _space_of(call: Call, request: pb.GetRequest | pb.GetManyRequest | pb.ScanRequest) -> CallSpace:
+def _space_of(call: Call, request: _Read) -> CallSpace:
+    return CallSpace(call, request.keyspace, reads=_mode_of(call, request))
+
+
+def _mode_of(call: Call, request: _Read) -> ReadMode:
     versions = call.versions_of(request.keyspace)
     as_of = versions.snapshot_stamp(request)
     level = request.level
@@ -36,10 +42,13 @@ def _space_of(call: Call, request: pb.GetRequest | pb.GetManyRequest | pb.ScanRe
     staleness_ms = 0
     if not isinstance(request, pb.ScanRequest) and request.HasField("max_staleness_ms"):
         staleness_ms = max(1, request.max_staleness_ms)
-    return CallSpace(call, request.keyspace, reads=ReadMode(level, staleness_ms, request.read_quorum, as_of=as_of))
+    return ReadMode(level, staleness_ms, request.read_quorum, as_of=as_of)
 
 
 async def get(call: Call, request: pb.GetRequest) -> pb.GetReply:
+    reply = await get_directly(call, request, _mode_of(call, request))
+    if reply is not None:
+        return reply
     record = await _space_of(call, request).read(request.key)
     return pb.GetReply(record=encode_record(record), receipt=encode_read_receipt(record.receipt))
 
