@@ -13,6 +13,7 @@ retries, transactions and watches from the client, and the node checks its right
     backups/        scheduled backups, which also use a client inside the node
 """
 
+import gc
 import signal
 from typing import TYPE_CHECKING
 
@@ -25,10 +26,13 @@ if TYPE_CHECKING:
 def run_node(config: "NodeConfig") -> int:
     """Run a node with its gateways; see `kvstore.server.main.run`. Imports gRPC, so call it after any fork."""
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, NODE_SIGNALS)  # the node unblocks them when it can handle them
+    gc.disable()  # imports create many objects and little garbage
     try:
         from kvstore.gateway.gateways import Gateways
         from kvstore.server.main import run
 
+        gc.freeze()  # or the first collection would visit them all
+        gc.enable()
         return run(config, Gateways)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
