@@ -18,7 +18,7 @@ from kvstore.node.requests.validation import OPERATIONS_PER_BATCH_MAX
 from kvstore.placement.keyspaces import REPLICAS_MAX
 from kvstore.replication.leaderless.settings import SIBLINGS_MAX
 from kvstore.server.http.bodies import WAIT_S_MAX
-from kvstore.server.http.connection import HEAD_BYTES_MAX
+from kvstore.server.http.connection import HEAD_BYTES_MAX, HEADERS_MAX
 from tests.conventions import reference
 
 ROOT = Path(__file__).parents[2]
@@ -31,7 +31,13 @@ SIZES = {
     "key": [f"{limits.KEY_BYTES_MAX} bytes"],
     "value": [f"{limits.VALUE_BYTES_DEFAULT // MIB} MiB", f"{limits.VALUE_BYTES_MAX // MIB} MiB"],
     "one request": [REQUEST],
-    "an HTTP request": [f"{HEAD_BYTES_MAX // KIB} KiB", f"{ITEMS_MAX:,}", REQUEST, f"{WAIT_S_MAX:.0f} seconds"],
+    "an HTTP request": [
+        f"{HEAD_BYTES_MAX // KIB} KiB",
+        f"{HEADERS_MAX}",
+        f"{ITEMS_MAX:,}",
+        REQUEST,
+        f"{WAIT_S_MAX:.0f} seconds",
+    ],
     "large HTTP bodies in a node's memory": [f"{config.LimitsConfig().queue_bytes_max // MIB} MiB"],
     "operations in flight of one Python client": [
         f"{in_flight_limit.OPERATIONS_MAX:,}",

@@ -10,7 +10,7 @@ from http import HTTPStatus
 from typing import Final, cast
 
 from aiohttp import StreamReader, web
-from aiohttp.http_exceptions import HttpProcessingError, LineTooLong
+from aiohttp.http_exceptions import HttpProcessingError, InvalidURLError, LineTooLong
 
 from kvstore.core.errors import Overloaded
 from kvstore.server.access.caller import Caller
@@ -22,6 +22,7 @@ from kvstore.server.tls.origin import origin_of
 
 HEAD_BYTES_MAX: Final = 48 << 10
 """Leaves room for the cursor of a watch, which grows with the number of partitions."""
+HEADERS_MAX: Final = 128
 LINGER_S: Final = 5.0
 """Seconds for which an unwanted body is discarded: closing with unread bytes could discard the response."""
 OVER_LIMIT_CONNECTIONS: Final = 64
@@ -54,6 +55,7 @@ class HttpConnection(web.RequestHandler):
             lingering_time=LINGER_S,
             max_line_size=HEAD_BYTES_MAX,
             max_field_size=HEAD_BYTES_MAX,
+            max_headers=HEADERS_MAX,
             read_bufsize=PIECE_BYTES,
         )
         self._server = server
@@ -142,17 +144,17 @@ class HttpConnection(web.RequestHandler):
         self, request: web.BaseRequest, status: int = 500, exc: BaseException | None = None, message: str | None = None
     ) -> web.StreamResponse:
         """Answer a malformed request. aiohttp would log it and send it back, although it may contain credentials."""
-        if isinstance(exc, LineTooLong):
-            detail = f"the URL and the headers have more than {HEAD_BYTES_MAX} bytes together"
-            error = HttpError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, detail)
-        elif isinstance(exc, HttpProcessingError):
-            error = HttpError(HTTPStatus.BAD_REQUEST, "the request line, a header or a chunk is not valid HTTP/1.1")
-        else:
+        if not isinstance(exc, HttpProcessingError):
             return super().handle_error(request, status, exc, message)
-        problem = error_response(error)
+        problem = error_response(_refusal_of(exc))
         response = web.Response(body=problem.body, status=problem.status, headers=_headers_of(problem))
         response.force_close()
         return response
+
+    def log_exception(self, *args: object, **kw: object) -> None:
+        """Do not log an interrupted upload, whose error aiohttp meets again when it discards the rest of the body."""
+        if not isinstance(kw.get("exc_info"), ConnectionError | web.RequestPayloadError):
+            super().log_exception(*args, **kw)
 
     async def serve(self, request: web.BaseRequest, respond: Handler) -> web.StreamResponse:
         """Answer a request of this connection."""
@@ -214,6 +216,19 @@ class HttpConnection(web.RequestHandler):
         finally:
             self._stream = None
         return response
+
+
+def _refusal_of(error: HttpProcessingError) -> HttpError:
+    if isinstance(error, LineTooLong):
+        detail = f"the URL and the headers have more than {HEAD_BYTES_MAX} bytes together"
+        return HttpError(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, detail)
+    if isinstance(error, InvalidURLError):
+        return HttpError(HTTPStatus.BAD_REQUEST, "the URL is not valid: percent-encode characters that are not ASCII")
+    return HttpError(
+        HTTPStatus.BAD_REQUEST,
+        "the request line, a header or a chunk is not valid HTTP/1.1: use a standard method in capitals, "
+        f"percent-encode spaces in the URL, and send at most {HEADERS_MAX} headers, each of them once",
+    )
 
 
 def _headers_of(response: Response) -> dict[str, str]:

@@ -9,6 +9,7 @@ from typing import Final
 
 _HEAD_END: Final = re.compile(rb"\r?\n\r?\n")
 _LINE_END: Final = re.compile(rb"\r?\n")
+_TLS_HANDSHAKE: Final = b"\x16"
 
 
 def with_complete_head(data: bytes) -> bytes | None:
@@ -17,6 +18,8 @@ def with_complete_head(data: bytes) -> bytes | None:
     >>> with_complete_head(b"GET /healthz HTTP/1.1\n\n")
     b'GET /healthz HTTP/1.1\r\nHost:\r\nConnection: close\r\n\r\n'
     """
+    if data.startswith(_TLS_HANDSHAKE):  # no head will follow, and aiohttp refuses it at once
+        return data
     end = _HEAD_END.search(data)
     if end is None:
         return None

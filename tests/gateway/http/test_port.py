@@ -97,13 +97,27 @@ async def test_the_node_asks_for_a_body_only_if_it_can_take_it(api):
     ],
     ids=range(8),
 )
-async def test_a_damaged_request_writes_nothing(api, rest, status):
+async def test_a_damaged_request_writes_nothing(api, caplog, rest, status):
     async with api.socket() as (reader, writer):
         writer.write(PUT % b"damaged" + rest)
         writer.write_eof()
         answer = await reader.read()
     assert json.loads(answer.partition(b"\r\n\r\n")[2])["status"] == status and b"secret" not in answer
     assert not await api.db.exists("damaged")
+    assert "Traceback" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("sent", "advice"),
+    [
+        (PUT % "é".encode() + b"\r\n", b"not ASCII"),
+        (PUT % b"twice" + b"Content-Type: text/plain\r\n" * 2 + b"\r\n", b"each of them once"),
+        (b"\x16\x03\x01\x02\x00\x01", b"not valid HTTP/1.1"),
+    ],
+    ids=["unencoded key", "repeated header", "TLS handshake"],
+)
+async def test_common_mistakes_are_refused_at_once_with_advice(api, sent, advice):
+    assert advice in await api.raw(sent)
 
 
 async def test_slow_clients_are_disconnected(api, monkeypatch):
