@@ -48,6 +48,7 @@ from kvstore.server.monitoring.logs import BYTES_MAX
 
 if TYPE_CHECKING:
     from kvstore.local.injected_faults import InjectedFaults
+    from kvstore.sim.distances import Distance
     from kvstore.sim.faults import Fault
 
 READY_S_MAX = 60.0
@@ -273,7 +274,7 @@ class ProcessCluster:
         with self._locked_record() as record:
             node = cluster_files.add_node(self.folder, record, name, zone, host)
             node.enter = list(enter)
-            fault_store.on_node_added(self.folder, node.id)
+            fault_store.on_node_added(self.folder, node.id, node.zone)
             self._start_process(record, node)
         try:
             self.wait_ready([node.id] if wait else [])
@@ -372,6 +373,11 @@ class ProcessCluster:
         from kvstore.local.fault_injector import inject
 
         inject(self, fault)
+
+    def add_distance(self, distance: "Distance") -> None:
+        """Delay the messages between the nodes of different zones. Raises InvalidRequest or NotConnected."""
+        zone_of = {node.id: node.zone for node in self.record.nodes}
+        self.change_faults(lambda faults: faults.add_distance(distance, zone_of))
 
     def change_faults(self, change: "Callable[[InjectedFaults], None]") -> None:
         """Change the faults of network, disks and clocks. Raises InvalidRequest or NotConnected."""

@@ -93,6 +93,15 @@ def kept_nodes(name: str | None = None, dir: str | Path | None = None) -> list[s
     return [node.id for node in nodes if not node.is_removed]
 
 
+def zones_for(n: int, name: str | None, file: str | Path | None, dir: str | Path | None) -> set[str]:
+    """Return the zones of the cluster that `up` starts for these arguments. Raises ConfigError."""
+    topology = read_topology(file) if file is not None else Topology.plain(n)
+    folder = _kept_folder(name or topology.name, dir)
+    if folder is not None:
+        return {node.zone for node in ProcessCluster(folder).record.nodes}
+    return {node.zone for node in topology.nodes}
+
+
 def _has_port_conflict(topology: Topology) -> bool:
     """Return whether another cluster uses base ports of this one. A cluster that is down needs them when it starts
     again.
@@ -264,6 +273,8 @@ class LocalClusterStatus:
     """The injected network faults that are in force."""
     is_repair_paused: bool = False
     """Whether hinted handoff and anti-entropy are paused."""
+    distances: tuple[str, ...] = ()
+    """The simulated round trips between zones."""
 
     @property
     def is_healthy(self) -> bool:
@@ -285,6 +296,7 @@ class LocalClusterStatus:
             "nodes": nodes,
             "faults": list(self.faults),
             "repair_paused": self.is_repair_paused,
+            "distances": list(self.distances),
         }
 
     def table(self) -> tuple[tuple[str, ...], list[tuple[str, ...]]]:
@@ -318,7 +330,7 @@ def status(cluster: ProcessCluster, timeout_s: float = PROBE_S_MAX) -> LocalClus
     with ThreadPoolExecutor(max_workers=len(record.nodes)) as pool:
         nodes = tuple(pool.map(lambda node: _status_of_node(node, faults, timeout_s), record.nodes))
     return LocalClusterStatus(
-        record.name, record.url, str(cluster.folder), nodes, faults.lines, faults.is_repair_paused
+        record.name, record.url, str(cluster.folder), nodes, faults.lines, faults.is_repair_paused, faults.distances
     )
 
 

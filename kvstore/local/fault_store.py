@@ -27,6 +27,7 @@ class FaultsInForce(NamedTuple):
     cut_off: frozenset[str] = frozenset()
     """The nodes that a network partition separates from the majority."""
     is_repair_paused: bool = False
+    distances: tuple[str, ...] = ()
 
 
 def faults_in_force(folder: Path) -> FaultsInForce:
@@ -39,7 +40,10 @@ def faults_in_force(folder: Path) -> FaultsInForce:
         faults = load(folder / FAULTS, ())
         members = [NodeId(node.id) for node in cluster_files.load(folder).nodes if not node.is_removed]
     return FaultsInForce(
-        tuple(network_faults(faults, members)), frozenset(cut_off_nodes(faults, members)), faults.is_repair_paused
+        tuple(network_faults(faults, members)),
+        frozenset(cut_off_nodes(faults, members)),
+        faults.is_repair_paused,
+        tuple(map(str, faults.distances.entries)),
     )
 
 
@@ -86,8 +90,8 @@ def on_disk_removed(folder: Path, node: str) -> None:
     _update(folder, lambda conditions: conditions.on_disk_removed(NodeId(node)))
 
 
-def on_node_added(folder: Path, node: str) -> None:
-    _update(folder, lambda conditions: conditions.on_node_added(NodeId(node)))
+def on_node_added(folder: Path, node: str, zone: str) -> None:
+    _update(folder, lambda conditions: conditions.on_node_added(NodeId(node), zone))
 
 
 def on_node_deleted(folder: Path, node: str) -> None:

@@ -14,6 +14,7 @@ import msgspec
 
 from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
+from kvstore.sim.distances import Distance, Distances
 from kvstore.sim.faults import (
     ClientWeather,
     ClockDrift,
@@ -91,6 +92,7 @@ class InjectedFaults(msgspec.Struct):
     """Number of the last one-time fault, by which a node recognises repeated ones."""
     is_repair_paused: bool = False
     """Whether hinted handoff and anti-entropy are paused."""
+    distances: Distances = msgspec.field(default_factory=Distances)
 
     @classmethod
     def none(cls, nodes: Iterable[str]) -> "InjectedFaults":
@@ -175,6 +177,11 @@ class InjectedFaults(msgspec.Struct):
             if any(end in nodes for end in link):
                 self.change(Weather(change(self.conditions_of(link)), (link,)))
 
+    def add_distance(self, distance: Distance, zone_of: dict[str, str]) -> None:
+        """Raises InvalidRequest."""
+        self.distances.zone_of = zone_of
+        self.distances.add(distance)
+
     def set_repair_paused(self, is_paused: bool) -> None:
         self.is_repair_paused = is_paused
 
@@ -193,7 +200,8 @@ class InjectedFaults(msgspec.Struct):
         """Remove the failpoints and pending disk errors of a node whose process starts."""
         self.nodes[node].failpoints, self.nodes[node].failing_fsync = [], 0
 
-    def on_node_added(self, node: NodeId) -> None:
+    def on_node_added(self, node: NodeId, zone: str) -> None:
+        self.distances.zone_of[node] = zone
         self.nodes[node] = NodeFaults()
 
     def on_node_deleted(self, node: NodeId) -> None:
@@ -242,7 +250,9 @@ class InjectedFaults(msgspec.Struct):
             holds=bool(out) and all(partition.holds for partition in out),
             is_deaf=any(not partition.holds for partition in back),
         )
-        conditions = _encode_conditions(self.conditions_of((here, peer)))
+        network = self.conditions_of((here, peer))
+        delay_us = network.delay_us_min + self.distances.one_way_us(here, peer)
+        conditions = _encode_conditions(network.with_delay(delay_us))
         if conditions.ByteSize():
             faults.weather.CopyFrom(conditions)
         if faults.ByteSize():

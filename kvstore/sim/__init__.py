@@ -9,6 +9,7 @@ version.
                              random streams; the clocks of a machine (offset, jump and drift), and its timer
     network.py               messages between machines, and between clients and nodes: delay, loss, reordering,
                              repetition, corruption, partitions, limited bandwidth
+    distances.py             round trips between zones, shared with clusters of real processes
     disk.py                  a disk whose fsync takes time, and which loses what is not synced
     data_file.py             what the node reads of it: the rows of the journal are not visible at once
     machine.py               a computer: its clocks, disk and links, and the node process that runs on it

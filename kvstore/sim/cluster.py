@@ -126,8 +126,10 @@ class Simulator:
             rates[number] if number < len(rates) else TRUE_RATE,
             offsets[number] * MILLI if number < len(offsets) else 0,
         )
+        config = config or config_of(settings, self.names, name)
+        self.network.distances.zone_of[name] = config.node.zone
         return Machine(
-            config or config_of(settings, self.names, name),
+            config,
             self.scheduler,
             self.streams,
             self.network,

@@ -17,6 +17,7 @@ from random import Random
 from kvstore.core.errors import MalformedFrame
 from kvstore.core.ids import Incarnation, NodeId
 from kvstore.node.effects import Addressed, FrameArrived, LinkLost
+from kvstore.sim.distances import Distances
 from kvstore.sim.faults import ClientWeather, Link, NetworkFaults, Partition
 from kvstore.sim.scheduler import SECOND, Micros, Scheduler, between, happens
 from kvstore.wire.frames import FrameReader, decode_messages, encode_frame, encode_frames
@@ -45,6 +46,7 @@ class Network:
         self._by_link: dict[Link, NetworkFaults] = {}
         """Conditions of links that differ from the others."""
         self._bandwidth = Bandwidth()
+        self.distances = Distances()
         self.codec = codec
         self.delay_of: Callable[[FrameArrived], Micros] | None = None
         """Returns the delay of a frame in place of the configured one, for models of delays."""
@@ -122,7 +124,8 @@ class Network:
             self._post(link, part)
         if faults.repeat_per_mille and happens(rng, faults.repeat_per_mille):
             self.counts["repeated"] += 1
-            self._scheduler.after(rng.randint(0, faults.repeat_us_max), self._arrive, link, frame)
+            delay = self.distances.one_way_us(*link) + rng.randint(0, faults.repeat_us_max)
+            self._scheduler.after(delay, self._arrive, link, frame)
 
     def _hold_or_drop(self, link: Link, frame: FrameArrived) -> None:
         self.counts["cut"] += 1
@@ -157,6 +160,7 @@ class Network:
     def _post(self, link: Link, frame: FrameArrived) -> None:
         faults = self._by_link.get(link, self.faults)
         at = self._scheduler.now + (_draw_delay(self._rng, faults) if self.delay_of is None else self.delay_of(frame))
+        at += self.distances.one_way_us(*link)
         if faults.bytes_per_s:
             queued = self._queued(link, frame, faults.bytes_per_s)
             if queued is None:
@@ -174,7 +178,7 @@ class Network:
 
     def delay(self, link: Link) -> Micros:
         """Draw a delay under the link's present conditions."""
-        return _draw_delay(self._rng, self.conditions_of(link))
+        return _draw_delay(self._rng, self.conditions_of(link)) + self.distances.one_way_us(*link)
 
     def _arrive(self, link: Link, frame: FrameArrived) -> None:
         if link in self._cut_links:

@@ -13,6 +13,7 @@ from kvstore.core.errors import InvalidRequest
 from kvstore.core.ids import NodeId
 from kvstore.sim.catalog import FAULTS, NETWORK_FAULTS, PARTITIONS, ClusterState, parse_choices
 from kvstore.sim.conditions import Conditions
+from kvstore.sim.distances import Distance
 from kvstore.sim.faults import ClientWeather, Fault, Heal, NetworkFaults, Weather, between
 from kvstore.sim.scheduler import MILLI
 
@@ -46,15 +47,15 @@ class Cluster(ABC):
     # ── clients and time ─────────────────────────────────────────────────────────────────────────────────────────────
 
     @abstractmethod
-    def client(self, *, near: Node | None = None, zone: str = "", **options: Any) -> Client:
+    def client(self, *, near: Node | None = None, zone: str | None = "", **options: Any) -> Client:
         """Create a `kvstore.Client`; `options` are passed to it. It is closed with the cluster.
 
-        With `near` it is on that node's side of every partition, and in its zone; without it, partitions do not affect
-        it.
+        With `near` it is on that node's side of every partition, and in its zone; without it, partitions and distances
+        do not affect it. With `zone=None` it is near the node, but is not configured with its zone.
         """
 
     @abstractmethod
-    def async_client(self, *, near: Node | None = None, zone: str = "", **options: Any) -> AsyncClient:
+    def async_client(self, *, near: Node | None = None, zone: str | None = "", **options: Any) -> AsyncClient:
         """Create a `kvstore.AsyncClient` in the same way, for use inside `run`."""
 
     @abstractmethod
@@ -161,6 +162,23 @@ class Cluster(ABC):
         if others:
             self.inject(Weather(weather, between([slow], others)))
         self.inject(ClientWeather(weather, (slow,)))
+
+    def set_distance(self, *zones: str, round_trip_ms: float) -> None:
+        """Put two zones this far apart, or all zones if none is named. `heal` and `mend` do not undo it.
+
+            cluster.set_distance(round_trip_ms=80)
+            cluster.set_distance(cluster.zone_of(1), cluster.zone_of(3), round_trip_ms=300)
+
+        It delays the messages of nodes, and the reads and writes of clients that were created with `near`.
+        """
+        self._add_distance(Distance(round_trip_ms, zones))
+
+    @abstractmethod
+    def _add_distance(self, distance: Distance) -> None: ...
+
+    @abstractmethod
+    def zone_of(self, n: Node) -> str:
+        """Return the zone of a node. The nodes are in three zones in turn."""
 
     @abstractmethod
     def name_of(self, n: Node) -> str:

@@ -1,6 +1,6 @@
 """LocalCluster: a cluster of real processes on this machine, for the tests of applications.
 
-Its clients have a gRPC transport that simulates partitions between client and nodes.
+Its clients have a gRPC transport that simulates partitions and distances between client and nodes.
 """
 
 import asyncio
@@ -26,7 +26,9 @@ from kvstore.local.cluster_files import FAULTS
 from kvstore.local.topology import Topology
 from kvstore.sim.catalog import ClusterState
 from kvstore.sim.conditions import Conditions
+from kvstore.sim.distances import Distance
 from kvstore.sim.faults import Fault
+from kvstore.sim.scheduler import SECOND
 from kvstore.testing.cluster import RUN_TIMEOUT_S, Cluster, Node, Stuck
 from kvstore.v1 import kv_pb2 as pb
 
@@ -96,12 +98,12 @@ class LocalCluster(Cluster):
         """The address of the first node for Redis clients."""
         return self.processes.record.redis_url
 
-    def client(self, *, near: Node | None = None, zone: str = "", **options: Any) -> Client:
+    def client(self, *, near: Node | None = None, zone: str | None = "", **options: Any) -> Client:
         client = Client(self._url_at(near, zone), **self._transport_option(near), **self._with_login(options))
         self._clients.append(client)
         return client
 
-    def async_client(self, *, near: Node | None = None, zone: str = "", **options: Any) -> AsyncClient:
+    def async_client(self, *, near: Node | None = None, zone: str | None = "", **options: Any) -> AsyncClient:
         client = AsyncClient(self._url_at(near, zone), **self._transport_option(near), **self._with_login(options))
         self._clients.append(client)
         return client
@@ -111,8 +113,9 @@ class LocalCluster(Cluster):
             return options
         return {"user": "root", "password_file": self._root_password_file, **options}
 
-    def _url_at(self, near: Node | None, zone: str) -> str:
-        zone = zone or ("" if near is None else self.processes.node(near).zone)
+    def _url_at(self, near: Node | None, zone: str | None) -> str:
+        if zone == "" and near is not None:
+            zone = self.zone_of(near)
         return f"{self.url}/?zone={zone}" if zone else self.url
 
     def _transport_option(self, near: Node | None) -> dict[str, Any]:
@@ -120,12 +123,15 @@ class LocalCluster(Cluster):
         if near is None:
             return {}
         home = self.name_of(near)
-        names = {node.client: node.id for node in self.processes.record.nodes}
+        self._load_layout()
 
         def is_cut(address: str) -> bool:
-            return self._sides.get(home) != self._sides.get(names.get(address, home))
+            return self._sides.get(home) != self._sides.get(self._names.get(address, home))
 
-        return {"link": partial(_PartitionedTransport, is_cut)}
+        def round_trip_s(address: str) -> float:
+            return 2 * self._distances.one_way_us(home, self._names.get(address, home)) / SECOND
+
+        return {"link": partial(_PartitionedTransport, is_cut, round_trip_s)}
 
     def run(self, work: Coroutine[Any, Any, _T], *, patience: float | str = RUN_TIMEOUT_S) -> _T:
         patience_s = seconds_of(patience, "patience")
@@ -159,6 +165,9 @@ class LocalCluster(Cluster):
     def name_of(self, n: Node) -> str:
         return self.processes.node(n).id
 
+    def zone_of(self, n: Node) -> str:
+        return self.processes.node(n).zone
+
     def state(self, n: Node) -> str:
         return self.processes.state(n)
 
@@ -182,6 +191,15 @@ class LocalCluster(Cluster):
     def _inject(self, fault: Fault) -> None:
         self.processes.inject(fault)
 
+    def _add_distance(self, distance: Distance) -> None:
+        self.processes.add_distance(distance)
+        self._load_layout()
+
+    def _load_layout(self) -> None:
+        """Read the addresses and distances of the nodes, which the transports of clients need for each message."""
+        self._names = {node.client: node.id for node in self.processes.record.nodes}
+        self._distances = injected_faults.load(self.processes.folder / FAULTS, ()).distances
+
     def partition(self, *sides: Iterable[Node]) -> None:
         parts = [[self.name_of(n) for n in side] for side in sides]
         self.processes.partition(*parts)
@@ -204,7 +222,9 @@ class LocalCluster(Cluster):
         self.processes.start(n, wait=wait)
 
     def add_node(self, *, zone: str | None = None, wait: bool = True) -> str:
-        return self.processes.add_node(zone=zone, wait=wait)
+        name = self.processes.add_node(zone=zone, wait=wait)
+        self._load_layout()
+        return name
 
     def pause(self, n: Node) -> None:
         self.processes.pause(n)
@@ -217,11 +237,16 @@ class LocalCluster(Cluster):
 
 
 class _PartitionedTransport(GrpcTransport):
-    """Delays messages during a partition until it ends, as TCP does. `is_cut(address)` is called for each message."""
+    """Delays messages during a partition until it ends, as TCP does. `is_cut(address)` is called for each message.
 
-    def __init__(self, is_cut: Callable[[str], bool], address: str) -> None:
+    The replies of a distant node are delayed by the whole round trip.
+    """
+
+    def __init__(self, is_cut: Callable[[str], bool], round_trip_s: Callable[[str], float], address: str) -> None:
         super().__init__(address)
         self._is_cut = partial(is_cut, address)
+        self._round_trip_s = partial(round_trip_s, address)
+        self._travelling: deque[pb.SessionReply] = deque()
         self._client_listener: Listener | None = None
         self._blocked: deque[Callable[[], None]] = deque()
         self._is_sending = False
@@ -279,7 +304,14 @@ class _PartitionedTransport(GrpcTransport):
     # Callbacks of the gRPC transport (kvstore.client.rpc.transport.Listener).
 
     def on_reply(self, reply: pb.SessionReply) -> None:
-        self._run_when_connected(partial(self._deliver_reply, reply))
+        self._travelling.append(reply)
+        if delay_s := self._round_trip_s():
+            get_running_loop().call_later(delay_s, self._on_arrival)
+        else:
+            self._on_arrival()
+
+    def _on_arrival(self) -> None:
+        self._run_when_connected(partial(self._deliver_reply, self._travelling.popleft()))
 
     def _deliver_reply(self, reply: pb.SessionReply) -> None:
         if self._client_listener is not None:

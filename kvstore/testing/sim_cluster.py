@@ -33,6 +33,7 @@ from kvstore.sim import cluster as simulator
 from kvstore.sim.catalog import ClusterState
 from kvstore.sim.cluster import Simulator
 from kvstore.sim.conditions import Conditions
+from kvstore.sim.distances import Distance
 from kvstore.sim.faults import (
     ClientWeather,
     Crash,
@@ -195,19 +196,20 @@ class SimCluster(Cluster):
 
     # ── clients and time ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    def client(self, *, near: Node | None = None, zone: str = "", **options: Any) -> Client:
+    def client(self, *, near: Node | None = None, zone: str | None = "", **options: Any) -> Client:
         client = SimClient(self._new_client(near, zone, options), self._loop)
         self._clients.append(client)
         return client
 
-    def async_client(self, *, near: Node | None = None, zone: str = "", **options: Any) -> AsyncClient:
+    def async_client(self, *, near: Node | None = None, zone: str | None = "", **options: Any) -> AsyncClient:
         client = self._new_client(near, zone, options)
         self._clients.append(client)
         return client
 
-    def _new_client(self, near: Node | None, zone: str, options: dict[str, Any]) -> AsyncSimClient:
+    def _new_client(self, near: Node | None, zone: str | None, options: dict[str, Any]) -> AsyncSimClient:
         home = self._machine(near) if near is not None else None
-        zone = zone or (home.config.node.zone if home is not None else "")
+        if zone == "" and near is not None:
+            zone = self.zone_of(near)
         machines = self._cluster.machines.values()
         addresses = ",".join(description_of(each.config).client_address for each in machines if not each.is_removed)
         target = parse_url(f"kv://{addresses}/?zone={zone}" if zone else f"kv://{addresses}/")
@@ -237,6 +239,9 @@ class SimCluster(Cluster):
 
     def name_of(self, n: Node) -> str:
         return self._machine(n).name
+
+    def zone_of(self, n: Node) -> str:
+        return self._machine(n).config.node.zone
 
     def state(self, n: Node) -> str:
         machine = self._machine(n)
@@ -277,6 +282,9 @@ class SimCluster(Cluster):
 
     def _inject(self, fault: Fault) -> None:
         self._cluster.inject(fault)
+
+    def _add_distance(self, distance: Distance) -> None:
+        self._cluster.network.distances.add(distance)
 
     def partition(self, *sides: Iterable[Node]) -> None:
         parts = [[self._machine(n).name for n in side] for side in sides]

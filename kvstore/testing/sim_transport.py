@@ -186,7 +186,7 @@ _WELCOME_S_MAX = 2.0
 
 class SimTransport(InProcessAdmin):
     """Implements `kvstore.client.rpc.transport.Transport`. A partition between the client's home node and the node
-    blocks it, too.
+    blocks it, too, and their distance delays it.
     """
 
     def __init__(
@@ -202,11 +202,11 @@ class SimTransport(InProcessAdmin):
         self._welcome_timer: asyncio.TimerHandle | None = None
         there, back = (name, self._node), (self._node, name)
         self._from_node = _OrderedChannel(
-            cluster, rng, self._node, back, self._is_cut_from_node, self._on_message, self._on_break
+            cluster, rng, home, self._node, back, self._is_cut_from_node, self._on_message, self._on_break
         )
         self._session = SimSession(cluster, self._machine, self._send_reply)
         self._to_node = _OrderedChannel(
-            cluster, rng, self._node, there, self._is_cut_to_node, self._session.on_request, self._on_break
+            cluster, rng, home, self._node, there, self._is_cut_to_node, self._session.on_request, self._on_break
         )
 
     def _send_reply(self, message: pb.SessionReply | KvError) -> None:
@@ -304,6 +304,7 @@ class SimTransport(InProcessAdmin):
 
     async def _cross_network(self, is_blocked: Callable[[], bool]) -> None:
         wait = self._cluster.network.faults.delay_us_min + self._rng.randint(0, MILLI)
+        wait += self._cluster.network.distances.one_way_us(self._home, self._node)
         while wait:
             await asyncio.sleep(wait / SECOND)
             wait = _RETRY_INTERVAL if is_blocked() else 0
@@ -318,6 +319,7 @@ class _OrderedChannel(Generic[_T]):
         self,
         cluster: Simulator,
         rng: Random,
+        home: NodeId,
         node: NodeId,
         endpoints: tuple[str, str],
         is_blocked: Callable[[], bool],
@@ -326,6 +328,7 @@ class _OrderedChannel(Generic[_T]):
     ) -> None:
         self._cluster, self._rng, self._node, self._endpoints = cluster, rng, node, endpoints
         self._is_blocked, self._on_message, self._on_break = is_blocked, on_message, on_break
+        self._home = home
         self._latest: Micros = 0
         self._blocked: deque[_T] = deque()
         """Blocked messages, in order."""
@@ -340,6 +343,7 @@ class _OrderedChannel(Generic[_T]):
             return
         simulation = self._cluster.scheduler
         arrival = simulation.now + self._cluster.network.faults.delay_us_min + between(self._rng, 0, MILLI)
+        arrival += self._cluster.network.distances.one_way_us(self._home, self._node)
         connections = self._cluster.client_network
         delays = NO_DELAY if size is None else connections.delays_of_copies(self._node, self._endpoints, size)
         if delays is None:
