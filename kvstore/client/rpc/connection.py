@@ -9,17 +9,18 @@ request is delayed until as many operations wait as are unanswered, or no respon
 This is checked again after each response. A single operation at a time is never delayed. (64 concurrent reads from 3
 nodes on a busy machine: 3,200/s without this, with 1.2 operations per message; 19,700/s with it, with 12.7.)
 
-Each connection estimates the latency of its node.
+Each connection estimates the latency of its node, and measures the round trip of the network on request (`ping`).
 """
 
 import logging
-from asyncio import TimerHandle
+from asyncio import Future, TimerHandle, sleep, wait
 from copy import copy
 from enum import Enum
 from itertools import count, islice
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from kvstore.client.rpc.proximity import NEAR_S
 from kvstore.client.rpc.request_batch import DONE, QUEUED, SENT, UNASSIGNED, RequestBatch
 from kvstore.client.rpc.transport import (
     DirectChannel,
@@ -50,6 +51,10 @@ STUCK_S: Final = 0.1
 _DEADLINE_MS_MAX: Final = 0xFFFF_FFFF
 _LATENCY_SAMPLE_INTERVAL: Final = 8
 """The latency of one call in this many is measured."""
+_PING_TIMEOUT_S: Final = 3.0
+"""Seconds for a ping, including the time to connect."""
+_PING_POLL_S: Final = 0.01
+"""Interval in seconds at which a ping checks whether it can be sent."""
 
 log = logging.getLogger("kvstore.client")
 
@@ -100,6 +105,11 @@ class NodeConnection:
         """Requests in flight, by call id."""
         self._hedged: dict[int, _HedgedRequest] = {}
         self.latency = _LatencyEstimator()
+        self._proximity = runtime.proximity
+        self._round_trip_s = inf
+        """The shortest time that an answer has taken in this session."""
+        self._pings: dict[int, Future[bool]] = {}
+        """Pings in flight, by call id. The result is whether the node has answered."""
         self.slowness = SlowCoordinator()
         self._node_clock = RemoteClock()
         self.connecting_since = -inf
@@ -230,6 +240,8 @@ class NodeConnection:
                 self._time_attempt(batch, call, now)
             else:
                 self._runtime.slow_writes.add_requirement(now, call)
+            if now < self._proximity.moves_until:
+                self._proximity.add_requirement(call)
 
     def expect_reply(self, batch: RequestBatch) -> None:
         """Count an encoded batch as in flight."""
@@ -278,6 +290,39 @@ class NodeConnection:
             _release(batch)
         return waiting
 
+    async def ping(self) -> float | None:
+        """Return the shortest round trip of this session in seconds; None if the node does not answer.
+
+        Unless the node is known to be near, this sends a call without a body, which every release refuses at once.
+        """
+        if self._round_trip_s <= NEAR_S:
+            return self._round_trip_s
+        deadline = self._clock() + _PING_TIMEOUT_S
+        while self.transport is None or self.state is not OPEN or not self.transport.writable:
+            if self.transport is None or self._clock() >= deadline:
+                return None
+            await sleep(_PING_POLL_S)
+        call_id = next(self._call_ids)
+        answered = self._pings[call_id] = self._loop.create_future()
+        sent_at = self._clock()
+        self.transport.send(pb.SessionRequest(calls=[pb.Call(id=call_id)]))
+        await wait([answered], timeout=deadline - sent_at)
+        self._end_ping(call_id, is_answered=False)
+        if not answered.result():
+            return None
+        self._round_trip_s = min(self._round_trip_s, self.last_message_at - sent_at)
+        return self._round_trip_s
+
+    def _end_ping(self, call_id: int, *, is_answered: bool) -> None:
+        if call_id in self._pings:
+            self._pings.pop(call_id).set_result(is_answered)
+
+    def _reset_round_trip(self) -> None:
+        """Handle the end of the session. The next one may take another path through the network."""
+        self._round_trip_s = inf
+        for call_id in list(self._pings):
+            self._end_ping(call_id, is_answered=False)
+
     # --- events of the transport --------------------------------------------------------------------------------------
 
     def mark_responsive(self) -> None:
@@ -293,8 +338,13 @@ class NodeConnection:
         """Measure how long an answer in the last message took, on any thread."""
         if batch.expires_at:
             self._on_attempt_answered(batch, answer)
+        waited_s = self.last_message_at - batch.last_sent
+        if waited_s < self._round_trip_s:
+            self._round_trip_s = waited_s
+        if waited_s > NEAR_S:
+            self._proximity.on_slow_answer(self.last_message_at, batch, answer.receipt)
         if not batch.call_id % _LATENCY_SAMPLE_INTERVAL and not batch.poll_s:
-            self.latency.add_sample(self.last_message_at - batch.last_sent)
+            self.latency.add_sample(waited_s)
 
     def on_reply(self, reply: pb.SessionReply) -> None:
         self.on_message(reply)
@@ -317,6 +367,7 @@ class NodeConnection:
             self._flush_soon()
 
     def _on_late_response(self, answer: pb.Reply) -> None:
+        self._end_ping(answer.id, is_answered=True)
         late = self._hedged.pop(answer.id, None)
         if late is not None:
             self.latency.add_sample(self.last_message_at - late.as_sent.last_sent)
@@ -353,6 +404,7 @@ class NodeConnection:
 
     def _on_end(self, error: KvError) -> None:
         self._stop_gathering()
+        self._reset_round_trip()
         waiting = self.pop_queued()
         in_flight, self.in_flight, self._hedged = list(self.in_flight.values()), {}, {}
         foreign = isinstance(error, WrongCluster | WrongTimeline)
@@ -371,6 +423,7 @@ class NodeConnection:
     async def close(self) -> None:
         """Close the transport. The caller must fail the pending batches."""
         self._stop_gathering()
+        self._reset_round_trip()
         transport, self.transport = self.transport, None
         self.direct_channel = None
         self.state, self.retry_at = ConnectionState.DOWN, inf

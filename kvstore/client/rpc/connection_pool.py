@@ -60,6 +60,7 @@ class ConnectionPool:
     def __init__(self, runtime: "ClientRuntime", endpoints: Sequence[str]) -> None:
         self._runtime = runtime
         self._cluster_map, self._clock, self._rng = runtime.cluster_map, runtime.clock, runtime.rng
+        self._proximity = runtime.proximity
         self._by_address: dict[str, NodeConnection] = {}
         self._by_node: dict[str, NodeConnection] = {}
         self._former: set[str] = set()
@@ -117,6 +118,9 @@ class ConnectionPool:
 
     def find(self, batch: RequestBatch) -> NodeConnection | None:
         """Return the connection for a batch, connecting if necessary; None if no node is worth an attempt now."""
+        if self._proximity.is_due:
+            self._proximity.is_due = False
+            self._runtime.run_in_background(self._proximity.survey(self._ping))
         if batch.only_node:
             return self._find_for_one_node(batch)
         if self._cluster_map.only_node:
@@ -137,6 +141,8 @@ class ConnectionPool:
 
     def find_open(self, batch: RequestBatch) -> NodeConnection | None:
         """Return the first choice of `find` for a new batch, if it is open and healthy. May run on any thread."""
+        if self._proximity.is_due:  # only the event loop can begin the survey
+            return None
         cluster_map = self._cluster_map
         if cluster_map.only_node:
             return self._responsive(cluster_map.only_node)
@@ -144,6 +150,15 @@ class ConnectionPool:
             return self._responsive(cluster_map.nodes_to_try(batch.group, any_replica=True, avoid=(), rng=self._rng)[0])
         first = self._responsive(cluster_map.preferred_node(batch.group))
         return None if first is None or self._is_too_slow(first, batch) else first
+
+    async def _ping(self, node: str) -> float | None:
+        """Ping a node, connecting if necessary. Return its shortest round trip; None if it does not answer."""
+        if self._runtime.closed:
+            return None
+        connection = self._first_usable([self._connection_to(node)])
+        if connection is None:
+            return None
+        return await connection.ping()
 
     def _responsive(self, node: str) -> NodeConnection | None:
         known = self._by_node.get(node)

@@ -201,6 +201,8 @@ class ClusterMap:
         """If not empty, the node that gets all reads and writes."""
         self.zone = ""
         """The client's zone; empty if none was configured."""
+        self.ranks: dict[str, int] = {}
+        """The nodes by measured distance, 0 for the nearest (`proximity.py`). Empty unless one was found distant."""
         self.local: RunningCluster | None = None
         """The local cluster, if the client found the endpoints in its registration."""
         self._next_keyspace = 0
@@ -325,7 +327,7 @@ class ClusterMap:
             else:
                 group = Group(tuple(keyspace.partitions[index].replicas), raft_group=number)
             if route.is_causal:
-                group.preference_order = self._own_zone_first(preference_order(self._client, group.replicas))
+                group.preference_order = self._nearest_first(preference_order(self._client, group.replicas))
             group.leader = self._groups.get(number, group).leader
             self._groups[number] = group
         self._hinted.update(route.groups)
@@ -340,12 +342,25 @@ class ClusterMap:
     def set_zone(self, zone: str) -> None:
         """Prefer the replicas of another zone from now on."""
         self.zone = zone
+        self._sort_replicas()
+
+    def set_ranks(self, ranks: dict[str, int]) -> None:
+        """Prefer the replicas with the lowest rank from now on, after those of the client's zone."""
+        self.ranks = ranks
+        self._sort_replicas()
+
+    def is_in_own_zone(self, node: str) -> bool:
+        return node in self.nodes and self.nodes[node].zone == self.zone
+
+    def _sort_replicas(self) -> None:
         for group in self._groups.values():
             if group.preference_order:
-                group.preference_order = self._own_zone_first(preference_order(self._client, group.replicas))
+                group.preference_order = self._nearest_first(preference_order(self._client, group.replicas))
 
-    def _own_zone_first(self, nodes: Iterable[str]) -> tuple[str, ...]:
-        """Sort the nodes of the client's zone before the others, if the zone is known."""
+    def _nearest_first(self, nodes: Iterable[str]) -> tuple[str, ...]:
+        """Sort the nodes of the client's zone before the others, and those by rank. Equal ones keep their order."""
+        if ranks := self.ranks:
+            nodes = sorted(nodes, key=lambda node: ranks.get(node, len(ranks)))
         return tuple(sorted(nodes, key=lambda node: node not in self.nodes or self.nodes[node].zone != self.zone))
 
     def add_keyspace(self, keyspace: ring_pb2.RingKeyspace) -> None:
@@ -438,13 +453,13 @@ class ClusterMap:
         Requests to a leader go to the leader, then to the replicas in the order of the ring (the first one is the
         preferred leader), then to the other nodes. Requests that any replica can serve go to a random one, to spread
         the load; requests to leaderless partitions go to the preferred one (`preference_order`). Both prefer the
-        client's zone. Nodes in `avoid` come last, because they just failed.
+        client's zone, then near nodes. Nodes in `avoid` come last, because they just failed.
         """
         known = self._groups.get(group, Group(()))
         replicas = [node for node in known.preference_order or known.replicas if node in self.nodes]
         if any_replica:
             rng.shuffle(replicas)
-            replicas = list(self._own_zone_first(replicas))
+            replicas = list(self._nearest_first(replicas))
         elif known.leader in self.nodes:
             replicas.insert(0, known.leader)
         return sorted(dict.fromkeys([*replicas, *self.nodes]), key=lambda node: node in avoid)

@@ -40,6 +40,7 @@ from kvstore.client.rpc.connection_pool import ConnectionPool, RingUpdater
 from kvstore.client.rpc.direct_calls import DirectCalls
 from kvstore.client.rpc.dispatcher import RequestDispatcher
 from kvstore.client.rpc.in_flight_limit import BYTES_MAX, OPERATIONS_MAX, InFlightLimit
+from kvstore.client.rpc.proximity import Proximity
 from kvstore.client.rpc.request_timeouts import TimeoutMonitor
 from kvstore.client.rpc.routing import ClusterMap
 from kvstore.client.rpc.transport import DirectNode, Transport
@@ -182,6 +183,7 @@ class ClientRuntime:
 
     def _start(self) -> None:
         self.loop: AbstractEventLoop = get_running_loop()
+        self.proximity = Proximity(self.cluster_map, self.clock)
         self.pool = ConnectionPool(self, self._endpoints)
         self.rings = RingUpdater(self)
         self.dispatcher = RequestDispatcher(self)

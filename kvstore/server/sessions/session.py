@@ -55,6 +55,8 @@ UNREAD_BYTES_PAUSE = 16 << 20
 """Above these limits of unread replies, no further message of the client is read."""
 UNREAD_BYTES_MAX = 64 << 20
 """Above this limit of unread replies, reads of the client are answered with Overloaded."""
+PING = "ping"
+"""The kind of a call without a body. Clients measure the round trip by its refusal, so that counts as no error."""
 RING_INTERVAL_S = 0.05
 """Minimum seconds between two rings sent to a client, as leaders may change in bursts."""
 KEYSPACES_PER_INTERVAL = 100
@@ -181,7 +183,7 @@ class ServerSession:
                 share.wait(self._on_turn)
                 return
             call, arrived = calls.popleft()
-            reply: Reply = partial(self._queue_reply, call.id, call.WhichOneof("body") or "nothing", arrived)
+            reply: Reply = partial(self._queue_reply, call.id, call.WhichOneof("body") or PING, arrived)
             try:
                 decoded, deadline_ms = decode_request(call), call.deadline_ms
                 if not deadline_ms:
@@ -264,7 +266,7 @@ class ServerSession:
             answer = Failure.of(
                 Overloaded("too many replies are unread: read them before sending more reads", retry_after_ms=100)
             )
-        if isinstance(answer, Failure):
+        if isinstance(answer, Failure) and kind != PING:
             runtime.metrics.errors.labels(kind, answer.code).inc()
         latency = self._latencies.get(kind)
         if latency is not None:

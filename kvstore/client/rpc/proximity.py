@@ -1,0 +1,123 @@
+"""Finds the nodes that are near a client, for the requests that any replica can serve.
+
+The time of an answer includes disks and quorums, so slow answers only start a *survey*. It pings the nodes that gave
+them, and the other replicas only if one of those is distant. In one data centre a client thus opens no more connections
+than it uses. The result is a *rank* for each node. `routing.py` spreads the load over the nodes of the best rank.
+
+The distance of a node is the shortest round trip since its connection was opened. Load cannot raise that minimum, so
+clients do not move back and forth between busy nodes.
+
+A client that moves to another leader of a multileader keyspace may arrive there before its own last writes. So for a
+short time its requests wait for what it has seen, as those of a session do.
+"""
+
+from asyncio import gather
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from math import inf
+from typing import Final
+
+from kvstore.client.rpc.request_batch import RequestBatch
+from kvstore.client.rpc.routing import ClusterMap
+from kvstore.client.rpc.write_attempts import WAITING_READ_MS_MIN
+from kvstore.v1 import kv_pb2 as pb
+
+NEAR_S: Final = 0.010
+"""A node with a round trip of at most this many seconds is near, and a smaller difference does not count."""
+FARTHER_FACTOR: Final = 1.2
+"""A node of the next rank also has a round trip that is longer by this factor."""
+SLOW_ANSWERS_MIN: Final = 4
+SURVEY_INTERVAL_S: Final = 30.0
+"""A survey needs this many slow answers, and this many seconds since the last one."""
+PINGS_MAX: Final = 4
+"""Pings of a distant node in each round of a survey."""
+MOVE_S: Final = 2.0
+"""Seconds after a change of the ranks in which requests wait for what the client has seen."""
+
+Ping = Callable[[str], Awaitable[float | None]]
+"""Pings a node, and returns its shortest round trip in seconds; None if it does not answer."""
+
+
+def ranks_of(round_trips_s: Mapping[str, float]) -> dict[str, int]:
+    """Number the nodes by distance. Those at about the same distance have the same rank.
+
+    >>> ranks_of({"n1": 0.300, "n2": 0.001, "n3": 0.220, "n4": 0.004, "n5": 0.230})
+    {'n2': 0, 'n4': 0, 'n3': 1, 'n5': 1, 'n1': 2}
+    """
+    ranks = {}
+    rank = -1
+    limit_s = -inf
+    for node in sorted(round_trips_s, key=round_trips_s.__getitem__):
+        if round_trips_s[node] > limit_s:
+            rank += 1
+            limit_s = FARTHER_FACTOR * round_trips_s[node] + NEAR_S
+        ranks[node] = rank
+    return ranks
+
+
+class Proximity:
+    """Connections report slow answers. The pool begins a survey with the next request, if one `is_due`."""
+
+    def __init__(self, cluster_map: ClusterMap, clock: Callable[[], float]) -> None:
+        self._cluster_map = cluster_map
+        self._clock = clock
+        self.is_due = False
+        self.moves_until = -inf
+        """Until when calls have to pass `add_requirement`."""
+        self._next_survey_at = -inf
+        self._slow_answers = 0
+        self._slow_nodes: set[str] = set()
+        self._replicas: set[str] = set()
+        """The nodes that could have given the slow answers."""
+        self._round_trips_s: dict[str, float] = {}
+        self._positions: dict[int, bytes] = {}
+        """By multileader partition: the leader's vector in the last slow answer."""
+
+    def on_slow_answer(self, now: float, batch: RequestBatch, receipt: pb.Receipt) -> None:
+        """Handle an answer that took longer than `NEAR_S`, on any thread."""
+        cluster_map = self._cluster_map
+        has_choice = (batch.route.is_causal or batch.any_replica) and not (batch.only_node or cluster_map.only_node)
+        if not has_choice or batch.poll_s or cluster_map.is_in_own_zone(batch.node):
+            return
+        if batch.route.info.mode == "multileader" and receipt.position:
+            self._positions[batch.group] = receipt.position
+        self._slow_answers += 1
+        self._slow_nodes.add(batch.node)
+        self._replicas.update(cluster_map.replicas_of(batch.group))
+        if self._slow_answers >= SLOW_ANSWERS_MIN and now >= self._next_survey_at and len(self._replicas) > 1:
+            self._next_survey_at = inf
+            self.is_due = True
+
+    async def survey(self, ping: Ping) -> None:
+        """Measure round trips, and give the ranks to the cluster map."""
+        slow_nodes = sorted(self._slow_nodes)
+        self._slow_nodes.clear()
+        await self._measure(slow_nodes, ping)
+        if self._cluster_map.ranks or any(self._round_trips_s.get(node, 0.0) > NEAR_S for node in slow_nodes):
+            await self._measure(sorted(self._replicas), ping)
+            ranks = ranks_of(self._round_trips_s)
+            if ranks != self._cluster_map.ranks:
+                self.moves_until = self._clock() + MOVE_S
+                self._cluster_map.set_ranks(ranks)
+        self._slow_answers = 0
+        self._next_survey_at = self._clock() + SURVEY_INTERVAL_S
+
+    async def _measure(self, nodes: Iterable[str], ping: Ping) -> None:
+        await gather(*(self._measure_node(node, ping) for node in nodes))
+
+    async def _measure_node(self, node: str, ping: Ping) -> None:
+        """A node that does not answer keeps its distance, so that the client returns to it after an outage."""
+        for _ in range(PINGS_MAX):
+            round_trip_s = await ping(node)
+            if round_trip_s is None:
+                return
+            self._round_trips_s[node] = round_trip_s
+            if round_trip_s <= NEAR_S:
+                return
+
+    def add_requirement(self, call: pb.Call) -> None:
+        """Let a call wait for what the client has seen, unless it has a session or too little time."""
+        position = self._positions.get(call.group)
+        kind = call.WhichOneof("body")
+        if position is not None and kind in ("read", "write", "page") and call.deadline_ms > WAITING_READ_MS_MIN:
+            body = getattr(call, kind)
+            body.after = body.after or position

@@ -1,0 +1,93 @@
+"""Clients without a zone find the near replicas, and stay spread where all are near."""
+
+from collections import Counter
+from itertools import groupby
+
+import pytest
+
+from kvstore.client.rpc.connection import NodeConnection
+from kvstore.client.rpc.proximity import SURVEY_INTERVAL_S
+from kvstore.sim.faults import NetworkFaults, SlowDisk, Weather
+from kvstore.testing import SimCluster
+
+
+def readers(db, count, **options):
+    return [db.read("key", **options).receipt.node for _ in range(count)]
+
+
+@pytest.mark.parametrize("one_way_ms", [(0, 40, 40), (110, 150, 200)])
+def test_clients_read_from_the_nearest_leader(one_way_ms):
+    with SimCluster(mode="multileader") as cluster:
+        for node, ms in zip(cluster.nodes, one_way_ms, strict=True):
+            cluster.slow(node, ms)
+        assert {readers(cluster.client(), 30)[-1] for _ in range(6)} == {"n1"}
+
+
+def test_follower_reads_are_spread_over_the_near_replicas():
+    with SimCluster() as cluster:
+        cluster.slow(3, 40)
+        assert set(readers(cluster.client(), 120, consistency="follower")[-40:]) == {"n1", "n2"}
+
+
+def test_a_configured_zone_comes_before_the_distance():
+    with SimCluster(mode="multileader") as cluster:
+        cluster.set_distance(round_trip_ms=60)
+        assert set(readers(cluster.client(near=1, zone=cluster.zone_of(2)), 30)) == {"n2"}
+
+
+@pytest.mark.parametrize("one_way_ms", [0, 20])
+def test_clients_stay_spread_over_equally_distant_nodes_although_disks_are_slow(one_way_ms, monkeypatch):
+    pinged = set()
+    ping = NodeConnection.ping
+    monkeypatch.setattr(NodeConnection, "ping", lambda self: pinged.add(self.node) or ping(self))
+    with SimCluster(mode="multileader") as cluster:
+        for node in cluster.nodes:
+            cluster.slow(node, one_way_ms)
+        cluster.inject(SlowDisk("n1", 15_000, 20_000))
+        clients = Counter()
+        for _ in range(12):
+            db = cluster.client()
+            (node,) = {db.write(f"key{number}", b"v").receipt.node for number in range(20)}
+            clients[node] += 1
+        assert len(clients) == 3
+        assert pinged == (set(cluster.nodes) if one_way_ms else {"n1"})
+
+
+def test_a_client_reads_its_writes_while_it_moves_to_a_leader_that_lags():
+    with SimCluster(mode="multileader") as cluster:
+        cluster.set_distance(round_trip_ms=60)
+        cluster.inject(Weather(NetworkFaults(delay_us_min=200_000, delay_us_max=200_000), (("n2", "n1"), ("n3", "n1"))))
+        cluster.sleep(2)  # until all leaders of the new keyspace serve
+        moves = 0
+        for client in range(6):
+            db = cluster.client(near=1, zone=None)
+            used = []
+            for number in range(15):
+                used.append(db.write(f"{client}/{number}", b"v").receipt.node)
+                assert db.get(f"{client}/{max(0, number - 1)}") == b"v"
+            assert used[-1] == "n1"
+            moves += len(list(groupby(used))) - 1
+        assert 1 <= moves <= 6
+
+
+def test_a_client_uses_the_next_nearest_node_during_an_outage_and_then_the_nearest():
+    with SimCluster(mode="multileader") as cluster:
+        cluster.set_distance(round_trip_ms=90)
+        cluster.set_distance("z0", "z2", round_trip_ms=30)
+        cluster.kill(1)
+        clients = [cluster.client(near=1, zone=zone) for zone in (None, None, "z0", "z0")]
+        assert {readers(db, 30)[-1] for db in clients} == {"n3"}
+        cluster.start(1)
+        cluster.sleep(SURVEY_INTERVAL_S)
+        assert {readers(db, 40)[-1] for db in clients} == {"n1"}
+
+
+def test_closing_does_not_wait_for_a_ping():
+    with SimCluster(mode="multileader") as cluster:
+        for node in cluster.nodes:
+            cluster.slow(node, 40)
+        db = cluster.client()
+        readers(db, 6)
+        began = cluster.now
+        db.close()
+        assert cluster.now - began < 0.02
